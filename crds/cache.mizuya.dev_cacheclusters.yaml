@@ -1550,7 +1550,7 @@ spec:
                         type: object
                     type: object
                   spec:
-                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
+                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object

@@ -1,16 +1,18 @@
 //! Customized pods, and nodes that stay while their CacheCluster is replaced.
 
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::Api;
-use kube::api::ListParams;
+use kube::api::{DeleteParams, ListParams};
+use kube::{Api, ResourceExt};
 use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::testbed::cache::admin::Credentials;
 use mizuya_e2e::testbed::cache::{Eviction, READY_LIMIT, condition};
-use mizuya_e2e::testbed::{Cache, scenario};
+use mizuya_e2e::testbed::{Cache, Wait, scenario};
 use mizuya_wire::admin::StatusRequest;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::time::sleep;
 
 const LIMIT: Duration = Duration::from_mins(6);
 
@@ -98,6 +100,37 @@ fn pods_that_crash_in_a_new_cache_do_not_block_a_drain() {
         scenario.kubectl(&["wait", "pod", &pod, "--for=jsonpath={.status.phase}=Running"]).await?;
         scenario.kubectl(&["get", "poddisruptionbudget", &cache.name]).await?;
         cache.wait_for_eviction(&pod, Eviction::Allowed, READY_LIMIT).await
+    });
+}
+
+/// The kubelet sends SIGTERM right after it has started such a container (kubernetes/kubernetes#125050). Only on an
+/// overloaded machine does the signal arrive before the node's handler, so the test also checks the node's PID.
+#[test]
+fn pods_that_are_deleted_while_they_start_stop_without_waiting_for_the_grace_period() {
+    const ROUNDS: usize = 2;
+    scenario("deleted-at-start", LIMIT, async |scenario| {
+        let cache = scenario.cache("interrupted");
+        cache.apply(&json!({ "replicas": 3 })).await?;
+        let api: Api<Pod> = cache.api();
+        let interrupt = async |name: String| {
+            let mut deleted = None;
+            for _ in 0..ROUNDS {
+                // The kubelet sets the start time just before it creates the sandbox and the container.
+                let is_new =
+                    |pod: &&Pod| pod.uid() != deleted && pod.status.as_ref().is_some_and(|it| it.start_time.is_some());
+                // Far less than the grace period of 300 s.
+                deleted = Wait::new(&format!("a new {name}"), Duration::from_mins(2))
+                    .for_object(api.clone(), &name, |pod| Ok(pod.filter(is_new).map(Pod::uid)))
+                    .await?;
+                sleep(Duration::from_millis(500)).await;
+                api.delete(&name, &DeleteParams::default()).await?;
+            }
+            cache.wait_for_replacement(&name, &deleted.unwrap_or_default(), READY_LIMIT).await
+        };
+        try_join_all((0..3).map(|ordinal| interrupt(cache.pod(ordinal)))).await?;
+        cache.wait_for_recovery(3, READY_LIMIT).await?;
+        ensure!(cache.pid_in_container(&cache.pod(0)).await? != 1, "the node is PID 1, and can miss its SIGTERM");
+        Ok(())
     });
 }
 

@@ -2,17 +2,15 @@
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
 use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
-use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
+use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 const LIMIT: Duration = Duration::from_mins(8);
 /// The same node with another tag. `make test` builds both.
@@ -54,18 +52,7 @@ fn roll_to_a_wrong_image_is_undone_by_removing_it_from_the_spec() {
             condition(object, "Ready").filter(|ready| ready.message.contains("correct spec.image"))
         };
         scenario.log(cache.wait_for("the wrong image in the status", LIMIT, is_missing).await?.message);
-        let is_watched = Notify::new();
-        let broken = cache.pod(1);
-        let grace_period = Wait::new("the eviction", READY_LIMIT).for_object(cache.api::<Pod>(), &broken, |pod| {
-            is_watched.notify_one();
-            Ok(pod.and_then(|pod| pod.metadata.deletion_grace_period_seconds))
-        });
-        let undo = async {
-            is_watched.notified().await;
-            cache.patch(&json!({ "image": null })).await
-        };
-        let (grace_period, ()) = tokio::try_join!(grace_period, undo)?;
-        ensure!(grace_period == 15, "a pod that did not run was given {grace_period} s to stop");
+        cache.patch(&json!({ "image": null })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(cache.pod_uid(&cache.pod(0)).await? == first, "the pod that ran was replaced");
         Ok(())

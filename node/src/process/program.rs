@@ -77,7 +77,7 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     allocator::scan_pages_rarely();
     // For expiry, eviction, HTTP and the admin service. Connections and heartbeats have threads of their own.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    // As early as possible, because PID 1 loses a signal that arrives before its handler.
+    // As early as possible: under `docker run` the node is PID 1, which loses a signal that arrives before its handler.
     let mut signals = runtime.block_on(async { Signals::listen() })?;
     let CheckedSettings { settings, warnings } = run.settings()?;
     let log_filter = log::start(&settings.log, run.log_format);

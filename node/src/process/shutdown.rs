@@ -39,7 +39,7 @@ pub enum ExitReason {
 }
 
 /// Handlers for SIGTERM and SIGINT. Install them before the node starts: the kernel ignores these signals for a
-/// container's PID 1 if it has no handler, and the pod would only stop after its grace period.
+/// container's PID 1 if it has no handler, and the container would only stop after its grace period.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -63,6 +63,14 @@ impl Cache {
         .await?
     }
 
+    /// Returns the PID of a pod's cache node in the innermost PID namespace.
+    pub async fn pid_in_container(&self, pod: &str) -> Result<u32> {
+        let process = self.processes(pod).await?[0];
+        let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+        let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:")).context("no NSpid in the status")?;
+        Ok(pids.split_whitespace().last().unwrap_or_default().parse()?)
+    }
+
     /// How often Kubernetes has restarted the pod's container.
     pub async fn restart_count(&self, pod: &str) -> Result<i32> {
         Ok(self.container(pod).await?.restart_count)

@@ -99,9 +99,9 @@ impl KubernetesWriter {
                 info!(%cluster, %namespace, object = child.describe(cluster), "deleting");
                 self.delete(&id, *child, uid).await
             }
-            KubernetesWrite::EvictPod { pod, uid, resource_version, grace_period_seconds } => {
+            KubernetesWrite::EvictPod { pod, uid, resource_version } => {
                 info!(%cluster, %namespace, pod, "evicting");
-                self.evict(namespace, pod, uid, resource_version, *grace_period_seconds).await
+                self.evict(namespace, pod, uid, resource_version).await
             }
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
                 info!(%cluster, %namespace, pod, "resizing in place");
@@ -207,20 +207,13 @@ impl KubernetesWriter {
     }
 
     /// Excludes the pod from the disruption budget, then evicts it: see [`crate::logic::plan::rolling_restart`].
-    async fn evict(
-        &self,
-        namespace: &str,
-        pod: &str,
-        uid: &str,
-        resource_version: &str,
-        grace_period_seconds: Option<u32>,
-    ) -> Result<(), StepError> {
+    async fn evict(&self, namespace: &str, pod: &str, uid: &str, resource_version: &str) -> Result<(), StepError> {
         let labels = json!({ HANDED_OVER_LABEL: "true" });
         let metadata = json!({ "uid": uid, "resourceVersion": resource_version, "labels": labels });
         let labelled = self.patch_pod(namespace, pod, &metadata).await?;
         let unchanged =
             Preconditions { uid: Some(uid.to_owned()), resource_version: labelled.metadata.resource_version };
-        let options = DeleteParams { grace_period_seconds, ..DeleteParams::default().preconditions(unchanged) };
+        let options = DeleteParams::default().preconditions(unchanged);
         // Not `Api::evict`: it misspells `deleteOptions`, so the API server ignores them.
         let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod }, "deleteOptions": options });
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);

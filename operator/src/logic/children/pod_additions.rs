@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Pod spec fields that users may set. `ALLOWED_IN_NODE` lists the fields of the cache's own container.
-const ALLOWED: [&str; 10] = [
+const ALLOWED: [&str; 11] = [
     "containers",
     "dnsConfig",
     "dnsPolicy",
@@ -26,6 +26,7 @@ const ALLOWED: [&str; 10] = [
     "runtimeClassName",
     "schedulerName",
     "securityContext",
+    "shareProcessNamespace",
     "volumes",
 ];
 const ALLOWED_IN_NODE: [&str; 4] = ["env", "name", "securityContext", "volumeMounts"];

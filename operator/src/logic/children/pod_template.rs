@@ -83,6 +83,9 @@ fn pod(desired: &DesiredState<'_>) -> PodSpec {
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(GRACE_PERIOD_SECONDS),
+        // Keeps the node from being PID 1, which would miss a SIGTERM that arrives before its handler is installed
+        // (rule O3, grace period).
+        share_process_namespace: Some(true),
         security_context: Some(PodSecurityContext {
             run_as_non_root: Some(true),
             run_as_user: Some(USER),

@@ -46,9 +46,6 @@ use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 const REASON: Reason = Reason::RollingOut;
 /// A running pod that stays unready for this long is evicted without a drain.
 const UNREADY_LIMIT_SECONDS: i64 = 60;
-/// A container that starts during its eviction may get SIGTERM before it has a handler, and PID 1 then ignores the
-/// signal. Such a pod would block the rolling restart for its whole grace period (rule O3, grace period).
-const GRACE_PERIOD_IF_NOT_RUNNING_SECONDS: u32 = 15;
 
 /// Returns the ordinal of the outdated pod that is being restarted: its node is draining, or the pod is terminating.
 pub fn current_pod(observed: &Observed) -> Option<u32> {
@@ -138,11 +135,8 @@ fn holds_no_data(observed: &Observed, ordinal: u32, pod: &PodState) -> bool {
 }
 
 fn evict(pod: &PodState) -> KubernetesWrite {
-    let name = pod.name.clone();
-    let uid = pod.uid.clone();
     let resource_version = pod.resource_version.clone();
-    let grace_period_seconds = (!pod.running).then_some(GRACE_PERIOD_IF_NOT_RUNNING_SECONDS);
-    KubernetesWrite::EvictPod { pod: name, uid, resource_version, grace_period_seconds }
+    KubernetesWrite::EvictPod { pod: pod.name.clone(), uid: pod.uid.clone(), resource_version }
 }
 
 /// The restart of one pod.

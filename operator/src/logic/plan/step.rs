@@ -128,13 +128,7 @@ pub enum KubernetesWrite {
     CorrectScale { replicas: u32 },
     /// Exclude a pod from the disruption budget, then evict it. The planner drains its node first where that is
     /// possible and needed.
-    EvictPod {
-        pod: String,
-        uid: String,
-        resource_version: String,
-        /// Overrides the pod's `terminationGracePeriodSeconds`.
-        grace_period_seconds: Option<u32>,
-    },
+    EvictPod { pod: String, uid: String, resource_version: String },
     /// Request an in-place resize (rule O12). The attempt is recorded on the pod even if it is refused.
     ResizePod {
         pod: String,

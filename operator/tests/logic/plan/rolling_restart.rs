@@ -235,12 +235,7 @@ fn a_pod_is_drained_and_then_evicted_as_it_was_observed() {
     }
     planned.retain(|(steps, _)| steps.iter().any(|step| step.metric_label() != "apply_child"));
     let (evictions, pod) = planned.pop().unwrap();
-    let eviction = KubernetesWrite::EvictPod {
-        pod: pod.name,
-        uid: pod.uid,
-        resource_version: pod.resource_version,
-        grace_period_seconds: None,
-    };
+    let eviction = KubernetesWrite::EvictPod { pod: pod.name, uid: pod.uid, resource_version: pod.resource_version };
     assert_eq!(evictions, [Step::from(eviction)]);
     let (drains, _) = planned.pop().unwrap();
     assert_eq!(drains, [Step::from(NodeCall::Drain { member: 2, intent: Intent::Restart })]);

@@ -92,6 +92,7 @@ larger:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: larger
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute
@@ -250,6 +251,7 @@ loads:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: shop
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute
@@ -406,6 +408,7 @@ majority:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: majority
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute
@@ -556,6 +559,7 @@ persistent:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: persistent
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute
@@ -704,6 +708,7 @@ quickstart:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: quickstart
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute
@@ -852,6 +857,7 @@ two-nodes:
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: two-nodes
+    shareProcessNamespace: true
     terminationGracePeriodSeconds: 300
     tolerations:
     - effect: NoExecute

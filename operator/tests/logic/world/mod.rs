@@ -368,7 +368,7 @@ impl World {
                 self.scale(MANAGER, *replicas as i32);
                 format!("scale to {replicas}")
             }
-            KubernetesWrite::EvictPod { pod, uid, resource_version, .. } => self.evict(pod, uid, resource_version)?,
+            KubernetesWrite::EvictPod { pod, uid, resource_version } => self.evict(pod, uid, resource_version)?,
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
                 self.kubernetes.resize(pod, uid, json!(resources), annotation)?
             }
