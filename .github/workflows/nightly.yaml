@@ -47,7 +47,7 @@ jobs:
             node/fuzz/artifacts
           if-no-files-found: ignore
 
-  # `make test` alone runs only half of these tests, chosen by the commit.
+  # `make test` alone runs only a quarter of these tests, chosen by the commit.
   disruptions:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -59,11 +59,12 @@ jobs:
         env:
           ONLY: tools build cluster images install disruptions
 
-  macos-plugin:
+  macos:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
         with: { persist-credentials: false }
       - run: rustup default "$(.ci/rust)"
+      - run: cargo check --locked --all-targets
       - run: scripts/macos-plugin

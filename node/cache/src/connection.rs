@@ -33,7 +33,8 @@ const READ_TIMEOUTS: [Duration; 3] = [CONNECT_TIMEOUT, Duration::from_secs(6), R
 /// Writes get the full timeout, because they may wait for a slow replica.
 const WRITE_TIMEOUTS: [Duration; 3] = [RESPONSE_TIMEOUT; 3];
 /// `TCP_USER_TIMEOUT`: the kernel closes a connection whose data stays unacknowledged for this long.
-const SILENCE: Duration = Duration::from_secs(3);
+#[cfg(target_os = "linux")]
+const USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between pings while a near cache is in use. Near cache hits would not notice a hung node that no longer
 /// sends invalidations.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,7 +112,9 @@ impl Connection {
     pub(crate) fn new(settings: &Settings) -> RedisResult<Self> {
         // `redis` uses the process's default provider. This fails if the program has installed one, which is fine.
         let _ = ring::default_provider().install_default();
-        let tcp = TcpSettings::default().set_nodelay(true).set_user_timeout(SILENCE);
+        let tcp = TcpSettings::default().set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let tcp = tcp.set_user_timeout(USER_TIMEOUT);
         let client = |address: &String| {
             let url = if address.contains("://") { address.clone() } else { format!("redis://{address}") };
             let connection = url.into_connection_info()?.set_tcp_settings(tcp.clone());

@@ -38,4 +38,5 @@ mod status_page;
 mod support;
 mod transactions;
 mod unreachable_peers;
+#[cfg(target_os = "linux")]
 mod volume_faults;

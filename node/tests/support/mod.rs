@@ -7,6 +7,7 @@ pub mod client;
 pub mod client_port;
 pub mod nodes;
 pub mod process;
+#[cfg(target_os = "linux")]
 pub mod volume;
 pub mod workload;
 
