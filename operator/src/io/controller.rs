@@ -19,7 +19,7 @@ use kube::{Client, runtime::events::Recorder};
 use tracing::warn;
 
 use super::{
-    apply::{Applier, StepError, kubernetes_writes::KubernetesWriter, node_calls::NodeCaller},
+    apply::{Applier, PlanAborted, kubernetes_writes::KubernetesWriter, node_calls::NodeCaller},
     error_status::write_error,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
@@ -58,10 +58,6 @@ pub enum ReconcileError {
     /// Observation failed, so no step ran.
     #[error(transparent)]
     Observe(#[from] ObserveError),
-    /// An error of `Applier::apply` that is neither a conflict nor a terminating namespace. It returns no such error at
-    /// present: an ordinary failed step is reported in the status.
-    #[error(transparent)]
-    Step(#[from] StepError),
     /// The steps ran, but the status write failed.
     #[error(transparent)]
     Status(#[from] KubernetesError),
@@ -145,12 +141,11 @@ impl Reconciler {
                 self.conflicts.remove(&uid, ()).await;
                 outcome
             }
-            Err(error) if error.is_namespace_terminating() => return Ok(requeue_with_backoff(&error)),
-            Err(error) if error.is_conflict() => match self.persistent_conflict(&uid, error.to_string()).await {
+            Err(aborted @ PlanAborted::NamespaceTerminating) => return Ok(requeue_with_backoff(&aborted)),
+            Err(PlanAborted::Conflict(error)) => match self.persistent_conflict(&uid, error.to_string()).await {
                 Some(failure) => ApplyOutcome { done: Vec::new(), failure: Some(failure) },
                 None => return Ok(requeue_with_backoff(&error)),
             },
-            Err(error) => return Err(error.into()),
         };
         if observed.kubernetes.is_being_deleted() {
             return Ok(requeue_with_backoff(&"being deleted"));

@@ -50,12 +50,12 @@ pub enum StepError {
 
 impl StepError {
     /// Whether the step failed because the observation was stale. This is harmless: the next reconcile observes again.
-    pub fn is_conflict(&self) -> bool {
+    fn is_conflict(&self) -> bool {
         matches!(self, Self::SpecChanged(_)) || self.kubernetes().is_some_and(KubernetesError::is_conflict)
     }
 
     /// Whether the namespace is being deleted, which leaves nothing to reconcile.
-    pub fn is_namespace_terminating(&self) -> bool {
+    fn is_namespace_terminating(&self) -> bool {
         self.kubernetes().is_some_and(KubernetesError::is_namespace_terminating)
     }
 
@@ -73,6 +73,17 @@ impl StepError {
     }
 }
 
+/// Why a plan was abandoned without a report. A failed step is not one of these: it is part of the [`ApplyOutcome`].
+#[derive(Debug, thiserror::Error)]
+pub enum PlanAborted {
+    /// The observation was stale, so the remaining steps may be wrong.
+    #[error(transparent)]
+    Conflict(StepError),
+    /// Nothing is left to reconcile.
+    #[error("the namespace is being deleted")]
+    NamespaceTerminating,
+}
+
 pub struct Applier {
     pub kubernetes: KubernetesWriter,
     pub nodes: NodeCaller,
@@ -82,8 +93,7 @@ pub struct Applier {
 impl Applier {
     /// Executes a plan. After a failed step, only the child writes that directly follow it continue: they are
     /// independent, and one invalid child must not block the others. The first failure is returned in the `Ok` outcome.
-    /// Only a conflict or a terminating namespace is an `Err`, which ends the plan immediately.
-    pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, StepError> {
+    pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, PlanAborted> {
         let id = observed.id();
         let cluster = &id.name;
         let namespace = &id.namespace;
@@ -95,10 +105,10 @@ impl Applier {
             self.metrics.step_started(step);
             match self.apply_step(observed, step).await {
                 Ok(()) => outcome.done.push(step.clone()),
-                Err(error) if error.is_namespace_terminating() => return Err(error),
+                Err(error) if error.is_namespace_terminating() => return Err(PlanAborted::NamespaceTerminating),
                 Err(error) if error.is_conflict() => {
                     info!(%cluster, %namespace, %error, "conflict; observing again");
-                    return Err(error);
+                    return Err(PlanAborted::Conflict(error));
                 }
                 Err(error) => {
                     warn!(%cluster, %namespace, %error, "step failed");
