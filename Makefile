@@ -90,7 +90,7 @@ release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), th
 push: ## Push the images and the chart that `make release` built.
 	@scripts/push
 
-compose: ## Test the Docker Compose examples with the image that `make release` built.
+compose: ## Test the README's `docker run` and the Docker Compose examples with the image that `make release` built.
 	@scripts/compose
 
 gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
