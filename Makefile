@@ -1,5 +1,5 @@
-# CLUSTER selects the Kubernetes: local (runs on this machine, needs root), kind, or current (your own). The default is local. The demo
-# prefers kind where kind and Docker are installed, because it needn't be built first.
+# CLUSTER selects the Kubernetes: local (runs on this machine, needs root), kind, or current (your own). The default is
+# local. The demo prefers kind where kind and Docker are installed, because it needn't be built first.
 ifeq ($(origin CLUSTER), undefined)
 CLUSTER := local
 demo demo-down: CLUSTER = $(shell command -v kind >/dev/null && docker info >/dev/null 2>&1 && echo kind || echo local)
@@ -45,8 +45,8 @@ sim-porcupine: ## Check simulated histories for linearizability with Porcupine. 
 	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
 
 sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
-	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own assertions: the
-	@# simulation must find each bug by what clients would notice.
+	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
+	@# assertions: the simulation must find each bug by what clients would notice.
 	@RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants" \
 		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
@@ -144,7 +144,8 @@ fuzz: ## Fuzz the parsers of untrusted input, each for MINUTES (1). ONLY=part of
 kind-check: build ## Test the demo on kind without Docker: builds kind and its node image, and cleans up afterwards.
 	@$(BIN)/local-kubernetes kind-check
 
-# The node as it is released, because without link-time optimization its crates can't inline each other's functions. Profiles need its symbols.
+# The node as it is released, because without link-time optimization its crates can't inline each other's functions.
+# Profiles need its symbols.
 BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
 BENCH_OPTIONS = --node $(RELEASE)/mizuya-node $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 

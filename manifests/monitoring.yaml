@@ -103,12 +103,12 @@ spec:
       for: 1m
       labels:
         severity: warning
-    - alert: MizuyaCopiesMissing
+    - alert: MizuyaUnderReplicated
       annotations:
         description: '{{ $value }} partitions of {{ $labels.namespace }}/{{ $labels.cache }} have too few in-sync copies. Another failure can lose their keys.'
-        runbook: docs/alerts.md#mizuyacopiesmissing
-        summary: Missing copies are not being rebuilt in time
-      expr: max by (namespace, cache) (mizuya_partitions_short_of_copies) > 0
+        runbook: docs/alerts.md#mizuyaunderreplicated
+        summary: Partitions stay under-replicated
+      expr: max by (namespace, cache) (mizuya_partitions_under_replicated) > 0
       for: 10m
       labels:
         severity: warning
@@ -2324,8 +2324,8 @@ data:
                 "type": "prometheus",
                 "uid": "${datasource}"
               },
-              "expr": "max(mizuya_partitions_short_of_copies{namespace=\"$namespace\",cache=\"$cache\"})",
-              "legendFormat": "missing copies",
+              "expr": "max(mizuya_partitions_under_replicated{namespace=\"$namespace\",cache=\"$cache\"})",
+              "legendFormat": "under-replicated",
               "range": true,
               "refId": "B"
             },

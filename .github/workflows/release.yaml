@@ -1,5 +1,6 @@
 # Tests, builds, signs and publishes a release for each tag such as v1.2.3. The jobs that compile and run code from
-# dependencies have no secrets and can't write. docs/internals/releases.md lists the repository settings that this needs.
+# dependencies have no secrets and can't write. docs/internals/releases.md lists the repository settings that this
+# needs.
 name: release
 on:
   push:

@@ -1,5 +1,5 @@
-# `GET user:7` reads the row from PostgreSQL when it misses, and a change of the row invalidates the key. docs/loads.md shows how
-# to create the database users and the three Secrets.
+# `GET user:7` reads the row from PostgreSQL when it misses, and a change of the row invalidates the key. docs/loads.md
+# shows how to create the database users and the three Secrets.
 apiVersion: cache.mizuya.dev/v1alpha1
 kind: CacheCluster
 metadata:

@@ -114,7 +114,7 @@ async fn pause_one(place: &Place, process: &Process, paused: u8, suspicion: Dura
 fn is_healthy(status: &StatusReply) -> bool {
     status.ready
         && status.members.iter().filter(|member| member.reachable).count() == usize::from(MEMBERS)
-        && status.partitions_short_of_copies == 0
+        && status.partitions_under_replicated == 0
         && status.partitions_moving == 0
 }
 

@@ -277,7 +277,7 @@ fn is_healthy(status: &StatusReply, members: u8) -> bool {
     status.ready
         && listed(status, members)
         && status.members.iter().all(|member| member.reachable && member.state() == MemberState::Active)
-        && status.partitions_short_of_copies == 0
+        && status.partitions_under_replicated == 0
         && status.partitions_moving == 0
 }
 

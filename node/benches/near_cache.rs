@@ -82,7 +82,7 @@ impl Cluster {
             status.ready
                 && status.members.len() == usize::from(MEMBERS)
                 && status.members.iter().all(|member| member.reachable && member.state() == MemberState::Active)
-                && status.partitions_short_of_copies == 0
+                && status.partitions_under_replicated == 0
         };
         for member in 1..=MEMBERS {
             place.until(member, "healthy", is_healthy).await;

@@ -5,8 +5,8 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 
-# Image for caches that don't set spec.image. The default is the image `node` next to the operator's. Set it if the tag above
-# has a digest, such as "0.1.0@sha256:…".
+# Image for caches that don't set spec.image. The default is the image `node` next to the operator's. Set it if the tag
+# above has a digest, such as "0.1.0@sha256:…".
 nodeImage: ""
 
 # Secrets with the registry's password, for the operator: [{name: my-registry}]. Caches have spec.imagePullSecrets.
@@ -16,7 +16,8 @@ imagePullSecrets: []
 watchNamespace: ""
 
 crds:
-  # Install and upgrade the CustomResourceDefinition. Helm never deletes it, because all caches would be deleted with it.
+  # Install and upgrade the CustomResourceDefinition. Helm never deletes it, because all caches would be deleted with
+  # it.
   install: true
 
 # Of the operator. Caches have their own in the CacheCluster.
@@ -34,7 +35,8 @@ priorityClassName: ""
 monitoring:
   # Namespace of these objects, if Prometheus or Grafana watch only their own. The default is the release's namespace.
   namespace: ""
-  # Labels of these objects, by which Prometheus selects them. For kube-prometheus-stack: {release: NAME-OF-ITS-RELEASE}.
+  # Labels of these objects, by which Prometheus selects them. For kube-prometheus-stack:
+  # {release: NAME-OF-ITS-RELEASE}.
   labels: {}
   podMonitors:
     # Scrape the caches and the operator. Alerts and dashboard need the labels that these PodMonitors attach.
@@ -46,7 +48,8 @@ monitoring:
     labels: {}
     # Where your team reads docs/alerts.md. Each alert then has a `runbook_url` that points to its section.
     runbookUrl: ""
-    # Changes by alert name: {MizuyaHighLatency: {threshold: 0.005, for: 5m, severity: critical}, MizuyaHighCpu: {enabled: false}}
+    # Changes by alert name:
+    # {MizuyaHighLatency: {threshold: 0.005, for: 5m, severity: critical}, MizuyaHighCpu: {enabled: false}}
     overrides: {}
   dashboard:
     # A ConfigMap for Grafana's dashboard sidecar. With several releases, enable it in one.

@@ -209,7 +209,7 @@ impl<'a> FaultInjector<'a> {
             .by_polling(async || {
                 let is_rereplicated = |status: &StatusReply| {
                     let member = status.members.iter().find(|member| member.name.split('.').next() == Some(lost));
-                    status.partitions_short_of_copies + status.partitions_unavailable == 0
+                    status.partitions_under_replicated + status.partitions_unavailable == 0
                         && member.is_some_and(|member| member.state() == MemberState::Down && !member.has_vote)
                 };
                 Ok(self.cache.node_status(pod).await.ok().filter(is_rereplicated).map(drop))

@@ -3,11 +3,11 @@
 
 mod application;
 mod database;
-mod figures;
+mod statistics;
 
 use self::application::{Application, Strategy};
 use self::database::Database;
-use self::figures::Figures;
+use self::statistics::Statistics;
 use crate::testbed::cache::READY_LIMIT;
 use crate::testbed::{Cache, Kubernetes, Postgres};
 use anyhow::{Context, Result};
@@ -80,12 +80,12 @@ pub async fn show(options: &Options) -> Result<()> {
         let is_wanted = |strategy: &Strategy| options.only.split('|').any(|part| strategy.to_string().contains(part));
         for strategy in Strategy::ALL.into_iter().filter(is_wanted) {
             let application = Arc::new(Application { strategy, database: database.clone(), service });
-            let (mut figures, changes) = measure(&application, options).await?;
+            let (mut statistics, changes) = measure(&application, options).await?;
             println!("{strategy}: {:.0} changes a second", changes as f64 / options.duration.as_secs_f64());
             database.server.stop();
-            figures.outage = read_without_database(&application, options.outage).await?;
+            statistics.outage = read_without_database(&application, options.outage).await?;
             database.server.restart().await?;
-            all.push(figures);
+            all.push(statistics);
         }
         anyhow::Ok(all)
     };
@@ -93,18 +93,18 @@ pub async fn show(options: &Options) -> Result<()> {
     cache.clusters().delete(NAME, &kube::api::DeleteParams::default()).await?;
     kubernetes.kubectl(&["delete", "secret", NAME, READER_SECRET, "--namespace", NAMESPACE]).await?;
     let measured = measured?;
-    println!("\n{}", figures::table(&measured));
-    if let Some(comparison) = figures::comparison(&measured) {
+    println!("\n{}", statistics::table(&measured));
+    if let Some(comparison) = statistics::comparison(&measured) {
         println!("{comparison}");
     }
     if let Some(path) = &options.plot {
-        std::fs::write(path, figures::svg(&measured)).with_context(|| format!("can't write {}", path.display()))?;
+        std::fs::write(path, statistics::svg(&measured)).with_context(|| format!("can't write {}", path.display()))?;
     }
     Ok(())
 }
 
 /// Measures clients that read products while writers update them. Also returns the number of updates.
-async fn measure(application: &Arc<Application>, options: &Options) -> Result<(Figures, u64)> {
+async fn measure(application: &Arc<Application>, options: &Options) -> Result<(Statistics, u64)> {
     let duration = options.duration;
     let counted_from = Instant::now() + WARM_UP;
     let end = counted_from + duration;
@@ -112,7 +112,7 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(F
     for _ in 0..CLIENTS {
         let application = application.clone();
         clients.spawn(async move {
-            let mut figures = Figures::new(application.strategy);
+            let mut statistics = Statistics::new(application.strategy);
             let mut connection = application.connect().await?;
             while Instant::now() < end {
                 let begun = Instant::now();
@@ -120,12 +120,12 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(F
                 let version = application.read(&mut connection, product).await?;
                 if begun >= counted_from {
                     let is_stale = application.database.is_stale(product, version, begun);
-                    figures.add(begun.elapsed(), is_stale);
+                    statistics.add(begun.elapsed(), is_stale);
                 }
                 let pause = PAUSE.mul_f64(rand::rng().random_range(0.5..1.5));
                 sleep(pause).await;
             }
-            anyhow::Ok(figures)
+            anyhow::Ok(statistics)
         });
     }
     let writers = options.changes.div_ceil(CHANGES_PER_CONNECTION);
@@ -155,14 +155,14 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(F
     };
     let (changed, (queries, at_once)) = tokio::try_join!(changes, queries)?;
     let changed = changed.into_iter().sum();
-    let mut figures = Figures::new(application.strategy);
-    figures.queries = queries;
-    figures.at_once = at_once;
-    figures.duration = duration;
+    let mut statistics = Statistics::new(application.strategy);
+    statistics.queries = queries;
+    statistics.at_once = at_once;
+    statistics.duration = duration;
     while let Some(client) = clients.join_next().await {
-        figures.merge(client??);
+        statistics.merge(client??);
     }
-    Ok((figures, changed))
+    Ok((statistics, changed))
 }
 
 /// Runs the clients while the database is down. Returns the number of failed reads and of all reads.

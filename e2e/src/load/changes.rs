@@ -1,6 +1,6 @@
 //! Chooses which keys change, and how. The same seed gives the same choices.
 
-use super::ledger::{Change, Key, Millis};
+use super::ledger::{Key, KeyChange, Millis};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ impl ChangeGenerator {
     }
 
     /// Up to `size` changes of different keys, so that all of them can be sent before the first reply.
-    pub fn batch(&mut self, size: usize) -> Vec<(Key, Change)> {
+    pub fn batch(&mut self, size: usize) -> Vec<(Key, KeyChange)> {
         let mut chosen = BTreeSet::new();
         (0..size)
             .filter_map(|_| Some((self.key()).filter(|key| chosen.insert(*key))?).map(|key| (key, self.change())))
@@ -40,12 +40,12 @@ impl ChangeGenerator {
         (self.keys > 0).then(|| Key(self.first + self.random.random_range(0..self.keys)))
     }
 
-    fn change(&mut self) -> Change {
+    fn change(&mut self) -> KeyChange {
         match self.random.random_range(0..100) {
-            roll if roll < DELETES => Change::Delete,
-            roll if roll < DELETES + EXPIRING / 2 => Change::SetFor(SHORT_TTL),
-            roll if roll < DELETES + EXPIRING => Change::SetFor(LONG_TTL),
-            _ => Change::Set,
+            roll if roll < DELETES => KeyChange::Delete,
+            roll if roll < DELETES + EXPIRING / 2 => KeyChange::SetFor(SHORT_TTL),
+            roll if roll < DELETES + EXPIRING => KeyChange::SetFor(LONG_TTL),
+            _ => KeyChange::Set,
         }
     }
 }
@@ -58,11 +58,11 @@ mod tests {
     fn a_tenth_of_changes_are_deletes_and_a_tenth_expire() {
         let mut changes = ChangeGenerator::of_writer(0, 1, 1_000_000, 7);
         let batch = changes.batch(20_000);
-        let share = |wanted: fn(&Change) -> bool| {
+        let share = |wanted: fn(&KeyChange) -> bool| {
             batch.iter().filter(|(_, change)| wanted(change)).count() as f64 / batch.len() as f64
         };
-        assert!((share(|change| *change == Change::Delete) - 0.1).abs() < 0.01);
-        assert!((share(|change| matches!(change, Change::SetFor(_))) - 0.1).abs() < 0.01);
+        assert!((share(|change| *change == KeyChange::Delete) - 0.1).abs() < 0.01);
+        assert!((share(|change| matches!(change, KeyChange::SetFor(_))) - 0.1).abs() < 0.01);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::changes::ChangeGenerator;
 use super::connection::{Command, Connection, Reply, args};
-use super::ledger::{Change, Expectation, Key};
+use super::ledger::{Expectation, Key, KeyChange};
 use super::options::Retries;
 use super::progress::Progress;
 use anyhow::Result;
@@ -85,10 +85,10 @@ impl Client {
     }
 
     /// Records changes in the ledger and returns their commands.
-    fn write_commands(&self, batch: &[(Key, Change)]) -> Vec<(Purpose, Command)> {
+    fn write_commands(&self, batch: &[(Key, KeyChange)]) -> Vec<(Purpose, Command)> {
         let now = self.progress.now();
         let ledger = &mut self.progress.counts().ledger;
-        let command = |&(key, change): &(Key, Change)| {
+        let command = |&(key, change): &(Key, KeyChange)| {
             let number = ledger.send(key, change, now);
             (Purpose::Write(key), command(&ledger.name(key), change, || ledger.value(key, number)))
         };
@@ -188,10 +188,10 @@ fn failure(progress: &Progress, purpose: &Purpose, reply: &Reply) -> Option<Stri
     None
 }
 
-fn command(name: &str, change: Change, value: impl FnOnce() -> String) -> Command {
+fn command(name: &str, change: KeyChange, value: impl FnOnce() -> String) -> Command {
     match change {
-        Change::Set => args(["SET", name, &value()]),
-        Change::SetFor(ttl) => args(["SET", name, &value(), "PX", &ttl.0.to_string()]),
-        Change::Delete => args(["DEL", name]),
+        KeyChange::Set => args(["SET", name, &value()]),
+        KeyChange::SetFor(ttl) => args(["SET", name, &value(), "PX", &ttl.0.to_string()]),
+        KeyChange::Delete => args(["DEL", name]),
     }
 }

@@ -40,7 +40,7 @@ pub type Number = u64;
 
 /// A command's effect on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyChange {
     /// Writes a value that doesn't expire.
     Set,
     /// Writes a value that expires after this time.
@@ -53,7 +53,7 @@ pub enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sent {
     number: Number,
-    change: Change,
+    change: KeyChange,
     at: Millis,
     /// When the reply arrived.
     answered: Option<Millis>,
@@ -63,18 +63,18 @@ impl Sent {
     /// Whether the key may be absent after this change.
     fn may_be_absent(self, now: Millis) -> bool {
         match self.change {
-            Change::Set => false,
-            Change::SetFor(ttl) => now.plus(EXPIRY_SLACK) >= self.at.plus(ttl),
-            Change::Delete => true,
+            KeyChange::Set => false,
+            KeyChange::SetFor(ttl) => now.plus(EXPIRY_SLACK) >= self.at.plus(ttl),
+            KeyChange::Delete => true,
         }
     }
 
     /// Whether the key must be absent after this change.
     fn must_be_absent(self, now: Millis) -> bool {
         match (self.change, self.answered) {
-            (Change::SetFor(ttl), Some(answered)) => now > answered.plus(ttl).plus(EXPIRY_SLACK),
-            (Change::Set | Change::SetFor(_), _) => false,
-            (Change::Delete, _) => true,
+            (KeyChange::SetFor(ttl), Some(answered)) => now > answered.plus(ttl).plus(EXPIRY_SLACK),
+            (KeyChange::Set | KeyChange::SetFor(_), _) => false,
+            (KeyChange::Delete, _) => true,
         }
     }
 }
@@ -150,11 +150,11 @@ impl Ledger {
     ///
     /// # Panics
     /// If the key's last change has no result yet: the order of the two would be unknown.
-    pub fn send(&mut self, key: Key, change: Change, now: Millis) -> Number {
+    pub fn send(&mut self, key: Key, change: KeyChange, now: Millis) -> Number {
         let history = self.history_mut(key);
         assert!(history.pending.is_none(), "the last change of {key:?} has no result yet");
         history.newest += 1;
-        if change != Change::Set {
+        if change != KeyChange::Set {
             history.newest_removal = history.newest;
         }
         history.pending = Some(Sent { number: history.newest, change, at: now, answered: None });
@@ -286,9 +286,9 @@ impl fmt::Display for Millis {
 impl fmt::Display for Sent {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.change {
-            Change::Set => write!(to, "set {}", self.number)?,
-            Change::SetFor(ttl) => write!(to, "set {} for {ttl}", self.number)?,
-            Change::Delete => write!(to, "delete {}", self.number)?,
+            KeyChange::Set => write!(to, "set {}", self.number)?,
+            KeyChange::SetFor(ttl) => write!(to, "set {} for {ttl}", self.number)?,
+            KeyChange::Delete => write!(to, "delete {}", self.number)?,
         }
         write!(to, " sent at {}", self.at)?;
         match self.answered {
@@ -309,7 +309,7 @@ mod tests {
         Ledger::new("k", 2, 32)
     }
 
-    fn acknowledged(ledger: &mut Ledger, change: Change, at: u64) -> Number {
+    fn acknowledged(ledger: &mut Ledger, change: KeyChange, at: u64) -> Number {
         let number = ledger.send(KEY, change, Millis(at));
         ledger.acknowledge(KEY, Millis(at + 1));
         number
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn an_acknowledged_value_must_be_there() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
         assert_eq!(read(&mut ledger, Some(first), 10), None);
         assert_eq!(read(&mut ledger, None, 10), Some(Violation::Lost));
     }
@@ -339,8 +339,8 @@ mod tests {
     #[test]
     fn an_older_value_is_stale() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
-        let second = acknowledged(&mut ledger, Change::Set, 10);
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
+        let second = acknowledged(&mut ledger, KeyChange::Set, 10);
         assert_eq!(read(&mut ledger, Some(second), 20), None);
         assert_eq!(read(&mut ledger, Some(first), 20), Some(Violation::Stale));
     }
@@ -348,8 +348,8 @@ mod tests {
     #[test]
     fn a_deleted_key_must_not_come_back() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
-        acknowledged(&mut ledger, Change::Delete, 10);
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
+        acknowledged(&mut ledger, KeyChange::Delete, 10);
         assert_eq!(read(&mut ledger, None, 20), None);
         assert_eq!(read(&mut ledger, Some(first), 20), Some(Violation::CameBack));
     }
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn values_of_other_keys_and_damaged_values_are_wrong() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::Set, 0);
+        acknowledged(&mut ledger, KeyChange::Set, 0);
         for value in ["k1#1#bbbbbbbbbbbbbbbbbbbbbbbbbbbb", "k0#1#short", "", "k0#9#", "\u{fffd}"] {
             let expected = ledger.expect(KEY, Millis(10));
             assert_eq!(ledger.check(expected, Some(value.as_bytes()), Millis(11)), Some(Violation::Wrong), "{value}");
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn a_value_expires_neither_early_nor_late() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::SetFor(Millis(5_000)), 0);
+        let first = acknowledged(&mut ledger, KeyChange::SetFor(Millis(5_000)), 0);
         assert_eq!(read(&mut ledger, Some(first), 3_000), None);
         assert_eq!(read(&mut ledger, None, 3_000), Some(Violation::Lost));
         assert_eq!(read(&mut ledger, None, 4_999), None);
@@ -379,16 +379,16 @@ mod tests {
     #[test]
     fn a_value_with_a_long_ttl_must_not_be_lost() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::SetFor(HOUR), 0);
+        acknowledged(&mut ledger, KeyChange::SetFor(HOUR), 0);
         assert_eq!(read(&mut ledger, None, 60_000), Some(Violation::Lost));
     }
 
     #[test]
     fn a_read_during_a_change_may_find_the_old_or_the_new_value() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
         let expected = ledger.expect(KEY, Millis(10));
-        let second = ledger.send(KEY, Change::Set, Millis(11));
+        let second = ledger.send(KEY, KeyChange::Set, Millis(11));
         for number in [first, second] {
             let value = ledger.value(KEY, number);
             assert_eq!(ledger.check(expected, Some(value.as_bytes()), Millis(12)), None);
@@ -399,10 +399,10 @@ mod tests {
     #[test]
     fn a_read_during_a_delete_may_find_nothing() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::Set, 0);
+        acknowledged(&mut ledger, KeyChange::Set, 0);
         let expected = ledger.expect(KEY, Millis(10));
-        acknowledged(&mut ledger, Change::Delete, 11);
-        acknowledged(&mut ledger, Change::Set, 13);
+        acknowledged(&mut ledger, KeyChange::Delete, 11);
+        acknowledged(&mut ledger, KeyChange::Set, 13);
         assert_eq!(ledger.check(expected, None, Millis(20)), None);
         assert_eq!(read(&mut ledger, None, 30), Some(Violation::Lost));
     }
@@ -410,13 +410,13 @@ mod tests {
     #[test]
     fn an_unanswered_change_may_take_effect_or_not_at_any_time() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
-        let open = ledger.send(KEY, Change::Set, Millis(10));
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
+        let open = ledger.send(KEY, KeyChange::Set, Millis(10));
         ledger.give_up(KEY);
         assert_eq!(read(&mut ledger, Some(first), 20), None);
         assert_eq!(read(&mut ledger, Some(open), 20), None);
         assert_eq!(read(&mut ledger, None, 20), Some(Violation::Lost));
-        let third = acknowledged(&mut ledger, Change::Set, 30);
+        let third = acknowledged(&mut ledger, KeyChange::Set, 30);
         assert_eq!(read(&mut ledger, Some(third), 40), None);
         assert_eq!(read(&mut ledger, Some(open), 40), None);
     }
@@ -424,18 +424,18 @@ mod tests {
     #[test]
     fn an_unanswered_change_excuses_no_other_old_value() {
         let mut ledger = ledger();
-        let first = acknowledged(&mut ledger, Change::Set, 0);
-        ledger.send(KEY, Change::Set, Millis(10));
+        let first = acknowledged(&mut ledger, KeyChange::Set, 0);
+        ledger.send(KEY, KeyChange::Set, Millis(10));
         ledger.give_up(KEY);
-        acknowledged(&mut ledger, Change::Set, 30);
+        acknowledged(&mut ledger, KeyChange::Set, 30);
         assert_eq!(read(&mut ledger, Some(first), 40), Some(Violation::Stale));
     }
 
     #[test]
     fn a_key_may_be_absent_after_an_unanswered_delete() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::Set, 0);
-        ledger.send(KEY, Change::Delete, Millis(10));
+        acknowledged(&mut ledger, KeyChange::Set, 0);
+        ledger.send(KEY, KeyChange::Delete, Millis(10));
         ledger.give_up(KEY);
         assert_eq!(read(&mut ledger, None, 20), None);
     }
@@ -443,19 +443,19 @@ mod tests {
     #[test]
     fn a_retried_change_is_acknowledged_and_may_take_effect_again() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::Set, 0);
-        let retried = ledger.send(KEY, Change::Set, Millis(10));
+        acknowledged(&mut ledger, KeyChange::Set, 0);
+        let retried = ledger.send(KEY, KeyChange::Set, Millis(10));
         ledger.retry(KEY);
         ledger.acknowledge(KEY, Millis(12));
         assert_eq!(read(&mut ledger, None, 20), Some(Violation::Lost));
-        acknowledged(&mut ledger, Change::Set, 30);
+        acknowledged(&mut ledger, KeyChange::Set, 30);
         assert_eq!(read(&mut ledger, Some(retried), 40), None);
     }
 
     #[test]
     fn a_key_counts_only_its_first_violation() {
         let mut ledger = ledger();
-        acknowledged(&mut ledger, Change::Set, 0);
+        acknowledged(&mut ledger, KeyChange::Set, 0);
         read(&mut ledger, None, 10);
         read(&mut ledger, None, 20);
         assert_eq!((ledger.count(Violation::Lost), ledger.count(Violation::Stale)), (1, 0));

@@ -45,7 +45,7 @@ const NORMAL: [(&str, &str); 12] = [
 /// The alerts that can be evaluated from a single scrape of a pod.
 const CHECKED_ALERTS: [&str; 7] = [
     "MizuyaPartitionsUnavailable",
-    "MizuyaCopiesMissing",
+    "MizuyaUnderReplicated",
     "MizuyaDataLost",
     "MizuyaProblemReported",
     "MizuyaMemoryPressure",
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn the_alerts_of_the_documentation_fire_when_they_should() {
         let alerts = alerts().unwrap();
-        let well = "mizuya_partitions_unavailable 0\nmizuya_partitions_short_of_copies 0\nmizuya_lost_partitions_total 0\n\
+        let well = "mizuya_partitions_unavailable 0\nmizuya_partitions_under_replicated 0\nmizuya_lost_partitions_total 0\n\
                     mizuya_memory_budget_bytes 9\nmizuya_max_bytes 9\nmizuya_delayed_fills_total 0\nmizuya_invalidation_delay_seconds 5\n";
         assert_eq!(fired(&alerts, well).count(), 0);
         let ill = well
@@ -246,7 +246,7 @@ mod tests {
         let names: Vec<String> = fired(&alerts, &ill).map(|(name, _)| name).collect();
         let expected = [
             "mizuya_partitions_unavailable",
-            "mizuya_partitions_short_of_copies",
+            "mizuya_partitions_under_replicated",
             "mizuya_lost_partitions_total",
             "PeerUnresolved",
             "mizuya_memory_budget_bytes",

@@ -27,7 +27,7 @@ const HEALTHY: [(&str, &str); 34] = [
     (r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x100"),
     // A node that has just started hasn't reached any peer yet.
     (r#"mizuya_partitions_unavailable{pod="1",CACHE}"#, "0x69 256x30"),
-    ("mizuya_partitions_short_of_copies{CACHE}", "0x69 9x5 0x30"),
+    ("mizuya_partitions_under_replicated{CACHE}", "0x69 9x5 0x30"),
     ("mizuya_lost_partitions_total{CACHE}", "2x69 0x30"),
     ("mizuya_client_commands_total{CACHE}", "0+6000x100"),
     (r#"mizuya_error_replies_total{code="UNAVAILABLE",CACHE}"#, "0x69 500x30"),
@@ -62,7 +62,7 @@ const FAULTS: [(&str, &str, &str); 22] = [
     ("MizuyaCommandsFailing", r#"mizuya_error_replies_total{code="UNAVAILABLE",CACHE}"#, "0x60 0+100x40"),
     ("MizuyaProtectedKeysEvicted", "mizuya_protected_evictions_total{CACHE}", "5x60 5+1x40"),
     ("MizuyaDataLost", "mizuya_lost_partitions_total{CACHE}", "2x60 3x40"),
-    ("MizuyaCopiesMissing", "mizuya_partitions_short_of_copies{CACHE}", "0x60 9x40"),
+    ("MizuyaUnderReplicated", "mizuya_partitions_under_replicated{CACHE}", "0x60 9x40"),
     ("MizuyaMemberDown", r#"mizuya_members{state="down",CACHE}"#, "0x60 1x40"),
     ("MizuyaPodDown", r#"up{job="mizuya",pod="1",CACHE}"#, "1x60 0x40"),
     ("MizuyaProblemReported", r#"mizuya_problems{code="PeerUnresolved",CACHE}"#, "_x60 1x40"),

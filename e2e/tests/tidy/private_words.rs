@@ -1,4 +1,4 @@
-//! Documents, comments and strings use the field's standard terms, as listed in `docs/glossary.md`.
+//! Documents, comments, strings and names use the field's standard terms, as listed in `docs/glossary.md`.
 
 /// This file has to spell out the words that it refuses.
 pub const THIS_FILE: &str = "e2e/tests/tidy/private_words.rs";
@@ -24,16 +24,17 @@ const REFUSED: &[(&str, &str)] = &[
     ("was ended", "was aborted, or timed out"),
 ];
 
-/// Finds refused words, ignoring case. A phrase may continue on the next line of a comment or string.
+/// Finds refused words, ignoring case, also in `snake_case` names. A phrase may continue on the next line of a comment
+/// or string.
 pub fn refused(text: &str) -> Vec<String> {
     let words = text.split_whitespace().filter(|word| !matches!(*word, "//" | "///" | "//!" | "\\"));
-    let text = words.collect::<Vec<_>>().join(" ").to_lowercase();
+    let text = words.collect::<Vec<_>>().join(" ").replace('_', " ").to_lowercase();
     let found = REFUSED.iter().filter(|(phrase, _)| contains_whole_words(&text, phrase));
     found.map(|(phrase, term)| format!("instead of '{phrase}', write: {term}")).collect()
 }
 
 fn contains_whole_words(text: &str, phrase: &str) -> bool {
-    let is_in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let is_in_word = char::is_alphanumeric;
     text.match_indices(phrase)
         .any(|(start, _)| !text[..start].ends_with(is_in_word) && !text[start + phrase.len()..].starts_with(is_in_word))
 }
@@ -42,5 +43,6 @@ fn contains_whole_words(text: &str, phrase: &str) -> bool {
 fn it_finds_whole_words_and_phrases_across_lines() {
     assert_eq!(refused("// Detour: one more hop."), ["instead of 'detour', write: relay"]);
     assert_eq!(refused("/// Slower than 99 of\n/// 100 reads."), ["instead of '99 of 100', write: p99"]);
-    assert_eq!(refused("The arrival of 99 of 1000 keys in `rival_name`."), Vec::<String>::new());
+    assert_eq!(refused("status.short_of_copies"), ["instead of 'short of copies', write: under-replicated"]);
+    assert_eq!(refused("The arrival of 99 of 1000 keys."), Vec::<String>::new());
 }

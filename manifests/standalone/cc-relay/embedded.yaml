@@ -1,4 +1,5 @@
-# A member with default settings. Its peers name the client port instead of 3322, a common mistake that the log points out.
+# A member with default settings. Its peers name the client port instead of 3322, a common mistake that the log points
+# out.
 cache:
   mode: ha
   olric:

@@ -202,7 +202,7 @@ impl ClusterView<'_> {
         reply.members = topology.members.iter().map(|member| self.summary(member)).collect();
         reply.copy_sets = copy_sets(topology);
         reply.voters_reachable = self.topology.voters().filter(|voter| self.is_reachable(voter)).count() as u32;
-        reply.partitions_short_of_copies = count(&|each| topology.is_short(each));
+        reply.partitions_under_replicated = count(&|each| topology.is_under_replicated(each));
         reply.partitions_unavailable = count(&|each| !self.is_served(each));
         reply.partitions_moving = count(&|each| each.copies.iter().any(|copy| !copy.in_sync()));
         let last_heard = |name: &MemberName| {

@@ -292,7 +292,7 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let a = net.nodes[0].1.clone();
     let c = net.nodes[2].1.clone();
-    let short = |net: &Net| net.nodes[1].0.reports().status(net.clock).partitions_short_of_copies;
+    let short = |net: &Net| net.nodes[1].0.reports().status(net.clock).partitions_under_replicated;
     net.until("whole", |net| short(net) == 0);
     // The last member still reaches the first, so it is not down, but its replicas of the first member's partitions
     // receive nothing.

@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
         let marked =
             self.loads.marks.as_mut().zip(self.received).and_then(|(marks, received)| marks.take_arrived(received));
         if marked.is_some() || !self.waiting.is_empty() || is_due(self.looked) {
-            let view = self.observer.look().await?;
+            let view = self.observer.observe().await?;
             self.looked = Some(Instant::now());
             self.retry_interval = LONGEST_RETRY_INTERVAL.min(self.retry_interval * 2);
             while let Some(batch) = self.waiting.next_batch(&view) {

@@ -127,7 +127,7 @@ impl Observer {
     }
 
     /// Queries the current snapshot, and whether commits wait for this stream.
-    pub(crate) async fn look(&mut self) -> Result<View> {
+    pub(crate) async fn observe(&mut self) -> Result<View> {
         const QUERY: &str = "SELECT pg_current_snapshot(), current_setting('synchronous_standby_names')";
         let found = timeout(QUERY_TIMEOUT, rows(&mut self.session, QUERY)).await;
         let row = found.context("timed out querying which transactions are visible")??.pop().unwrap_or_default();

@@ -403,8 +403,13 @@ fn cluster(registry: &mut Registry, status: &StatusReply) {
     gauge(registry, "member_quorum", "Voters that must be reachable", u64::from(status.member_quorum));
     gauge(registry, "voters_reachable", "Voters reachable from this node", u64::from(status.voters_reachable));
     gauge(registry, "partitions", "Partitions of the cluster", u64::from(status.partitions));
-    let short = u64::from(status.partitions_short_of_copies);
-    gauge(registry, "partitions_short_of_copies", "Partitions with fewer in-sync copies than wanted", short);
+    let under_replicated = u64::from(status.partitions_under_replicated);
+    gauge(
+        registry,
+        "partitions_under_replicated",
+        "Partitions with fewer in-sync copies than wanted",
+        under_replicated,
+    );
     let unavailable = u64::from(status.partitions_unavailable);
     gauge(
         registry,

@@ -41,7 +41,7 @@ struct ClientPort {
 }
 
 /// The results of one check of a peer.
-struct Findings {
+struct PeerCheckResult {
     peer: MemberName,
     problems: Vec<Problem>,
     /// `None` if the client port was not checked this time.
@@ -62,10 +62,11 @@ pub(crate) async fn run(engine: Arc<Engine>) {
             let check = PeerCheck { engine: &engine, name, port, now: clock.now };
             check.run(last)
         });
-        let findings: Vec<Findings> = stream::iter(checks).buffer_unordered(MAX_CONCURRENT_CHECKS).collect().await;
+        let results: Vec<PeerCheckResult> =
+            stream::iter(checks).buffer_unordered(MAX_CONCURRENT_CHECKS).collect().await;
         let mut problems = engine.node().reports().misdirected_peers();
         problems.extend(engine.node().reports().stalled_copies(clock));
-        for Findings { peer, problems: found, client_port } in findings {
+        for PeerCheckResult { peer, problems: found, client_port } in results {
             problems.extend(found);
             client_ports.extend(client_port.map(|checked| (peer, checked)));
         }
@@ -83,38 +84,38 @@ struct PeerCheck<'a> {
 }
 
 impl PeerCheck<'_> {
-    async fn run(self, last: Option<ClientPort>) -> Findings {
-        let mut findings = Findings { peer: self.name.clone(), problems: Vec::new(), client_port: None };
-        let Some(link) = self.engine.links().get(&self.name) else { return findings };
+    async fn run(self, last: Option<ClientPort>) -> PeerCheckResult {
+        let mut result = PeerCheckResult { peer: self.name.clone(), problems: Vec::new(), client_port: None };
+        let Some(link) = self.engine.links().get(&self.name) else { return result };
         let state = link.state();
         let is_down = state.down_since.is_some_and(|since| since + GRACE <= self.now);
         if self.is_restarting() || (state.up_since.is_none() && !is_down) {
-            findings.client_port = Some(ClientPort { checked: self.now, problem: None });
-            return findings;
+            result.client_port = Some(ClientPort { checked: self.now, problem: None });
+            return result;
         }
-        findings.problems.extend(self.other_name(&state));
+        result.problems.extend(self.other_name(&state));
         let addresses = match resolve(self.name.as_str(), self.port).await {
             Ok(addresses) => addresses,
             Err(error) => {
-                findings.client_port = Some(ClientPort { checked: self.now, problem: None });
+                result.client_port = Some(ClientPort { checked: self.now, problem: None });
                 // A new pod gets its name only when it runs.
                 if state.down_since.is_none_or(|since| since + GRACE * 2 <= self.now) {
-                    findings.problems.push(unresolved(self.engine.settings(), &self.name, self.port, &error));
+                    result.problems.push(unresolved(self.engine.settings(), &self.name, self.port, &error));
                 }
-                return findings;
+                return result;
             }
         };
-        findings.problems.extend(self.silent_over_udp());
+        result.problems.extend(self.silent_over_udp());
         if is_down {
-            findings.problems.push(self.check_peer_port(&addresses, &state).await);
+            result.problems.push(self.check_peer_port(&addresses, &state).await);
         }
         let is_due =
             last.is_none_or(|last| last.problem.is_some() || last.checked + CHECK_CLIENT_PORT_EVERY <= self.now);
         if is_due || is_down {
             let problem = self.check_client_port(&addresses).await;
-            findings.client_port = Some(ClientPort { checked: self.now, problem });
+            result.client_port = Some(ClientPort { checked: self.now, problem });
         }
-        findings
+        result
     }
 
     /// Whether the peer has left for a planned restart, and so is expected to be unreachable.

@@ -46,7 +46,7 @@ async fn endless_scripts_under_a_cpu_limit_cost_no_node_its_membership() {
     let is_whole = |status: &StatusReply| {
         status.ready
             && generations(status).len() == 3
-            && status.partitions_short_of_copies + status.partitions_unavailable + status.partitions_moving == 0
+            && status.partitions_under_replicated + status.partitions_unavailable + status.partitions_moving == 0
     };
     place.until(2, "whole", is_whole).await;
     place.until(3, "whole", is_whole).await;

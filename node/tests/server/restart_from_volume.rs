@@ -34,7 +34,7 @@ async fn three_members_that_all_stopped_have_their_data_again() {
             let whole = |status: &mizuya_wire::admin::StatusReply| {
                 status.ready
                     && status.members.len() == 3
-                    && status.partitions_short_of_copies + status.partitions_unavailable == 0
+                    && status.partitions_under_replicated + status.partitions_unavailable == 0
             };
             member.until_within(LIMIT * 3, "whole", whole).await;
         }

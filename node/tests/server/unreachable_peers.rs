@@ -110,7 +110,7 @@ async fn a_member_with_wrong_peer_ports_reports_them_even_if_the_others_reach_it
         let message = members[2].until_problem("PeerPortIsClientPort", &place.name(peer)).await;
         assert!(message.contains("names the client port 3320; peers are reached on 3322"), "{message}");
     }
-    members[0].until("all copies in sync", |status| status.partitions_short_of_copies == 0).await;
+    members[0].until("all copies in sync", |status| status.partitions_under_replicated == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,12 +118,12 @@ async fn a_member_that_restarts_with_wrong_peer_ports_gets_its_copies_back() {
     support::log();
     let place = Place::new();
     let mut members = place.cluster(3).await;
-    members[0].until("all copies in sync", |status| status.partitions_short_of_copies == 0).await;
+    members[0].until("all copies in sync", |status| status.partitions_under_replicated == 0).await;
     shutdown::leave(members[2].server.take().unwrap(), Duration::ZERO).await;
     let mut settings = place.settings(3, 3);
     settings.peers = (1..=3).map(|peer| format!("{}:3320", place.name(peer))).collect();
     let back = place.start(settings).await;
     back.until("ready", |status| status.ready && status.members.len() == 3).await;
-    members[0].until("all copies in sync", |status| status.partitions_short_of_copies == 0).await;
+    members[0].until("all copies in sync", |status| status.partitions_under_replicated == 0).await;
     back.until_problem("PeerPortIsClientPort", &place.name(1)).await;
 }

@@ -99,7 +99,7 @@ impl Nodes {
         self.until(member, "whole", |status| {
             status.ready
                 && status.members.iter().filter(|member| member.state == active).count() == running
-                && status.partitions_short_of_copies + status.partitions_unavailable == 0
+                && status.partitions_under_replicated + status.partitions_unavailable == 0
         })
         .await;
     }
@@ -112,7 +112,7 @@ impl Nodes {
     pub async fn voted_out(&self, lost: u8) {
         let name = self.place.name(lost);
         self.until(1, "without it", |status| {
-            status.partitions_short_of_copies == 0
+            status.partitions_under_replicated == 0
                 && status.members.iter().any(|member| member.name == name && !member.has_vote)
         })
         .await;

@@ -46,8 +46,8 @@ pub enum Reason {
     ChangingVolumes,
     /// A node is not ready or up to date yet.
     WaitingForNodes,
-    /// Some partitions have too few copies, which are being rebuilt.
-    CopiesMissing,
+    /// Some partitions have fewer in-sync copies than the replication factor. The missing copies are being rebuilt.
+    UnderReplicated,
     /// A change is pending because `spec.paused` is set.
     Paused,
     /// A call to Kubernetes or a node failed, and is retried.

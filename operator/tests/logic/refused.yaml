@@ -1,5 +1,5 @@
-# CacheClusters that the API server refuses. `refused` is a part of its error message. If `before` is given, the object exists
-# with that spec, and `spec` is the change that is refused.
+# CacheClusters that the API server refuses. `refused` is a part of its error message. If `before` is given, the object
+# exists with that spec, and `spec` is the change that is refused.
 - name: negative-replicas
   spec: {replicas: -3}
   refused: 'replicas must be at least 0'

@@ -37,7 +37,7 @@ impl Method {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Change {
+pub(super) enum ElementChange {
     Add(Element),
     Remove(Element),
 }
@@ -67,22 +67,22 @@ impl Group {
     }
 
     /// The element of the change is in doubt until the change is acknowledged.
-    pub(super) fn next_change(&mut self) -> Change {
+    pub(super) fn next_change(&mut self) -> ElementChange {
         if self.present.len() >= self.size
             && let Some(oldest) = self.present.pop_front()
         {
             self.in_doubt.insert(oldest);
-            return Change::Remove(oldest);
+            return ElementChange::Remove(oldest);
         }
         self.newest += 1;
         self.in_doubt.insert(self.newest);
-        Change::Add(self.newest)
+        ElementChange::Add(self.newest)
     }
 
-    pub(super) fn acknowledge(&mut self, change: Change) {
-        let (Change::Add(element) | Change::Remove(element)) = change;
+    pub(super) fn acknowledge(&mut self, change: ElementChange) {
+        let (ElementChange::Add(element) | ElementChange::Remove(element)) = change;
         self.in_doubt.remove(&element);
-        if matches!(change, Change::Add(_)) {
+        if matches!(change, ElementChange::Add(_)) {
             self.present.push_back(element);
         }
     }
@@ -91,17 +91,17 @@ impl Group {
         self.in_doubt.len()
     }
 
-    pub(super) fn commands(&self, change: Change) -> Vec<Command> {
+    pub(super) fn commands(&self, change: ElementChange) -> Vec<Command> {
         let [hash, set, sorted, counter] = &self.keys;
-        let (Change::Add(element) | Change::Remove(element)) = change;
+        let (ElementChange::Add(element) | ElementChange::Remove(element)) = change;
         let text = &element.to_string();
         let (script, count, commands) = match change {
-            Change::Add(_) => (
+            ElementChange::Add(_) => (
                 ADD,
                 "INCR",
                 vec![args(["HSET", hash, text, text]), args(["SADD", set, text]), args(["ZADD", sorted, text, text])],
             ),
-            Change::Remove(_) => (
+            ElementChange::Remove(_) => (
                 REMOVE,
                 "DECR",
                 vec![args(["HDEL", hash, text]), args(["SREM", set, text]), args(["ZREM", sorted, text])],

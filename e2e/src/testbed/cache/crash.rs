@@ -99,7 +99,7 @@ impl Cache {
             let is_complete = statuses.iter().all(|status| {
                 status.ready
                     && status.members.len() == pods
-                    && status.partitions_short_of_copies + status.partitions_unavailable == 0
+                    && status.partitions_under_replicated + status.partitions_unavailable == 0
             });
             Ok((is_complete && statuses.len() == pods).then_some(()))
         };

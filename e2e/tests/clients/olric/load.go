@@ -19,8 +19,8 @@ const (
 	pause = 2 * time.Millisecond
 )
 
-// Runs workers until the file is gone. The program ends with the first error, and with the first read that doesn't return the
-// last write.
+// Runs workers until the file is gone. The program ends with the first error, and with the first read that doesn't
+// return the last write.
 func runLoad(client *olric.ClusterClient, file string) {
 	dm := must(client.NewDMap("load"))
 	var steps, locks atomic.Int64

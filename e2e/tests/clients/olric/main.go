@@ -1,5 +1,5 @@
-// A program that uses only Olric's ClusterClient, as cc-relay does. It never calls olric.New, which would fill the client's
-// table of errors, and so hide replies that other programs can't interpret.
+// A program that uses only Olric's ClusterClient, as cc-relay does. It never calls olric.New, which would fill the
+// client's table of errors, and so hide replies that other programs can't interpret.
 //
 //	olric-client -address HOST:PORT [-connect-to HOST:PORT] [-load-while FILE]
 package main

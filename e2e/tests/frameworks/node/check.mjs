@@ -16,7 +16,8 @@ export async function check(name, run) {
   try {
     await run().catch((error) => {
       if (closedConnections === closedBefore) throw error;
-      // node-redis doesn't repeat a command that it sent before it noticed the end of the connection. Applications have to.
+      // node-redis doesn't repeat a command that it sent before it noticed the end of the connection. Applications have
+      // to.
       counts.repeated++;
       return run();
     });

@@ -1,4 +1,5 @@
-// Gives the page's modules readings that real nodes produce only by chance. Runs in the page, and returns the failed cases.
+// Gives the page's modules readings that real nodes produce only by chance. Runs in the page, and returns the failed
+// cases.
 
 const { RateWindow } = await import("./_page/rates.js");
 const { healthVerdict } = await import("./_page/health.js");
@@ -47,8 +48,8 @@ const away = member("d", { state: "away", reachable: false });
 expect("not ready", health({ ready: false, notReadyBecause: "no quorum" }), "This node is not ready");
 expect("unavailable", health({ partitionsUnavailable: 1 }), "Some keys are unavailable");
 expect("a problem", health({ problems: [{ code: "VolumeFailed" }] }), "Needs attention");
-expect("missing copies", health({ partitionsShortOfCopies: 1, partitionsMoving: 1 }), "Degraded");
-expect("a planned restart", health({ members: [...three(), away], partitionsShortOfCopies: 9 }), "Rebalancing");
+expect("under-replicated", health({ partitionsUnderReplicated: 1, partitionsMoving: 1 }), "Degraded");
+expect("a planned restart", health({ members: [...three(), away], partitionsUnderReplicated: 9 }), "Rebalancing");
 
 /** `misses` are of 1,000 reads, with 2, 3, 6 and 12 nodes. */
 function size(misses, { members = three({ bytes: 99 }), variance = 0, ageMs = 0 } = {}) {

@@ -313,7 +313,7 @@ fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_b
 }
 
 #[test]
-fn a_copy_that_may_be_promoted_is_not_emptied_to_be_built_anew() {
+fn a_copy_that_may_be_promoted_is_not_emptied_to_be_rebuilt() {
     for (mark, kept) in [(SyncState::Eligible, true), (SyncState::Building, false)] {
         let mut primary = primary();
         commit(&mut primary, (0..100).map(|key| put(key, &[1; 400])));

@@ -38,12 +38,12 @@ impl Net {
     }
 
     fn is_whole(&self) -> bool {
-        self.nodes.iter().all(|(node, ..)| node.reports().status(self.clock).partitions_short_of_copies == 0)
+        self.nodes.iter().all(|(node, ..)| node.reports().status(self.clock).partitions_under_replicated == 0)
     }
 }
 
 #[test]
-fn a_copy_that_differs_is_found_in_the_background_told_once_and_built_anew() {
+fn a_copy_that_differs_is_found_in_the_background_reported_once_and_rebuilt() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let partition = net.held_by(0, 1);
     assert_eq!(net.set(0, partition), Reply::OK);

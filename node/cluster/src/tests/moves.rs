@@ -31,7 +31,7 @@ fn existing_entries_go_after_live_changes_and_commands_in_each_frame() {
     let mut effects = Effects::default();
     let b = net.nodes[1].1.clone();
     while net.nodes[1].0.routing().me.is_none()
-        || net.nodes[0].0.reports().status(net.clock).partitions_short_of_copies > 0
+        || net.nodes[0].0.reports().status(net.clock).partitions_under_replicated > 0
     {
         net.clock.now = net.clock.now + Duration::from_millis(20);
         net.nodes.iter().for_each(|(node, ..)| node.tick(net.clock, 1, &mut effects));

@@ -218,7 +218,7 @@ impl Topology {
     }
 
     /// Whether a partition has fewer in-sync copies than it can have.
-    pub fn is_short(&self, assignment: &Assignment) -> bool {
+    pub fn is_under_replicated(&self, assignment: &Assignment) -> bool {
         self.running(assignment).count() < self.copies_possible(assignment)
     }
 
@@ -226,7 +226,7 @@ impl Topology {
     /// waiting to drop its copy.
     pub fn is_urgent(&self, assignment: &Assignment) -> bool {
         let leaves = |copy: &Copy| self.member(copy.member).is_some_and(|m| matches!(m.state, MemberState::Leaving(_)));
-        self.is_short(assignment) || assignment.copies.iter().any(leaves)
+        self.is_under_replicated(assignment) || assignment.copies.iter().any(leaves)
     }
 
     pub fn holdings(&self, id: MemberId) -> Holdings {

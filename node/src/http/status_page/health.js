@@ -11,7 +11,7 @@ export function healthVerdict(stats) {
   const verdict = (level, title, ...clauses) => ({ level, title, detail: clauses.filter(Boolean).map(sentence).join(" ") });
   const lost = stats.members.filter(isLost);
   const lostClause = lost.length > 0 && `${subject(stats, lost)} unreachable`;
-  const shortClause = stats.partitionsShortOfCopies > 0 && `copies of ${counted(stats.partitionsShortOfCopies, "partition")} are missing`;
+  const underReplicatedClause = stats.partitionsUnderReplicated > 0 && `copies of ${counted(stats.partitionsUnderReplicated, "partition")} are missing`;
   const unavailableClause = stats.partitionsUnavailable > 0 && `no node serves ${counted(stats.partitionsUnavailable, "partition")}`;
   const movingClause = stats.partitionsMoving > 0 && `${counted(stats.partitionsMoving, "partition")} left to move`;
   const changing = stats.members.filter((member) => ["joining", "leaving", "away"].includes(member.state));
@@ -22,13 +22,13 @@ export function healthVerdict(stats) {
 
   if (!stats.ready) return verdict("critical", "This node is not ready", stats.notReadyBecause, lostClause);
   if (unavailableClause) return verdict("critical", "Some keys are unavailable", unavailableClause, lostClause);
-  if (lostClause) return verdict("warning", "Degraded", lostClause, shortClause, "all partitions are served");
+  if (lostClause) return verdict("warning", "Degraded", lostClause, underReplicatedClause, "all partitions are served");
   if (stats.problems.length > 0) {
-    return verdict("warning", "Needs attention", `this node reports ${counted(stats.problems.length, "problem")}`, shortClause);
+    return verdict("warning", "Needs attention", `this node reports ${counted(stats.problems.length, "problem")}`, underReplicatedClause);
   }
   // During a planned change, missing copies are expected.
-  if (shortClause && changing.length === 0) return verdict("warning", "Degraded", shortClause, "all partitions are served");
-  if (changing.length > 0 || movingClause) return verdict("busy", "Rebalancing", ...changeClauses, movingClause, shortClause);
+  if (underReplicatedClause && changing.length === 0) return verdict("warning", "Degraded", underReplicatedClause, "all partitions are served");
+  if (changing.length > 0 || movingClause) return verdict("busy", "Rebalancing", ...changeClauses, movingClause, underReplicatedClause);
   return verdict("good", "Healthy", contents(stats));
 }
 

@@ -1,4 +1,5 @@
-// Polls `_stats`. rates.js, health.js and sizing.js compute without touching the page; view.js and charts.js show the results.
+// Polls `_stats`. rates.js, health.js and sizing.js compute without touching the page; view.js and charts.js show the
+// results.
 
 import { timeOfDay } from "./format.js";
 import { RateWindow } from "./rates.js";

@@ -1,5 +1,5 @@
-// Answers "is the cache large enough?" by the rules and in the words of operator/src/logic/autoscale. A node doesn't know
-// `spec.sizing` and `spec.autoscaling`, so these are the operator's defaults. Change both places together.
+// Answers "is the cache large enough?" by the rules and in the words of operator/src/logic/autoscale. A node doesn't
+// know `spec.sizing` and `spec.autoscaling`, so these are the operator's defaults. Change both places together.
 
 import { counted, percent, sentence } from "./format.js";
 import { isReporting, sum } from "./rates.js";

@@ -78,7 +78,9 @@ function showMetrics(stats, rates, unixMs) {
   });
 }
 
-/** Draws a strip for each member, with a column for each partition. Partitions with the same owners are side by side. */
+/**
+ * Draws a strip for each member, with a column for each partition. Partitions with the same owners are side by side.
+ */
 function showPartitions(stats, members, shorten) {
   const { partitions } = stats.topology;
   const held = new Map(members.map((member) => [member.name, { primary: [], replica: [], syncing: [] }]));
@@ -90,7 +92,7 @@ function showPartitions(stats, members, shorten) {
   }
   const exceptions = [
     stats.partitionsUnavailable > 0 && `${stats.partitionsUnavailable} unavailable`,
-    stats.partitionsShortOfCopies > 0 && `${stats.partitionsShortOfCopies} under-replicated`,
+    stats.partitionsUnderReplicated > 0 && `${stats.partitionsUnderReplicated} under-replicated`,
     stats.partitionsMoving > 0 && `${stats.partitionsMoving} moving`,
   ].filter(Boolean);
   const summary = `${format.count(partitions.length)} partitions, ${exceptions.join(", ") || "all in place"}`;

@@ -144,28 +144,28 @@ pub(super) fn protocols_in(range: Option<wire::ProtocolRange>) -> Result<Protoco
     Ok(ProtocolRange { oldest: range.oldest, newest: range.newest })
 }
 
-fn state_out(state: MemberState) -> wire::State {
+fn state_out(state: MemberState) -> wire::MemberState {
     match state {
-        MemberState::Joining => wire::State::Joining,
-        MemberState::Active => wire::State::Active,
-        MemberState::Cordoned => wire::State::Cordoned,
-        MemberState::Leaving(Intent::Restart) => wire::State::LeavingRestart,
-        MemberState::Leaving(Intent::Depart) => wire::State::LeavingDepart,
-        MemberState::Away => wire::State::Away,
-        MemberState::Down => wire::State::Down,
+        MemberState::Joining => wire::MemberState::Joining,
+        MemberState::Active => wire::MemberState::Active,
+        MemberState::Cordoned => wire::MemberState::Cordoned,
+        MemberState::Leaving(Intent::Restart) => wire::MemberState::LeavingRestart,
+        MemberState::Leaving(Intent::Depart) => wire::MemberState::LeavingDepart,
+        MemberState::Away => wire::MemberState::Away,
+        MemberState::Down => wire::MemberState::Down,
     }
 }
 
 fn state_in(state: i32) -> Result<MemberState, Malformed> {
-    match wire::State::try_from(state) {
-        Ok(wire::State::Joining) => Ok(MemberState::Joining),
-        Ok(wire::State::Active) => Ok(MemberState::Active),
-        Ok(wire::State::Cordoned) => Ok(MemberState::Cordoned),
-        Ok(wire::State::LeavingRestart) => Ok(MemberState::Leaving(Intent::Restart)),
-        Ok(wire::State::LeavingDepart) => Ok(MemberState::Leaving(Intent::Depart)),
-        Ok(wire::State::Away) => Ok(MemberState::Away),
-        Ok(wire::State::Down) => Ok(MemberState::Down),
-        Ok(wire::State::Unspecified) | Err(_) => Err(Malformed::Range("state", u64::from(state.unsigned_abs()))),
+    match wire::MemberState::try_from(state) {
+        Ok(wire::MemberState::Joining) => Ok(MemberState::Joining),
+        Ok(wire::MemberState::Active) => Ok(MemberState::Active),
+        Ok(wire::MemberState::Cordoned) => Ok(MemberState::Cordoned),
+        Ok(wire::MemberState::LeavingRestart) => Ok(MemberState::Leaving(Intent::Restart)),
+        Ok(wire::MemberState::LeavingDepart) => Ok(MemberState::Leaving(Intent::Depart)),
+        Ok(wire::MemberState::Away) => Ok(MemberState::Away),
+        Ok(wire::MemberState::Down) => Ok(MemberState::Down),
+        Ok(wire::MemberState::Unspecified) | Err(_) => Err(Malformed::Range("state", u64::from(state.unsigned_abs()))),
     }
 }
 
@@ -223,8 +223,8 @@ fn live_in(live: wire::LiveSettings) -> LiveSettings {
     }
 }
 
-pub(super) fn change_out(change: TopologyChange) -> wire::Change {
-    use wire::change::Kind;
+pub(super) fn change_out(change: TopologyChange) -> wire::TopologyChange {
+    use wire::topology_change::Kind;
     let kind = match change {
         TopologyChange::SetState(member, state) => {
             Kind::SetState(wire::SetState { member: member.as_str().to_owned(), state: state_out(state).into() })
@@ -236,12 +236,12 @@ pub(super) fn change_out(change: TopologyChange) -> wire::Change {
             Kind::CopyLost(wire::Claim { keeps: lost == Demotion::Silent, ..claim_out(claim) })
         }
     };
-    wire::Change { kind: Some(kind) }
+    wire::TopologyChange { kind: Some(kind) }
 }
 
 /// Returns `None` for a kind that only newer versions know.
-pub(super) fn change_in(change: wire::Change) -> Result<Option<TopologyChange>, Malformed> {
-    use wire::change::Kind;
+pub(super) fn change_in(change: wire::TopologyChange) -> Result<Option<TopologyChange>, Malformed> {
+    use wire::topology_change::Kind;
     let Some(kind) = change.kind else { return Ok(None) };
     Ok(Some(match kind {
         Kind::SetState(set) => TopologyChange::SetState(MemberName::from(set.member.as_str()), state_in(set.state)?),

@@ -154,7 +154,7 @@ async fn clients_of_a_member_that_hands_over_and_leaves_lose_no_command() {
     let lan = |settings| Settings { environment: Environment::Lan, ..settings };
     let mut members = place.cluster_with(3, lan).await;
     for member in &members {
-        member.until("whole", |status| status.partitions_short_of_copies == 0).await;
+        member.until("whole", |status| status.partitions_under_replicated == 0).await;
     }
     let leaver = members.pop().unwrap();
     counted_while_leaving(leaver, Some(&members[0])).await;

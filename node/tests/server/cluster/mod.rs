@@ -46,7 +46,7 @@ async fn lost(member: &Member) -> usize {
 }
 
 async fn in_sync(member: &Member) {
-    member.until("all copies in sync", |status| status.ready && status.partitions_short_of_copies == 0).await;
+    member.until("all copies in sync", |status| status.ready && status.partitions_under_replicated == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

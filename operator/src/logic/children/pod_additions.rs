@@ -31,7 +31,7 @@ const ALLOWED: [&str; 11] = [
 ];
 const ALLOWED_IN_NODE: [&str; 4] = ["env", "name", "securityContext", "volumeMounts"];
 /// For error messages: the spec field to use instead of a forbidden pod field.
-const ELSEWHERE: [(&str, &str); 8] = [
+const SPEC_ALTERNATIVES: [(&str, &str); 8] = [
     ("affinity", "spec.placement.affinity"),
     ("image", "spec.image"),
     ("nodeSelector", "spec.placement.nodeSelector"),
@@ -94,8 +94,8 @@ fn parse(given: &Value) -> Result<PodSpec, String> {
 fn check_fields(given: &Value, path: &str, allowed: &[&str]) -> Result<(), String> {
     let mut names = given.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     let Some(name) = names.find(|name| !allowed.contains(name)) else { return Ok(()) };
-    let elsewhere = ELSEWHERE.iter().find(|(field, _)| *field == name);
-    let advice = elsewhere.map_or_else(|| "remove it".to_owned(), |(_, place)| format!("use {place}"));
+    let alternative = SPEC_ALTERNATIVES.iter().find(|(field, _)| *field == name);
+    let advice = alternative.map_or_else(|| "remove it".to_owned(), |(_, place)| format!("use {place}"));
     Err(format!("{path}.{name} belongs to the operator: {advice}. Allowed are {}", allowed.join(", ")))
 }
 

@@ -146,7 +146,7 @@ impl NodeReplies {
 
     /// Whether any reply reports under-replicated or unavailable partitions.
     pub fn copies_are_missing(&self) -> bool {
-        self.successful().any(|(_, reply)| reply.partitions_short_of_copies > 0 || reply.partitions_unavailable > 0)
+        self.successful().any(|(_, reply)| reply.partitions_under_replicated > 0 || reply.partitions_unavailable > 0)
     }
 
     /// Whether these replies show a healthy cluster, so that the other nodes need not be polled.

@@ -91,9 +91,9 @@ fn node_health(observed: &Observed, replicas: u32) -> ClusterProgress {
         let text = format!("{} unavailable", counted(reply.partitions_unavailable, "partition"));
         return ClusterProgress::in_progress(Reason::PartitionsUnavailable, text);
     }
-    if reply.partitions_short_of_copies > 0 {
-        let text = format!("{} with too few copies", counted(reply.partitions_short_of_copies, "partition"));
-        return ClusterProgress::in_progress(Reason::CopiesMissing, text);
+    if reply.partitions_under_replicated > 0 {
+        let text = counted(reply.partitions_under_replicated, "under-replicated partition");
+        return ClusterProgress::in_progress(Reason::UnderReplicated, text);
     }
     for ordinal in 0..replicas {
         let known = observed.nodes.member_in(reply, ordinal).map(MemberSummary::state);

@@ -152,8 +152,8 @@ fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitReason> 
     if reply.partitions_unavailable > 0 {
         return Err(format!("{} unavailable", counted(reply.partitions_unavailable, "partition")));
     }
-    if reply.partitions_short_of_copies > 0 {
-        return Err(format!("{} with too few copies", counted(reply.partitions_short_of_copies, "partition")));
+    if reply.partitions_under_replicated > 0 {
+        return Err(counted(reply.partitions_under_replicated, "under-replicated partition"));
     }
     Ok(())
 }

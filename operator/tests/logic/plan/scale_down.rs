@@ -126,7 +126,7 @@ fn the_last_pod_is_restarted_while_another_one_has_its_keys() {
 }
 
 #[test]
-fn pods_that_were_created_anew_are_not_taken_for_pods_without_data() {
+fn recreated_pods_are_not_taken_for_pods_without_data() {
     let mut world = World::settled(3);
     world.edit(|spec| spec.replicas = 2);
     let mut observed = world.observe();

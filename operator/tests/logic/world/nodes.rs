@@ -308,7 +308,7 @@ impl Nodes {
             totals: own.map(|member| self.totals(member)),
             resident_bytes: own.map_or(0, |member| member.bytes),
             sizing_windows: self.windows(),
-            partitions_short_of_copies: short,
+            partitions_under_replicated: short,
             partitions_unavailable: self.copies.values().filter(|holders| holders.is_empty()).count() as u32,
             partitions_moving: self.partitions_moving,
             partitions: PARTITIONS,

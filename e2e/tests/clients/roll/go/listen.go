@@ -10,7 +10,8 @@ import (
 	"github.com/redis/rueidis"
 )
 
-// listen runs the subscribers and client-side caches of go-redis and rueidis. See listeners.rs for the arguments and the output.
+// listen runs the subscribers and client-side caches of go-redis and rueidis. See listeners.rs for the arguments and
+// the output.
 func listen(address string) {
 	ctx := context.Background()
 	goRedis := redis.NewClient(&redis.Options{Addr: address})

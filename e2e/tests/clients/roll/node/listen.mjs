@@ -1,4 +1,5 @@
-// Subscribers of ioredis and node-redis, and the client-side cache of node-redis. See listeners.rs for the arguments and the output.
+// Subscribers of ioredis and node-redis, and the client-side cache of node-redis. See listeners.rs for the arguments
+// and the output.
 
 import { setTimeout as pause } from "node:timers/promises";
 import { Redis } from "ioredis";

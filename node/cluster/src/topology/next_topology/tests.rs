@@ -181,7 +181,7 @@ fn after(factor: u32, write_quorum: u32, topologies: &[&[Ask]]) -> Topology {
 }
 
 /// Whether the partition started empty in the topology.
-fn is_anew(topology: &Topology) -> bool {
+fn started_empty(topology: &Topology) -> bool {
     topology.partitions[0].copies[0].since == topology.epoch.counter
 }
 
@@ -203,7 +203,7 @@ fn a_copy_without_which_no_write_was_acknowledged_follows_its_primary() {
     for (factor, write_quorum, topologies, successor) in cases {
         let topology = after(factor, write_quorum, topologies);
         assert_eq!(topology.partitions[0].primary(), Some(MemberId(successor)), "{topologies:?}");
-        assert!(!is_anew(&topology), "{topologies:?}");
+        assert!(!started_empty(&topology), "{topologies:?}");
     }
 }
 
@@ -224,7 +224,7 @@ fn a_copy_without_which_a_write_may_have_been_acknowledged_is_never_promoted() {
         (2, 2, &[&[Gone(1, Diverged)], &[Ends(0)]]),
     ];
     for (factor, write_quorum, topologies) in cases {
-        assert!(is_anew(&after(factor, write_quorum, topologies)), "{topologies:?}");
+        assert!(started_empty(&after(factor, write_quorum, topologies)), "{topologies:?}");
     }
 }
 

@@ -87,18 +87,18 @@ const ALERTS: [Alert; 22] = [
         description: "CACHE has lost the keys of about {{ $value | printf \"%.0f\" }} partitions in the last hour.",
     },
     Alert {
-        name: "MizuyaCopiesMissing",
+        name: "MizuyaUnderReplicated",
         severity: Severity::Warning,
         pending: "10m",
-        expression: "max by (namespace, cache) (mizuya_partitions_short_of_copies) > 0",
-        summary: "Missing copies are not being rebuilt in time",
+        expression: "max by (namespace, cache) (mizuya_partitions_under_replicated) > 0",
+        summary: "Partitions stay under-replicated",
         description: "{{ $value }} partitions of CACHE have too few in-sync copies. Another failure can lose their keys.",
     },
     Alert {
         name: "MizuyaMemberDown",
         severity: Severity::Warning,
         pending: "10m",
-        // Needed because `MizuyaCopiesMissing` ignores copies for which no running pod is left.
+        // Needed because `MizuyaUnderReplicated` ignores copies for which no running pod is left.
         expression: "max by (namespace, cache) (mizuya_members{state=\"down\"}) > 0",
         summary: "Some pods of the cache are down",
         description: "Members of CACHE that are down: {{ $value }}. Another failure can lose the quorum or keys.",

@@ -225,7 +225,7 @@ fn replication() -> Section {
             .series("{{pod}}", "max by (pod) (mizuya_replication_lag_seconds{CACHE})"),
         Panel::graph("Partitions", "none")
             .series("unavailable", "min(mizuya_partitions_unavailable{CACHE})")
-            .series("missing copies", "max(mizuya_partitions_short_of_copies{CACHE})")
+            .series("under-replicated", "max(mizuya_partitions_under_replicated{CACHE})")
             .series("moving", "max(mizuya_partitions_moving{CACHE})"),
         Panel::graph("Primaries by pod", "none").series("{{pod}}", "max by (pod) (mizuya_primaries{CACHE})").stacked(),
         Panel::graph("Data sent to sync replicas", "Bps").series("{{pod}}", &rate_by("pod", "moved_bytes")).stacked(),

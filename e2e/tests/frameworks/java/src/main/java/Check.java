@@ -24,7 +24,10 @@ class Check {
     }
   }
 
-  /** Repeats a check that failed while a watched connection closed: a subscriber misses what is published until it has reconnected. */
+  /**
+   * Repeats a check that failed while a watched connection closed: a subscriber misses what is published until it has
+   * reconnected.
+   */
   static void checkMessages(String name, Run run) {
     check(name, () -> {
       int closedBefore = closedConnections.get();

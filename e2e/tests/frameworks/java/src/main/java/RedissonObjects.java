@@ -41,7 +41,8 @@ public final class RedissonObjects extends Check {
 
   static void locks(List<RedissonClient> clients) {
     var overlaps = new AtomicInteger();
-    // A waiter that misses the message of an unlock sleeps until the lease of 60 s ends, and fails the check before that.
+    // A waiter that misses the message of an unlock sleeps until the lease of 60 s ends, and fails the check before
+    // that.
     checkMessages("waiters get a contended lock when it is released", () -> {
       var name = unique("lock");
       var holders = new AtomicInteger();

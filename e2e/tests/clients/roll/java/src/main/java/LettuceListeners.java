@@ -54,7 +54,10 @@ final class LettuceListeners {
     Listen.read(name, () -> cache.get("round"));
   }
 
-  /** Reads {@code round} together with keys of many slots, so that a read succeeds only if the client reaches all pods that it knows. */
+  /**
+   * Reads {@code round} together with keys of many slots, so that a read succeeds only if the client reaches all pods
+   * that it knows.
+   */
   static void readAllPods(String name, RedisClusterClient client) {
     var cluster = client.connect().sync();
     var keys = IntStream.range(0, 24).mapToObj(number -> number == 0 ? "round" : "other:" + number).toArray(String[]::new);

@@ -1,6 +1,8 @@
 import java.util.concurrent.Callable;
 
-/** Subscribers and client-side caches of Jedis, Lettuce and Redisson. See listeners.rs for the arguments and the output. */
+/**
+ * Subscribers and client-side caches of Jedis, Lettuce and Redisson. See listeners.rs for the arguments and the output.
+ */
 public final class Listen {
   public static void main(String[] arguments) {
     var host = arguments[0];

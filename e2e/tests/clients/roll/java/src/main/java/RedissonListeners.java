@@ -8,7 +8,10 @@ import org.redisson.api.options.LocalCachedMapOptions.ReconnectionStrategy;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
 
-/** The clients of {@link Listen} that use Redisson. Its local caches read the field {@code round} of the hash {@code map}. */
+/**
+ * The clients of {@link Listen} that use Redisson. Its local caches read the field {@code round} of the hash {@code
+ * map}.
+ */
 final class RedissonListeners {
   static void start(String host, int port) {
     var config = new Config().setCodec(StringCodec.INSTANCE);

@@ -9,7 +9,7 @@ const CACHE_FRONT: &str =
 
 /// The measurements of one strategy, on the clients and the database.
 #[derive(Clone, Debug)]
-pub(super) struct Figures {
+pub(super) struct Statistics {
     strategy: Strategy,
     /// The latency of each read. `merge` sorts them, which `quantile` relies on.
     waits: Vec<Duration>,
@@ -22,7 +22,7 @@ pub(super) struct Figures {
     pub(super) outage: (u64, u64),
 }
 
-impl Figures {
+impl Statistics {
     pub(super) fn new(strategy: Strategy) -> Self {
         Self {
             strategy,
@@ -59,7 +59,7 @@ impl Figures {
 }
 
 /// Formats the results as a Markdown table.
-pub(super) fn table(all: &[Figures]) -> String {
+pub(super) fn table(all: &[Statistics]) -> String {
     let mut text = String::from(
         "| | requests/s | queries/s | at once for one row | P75 | P99.9 | stale reads | errors while the database is down |\n\
          |---|---|---|---|---|---|---|---|\n",
@@ -83,8 +83,8 @@ pub(super) fn table(all: &[Figures]) -> String {
 }
 
 /// Compares read-through loads with no cache, as Markdown. Returns `None` unless both strategies were measured.
-pub(super) fn comparison(all: &[Figures]) -> Option<String> {
-    let of = |strategy| all.iter().find(|figures| figures.strategy == strategy);
+pub(super) fn comparison(all: &[Statistics]) -> Option<String> {
+    let of = |strategy| all.iter().find(|statistics| statistics.strategy == strategy);
     let loads = of(Strategy::Loads)?;
     let database = of(Strategy::Database)?;
     let change = |part| {
@@ -103,10 +103,10 @@ pub(super) fn comparison(all: &[Figures]) -> Option<String> {
 }
 
 /// Three groups of bars, each with its own scale.
-pub(super) fn svg(all: &[Figures]) -> String {
+pub(super) fn svg(all: &[Statistics]) -> String {
     const COLOURS: [&str; 6] = ["#7f7f7f", "#c0504d", "#7fb5b1", "#4a9a94", "#1b7f79", "#0b4f4b"];
-    type Figure = fn(&Figures) -> f64;
-    let groups: [(&str, Figure); 3] = [
+    type Statistic = fn(&Statistics) -> f64;
+    let groups: [(&str, Statistic); 3] = [
         ("queries a second", |one| one.a_second(one.queries)),
         ("P75 in ms", |one| one.quantile(0.75)),
         ("P99.9 in ms", |one| one.quantile(0.999)),
