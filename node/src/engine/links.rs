@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -33,11 +33,13 @@ pub fn connect_timeout(timing: &Timing) -> Duration {
     Duration::from_secs(1).max(timing.suspicion)
 }
 
-/// State of the stream to one peer, for the diagnosis.
+/// State of the stream to one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkState {
     /// `None` while the stream is down.
     pub up_since: Option<Millis>,
+    /// The address that the stream was opened to; `None` while the stream is down.
+    pub address: Option<SocketAddr>,
     /// `None` while the stream is up.
     pub down_since: Option<Millis>,
     /// Why the last attempt failed.
@@ -67,7 +69,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Returns a copy of the state, for the diagnosis. Senders use [`Link::is_up`], which takes no lock.
+    /// Returns a copy of the state. Senders use [`Link::is_up`], which takes no lock.
     pub fn state(&self) -> LinkState {
         self.state.lock().clone()
     }
@@ -112,8 +114,9 @@ impl Link {
         self.peer_is_alive.notified().await;
     }
 
-    pub(crate) fn set_up(&self, calls_itself: Option<MemberName>, now: Millis) {
-        *self.state.lock() = LinkState { up_since: Some(now), calls_itself, ..LinkState::default() };
+    pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>, now: Millis) {
+        *self.state.lock() =
+            LinkState { up_since: Some(now), address: Some(address), calls_itself, ..LinkState::default() };
         self.up.store(true, Ordering::Release);
     }
 
@@ -122,6 +125,7 @@ impl Link {
         let was_up = self.up.swap(false, Ordering::AcqRel);
         let mut state = self.state.lock();
         state.up_since = None;
+        state.address = None;
         state.down_since.get_or_insert(now);
         state.error = error;
         drop(state);
@@ -212,7 +216,8 @@ impl Links {
         known.push(address);
     }
 
-    /// The addresses that worked before, the newest first.
+    /// The addresses at which a peer was reached or seen, newest first. Behind NAT, the peer doesn't listen on the
+    /// source address of its own connections, so a caller must try all of them.
     pub(crate) fn earlier_addresses(&self, peer: &MemberName) -> Vec<IpAddr> {
         self.addresses.read().get(peer).into_iter().flatten().rev().copied().collect()
     }

@@ -151,18 +151,19 @@ impl PeerStreams {
 
     /// Opens both streams, and reports to the node and the failure detector that they are up.
     async fn open(&self) -> Result<(Frames, ControlStream), StreamError> {
-        let (frames, answer) = self.open_stream(Lane::Data).await?;
+        let (frames, answer, address) = self.open_stream(Lane::Data).await?;
         let control = ControlStream::open(self.clone()).await?;
         let engine = &self.port.engine;
         let calls_itself = Some(MemberName::from(answer.member.as_str())).filter(|own_name| *own_name != self.name);
-        self.link.set_up(calls_itself, engine.clock().now);
+        self.link.set_up(address, calls_itself, engine.clock().now);
         tracing::debug!(peer = %self.name, port = self.peer_port, "opened the streams");
         engine.call(|node, clock, _, effects| node.peers().stream_up(&self.name, clock, effects));
         self.port.report(StreamEvent::Up(self.name.clone()));
         Ok((frames, control))
     }
 
-    async fn open_stream(&self, lane: Lane) -> Result<(Frames, Opening), StreamError> {
+    /// Returns the stream, the peer's reply to the handshake, and the address that accepted the connection.
+    async fn open_stream(&self, lane: Lane) -> Result<(Frames, Opening, SocketAddr), StreamError> {
         let failed = |error| StreamError::Connect(describe(&error));
         let socket = self.connect().await.map_err(|error| StreamError::Unreachable(describe(&error)))?;
         let address = socket.peer_addr().map_err(failed)?;
@@ -175,7 +176,7 @@ impl PeerStreams {
             return Err(if is_own_address { StreamError::Ourselves } else { StreamError::Refused(refused.message) });
         }
         self.port.engine.links().add_address(&self.name, address.ip());
-        Ok((frames, answer))
+        Ok((frames, answer, address))
     }
 
     /// Connects to an address that DNS has for the name. While DNS has no answer, the addresses that worked before are
@@ -368,7 +369,7 @@ impl ControlStream {
         let (opened, is_open) = oneshot::channel();
         let thread = peer.port.threads.control().clone();
         let stream = Self(AbortOnDropHandle::new(thread.spawn(async move {
-            let (frames, _) = match peer.open_stream(Lane::Control).await {
+            let (frames, ..) = match peer.open_stream(Lane::Control).await {
                 Ok(opened) => opened,
                 Err(error) => return error,
             };

@@ -8,7 +8,7 @@ use mizuya_wire::{
 };
 
 use crate::support::{
-    LIMIT,
+    LIMIT, Member, Place,
     client::{Answer, Client},
     client_port, http,
     nodes::Nodes,
@@ -190,6 +190,26 @@ async fn a_pipeline_and_a_transaction_keep_their_order_around_a_command_for_all_
     let Answer::Value(info) = client.answer() else { panic!("INFO has failed") };
     let info = String::from_utf8_lossy(info);
     assert!(info.contains("db0:keys=1,") || !info.contains("mizuya_nodes:3"), "INFO has seen the FLUSHALL behind it");
+}
+
+/// As behind NAT: connections between the members come from 127.0.0.1, where no member listens. UDP is blocked, so no
+/// datagram shows a member's own address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_connections_come_from_another_address_is_reached() {
+    let place = Place::new();
+    let mut members = Vec::new();
+    for member in 1..=2 {
+        members.push(Member::start(place.settings(member, 2), false).await);
+    }
+    for member in &members {
+        member.until("ready", |status| status.ready && status.members.len() == 2).await;
+        member.until_connected().await;
+    }
+    for member in 1..=2 {
+        let mut client = client_port::Client::connect(place.address(member, 3320)).await.unwrap();
+        let list = client.ask_text("CLIENT LIST").await;
+        assert!(list.contains("id="), "{list}");
+    }
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use mizuya_cluster::{RoutedCommand, origin::RequestId};
+use mizuya_cluster::{RoutedCommand, membership::member::MemberName, origin::RequestId};
 use mizuya_node::{
     engine::{
         Engine,
@@ -138,6 +138,7 @@ impl Place {
         }
         for member in &all {
             member.until("ready", |status| status.ready && status.members.len() == usize::from(members)).await;
+            member.until_connected().await;
         }
         all
     }
@@ -276,6 +277,17 @@ impl Member {
             assert!(start.elapsed() < limit, "not {what} after {limit:?}: {status:#?}");
             sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Waits for a stream to every other member. A node is ready before it has a stream to a member that owns no keys
+    /// yet, and until then commands about all nodes, such as `CLIENT LIST`, fail.
+    pub async fn until_connected(&self) {
+        let engine = self.engine();
+        let is_connected = |name: MemberName| {
+            name == engine.identity().name || engine.links().get(&name).is_some_and(|link| link.is_up())
+        };
+        self.until("connected", |status| status.members.iter().all(|member| is_connected(member.name.as_str().into())))
+            .await;
     }
 
     pub async fn until_problem(&self, code: &str, subject: &str) -> String {

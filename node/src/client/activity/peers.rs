@@ -115,9 +115,7 @@ impl Peers {
     /// Returns the gRPC channel to a member, or `None` while the peer stream to it is down. Uses the stream's address,
     /// so that DNS is not needed.
     fn channel(&self, member: &Member) -> Option<Channel> {
-        let links = self.engine.links();
-        links.get(&member.name).filter(|link| link.is_up())?;
-        let address = SocketAddr::new(*links.earlier_addresses(&member.name).first()?, member.peer_port);
+        let address = self.engine.links().get(&member.name)?.state().address?;
         let mut channels = self.channels.lock();
         if let Some((_, channel)) = channels.get(&member.name).filter(|(known, _)| *known == address) {
             return Some(channel.clone());

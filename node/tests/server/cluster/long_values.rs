@@ -70,8 +70,10 @@ fn read_a_long_list(address: SocketAddr) {
     // The node buffers only a part of the reply while the client doesn't read.
     let mut other = Client::open(address);
     thread::sleep(Duration::from_millis(50));
-    let Answer::Value(list) = other.call(&[b"CLIENT", b"LIST"]) else { panic!("no list") };
-    let list = String::from_utf8(list.to_vec()).unwrap();
+    let list = match other.call(&[b"CLIENT", b"LIST"]) {
+        Answer::Value(list) => String::from_utf8(list.to_vec()).unwrap(),
+        Answer::Line(error) => panic!("{error}"),
+    };
     let held = |line: &str| line.split_once("omem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
     assert!(list.lines().filter_map(held).all(|bytes| bytes < 20 << 20), "{list}");
     for _ in 0..ROUNDS {
