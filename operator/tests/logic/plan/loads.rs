@@ -68,7 +68,7 @@ fn nodes_get_the_secret_of_the_reader_and_may_connect_to_its_server() {
 }
 
 #[test]
-fn other_rows_and_limits_restart_no_node_and_max_age_replaces_the_pod_that_reads_changes() {
+fn other_rows_and_limits_restart_no_node_and_max_age_replaces_the_invalidation_pod() {
     let before = running(&json!({}));
     let rows = json!([{ "key": "order:{id}", "table": "public.orders", "columns": ["id"], "ttl": "1m" }]);
     let after = running(&json!({ "maxAge": "1s", "maxConnections": 30, "rows": rows }));
