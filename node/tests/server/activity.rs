@@ -8,7 +8,7 @@ use mizuya_wire::{
 };
 
 use crate::support::{
-    LIMIT, Member, Place,
+    LIMIT, Place,
     client::{Answer, Client},
     client_port, http,
     nodes::Nodes,
@@ -197,14 +197,7 @@ async fn a_pipeline_and_a_transaction_keep_their_order_around_a_command_for_all_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_connections_come_from_another_address_is_reached() {
     let place = Place::new();
-    let mut members = Vec::new();
-    for member in 1..=2 {
-        members.push(Member::start(place.settings(member, 2), false).await);
-    }
-    for member in &members {
-        member.until("ready", |status| status.ready && status.members.len() == 2).await;
-        member.until_connected().await;
-    }
+    let _members = place.cluster_without_udp(2).await;
     for member in 1..=2 {
         let mut client = client_port::Client::connect(place.address(member, 3320)).await.unwrap();
         let list = client.ask_text("CLIENT LIST").await;

@@ -132,9 +132,19 @@ impl Place {
 
     /// Starts a cluster, with `change` applied to each member's settings.
     pub async fn cluster_with(&self, members: u8, change: impl Fn(Settings) -> Settings) -> Vec<Member> {
+        self.start_cluster(members, async |settings| self.start(change(settings)).await).await
+    }
+
+    /// Starts a cluster whose members receive no datagrams.
+    pub async fn cluster_without_udp(&self, members: u8) -> Vec<Member> {
+        self.start_cluster(members, async |settings| Member::start(settings, false).await).await
+    }
+
+    /// Starts each member with `start`, and waits until all are ready and connected.
+    async fn start_cluster(&self, members: u8, start: impl AsyncFn(Settings) -> Member) -> Vec<Member> {
         let mut all = Vec::new();
         for member in 1..=members {
-            all.push(self.start(change(self.settings(member, members))).await);
+            all.push(start(self.settings(member, members)).await);
         }
         for member in &all {
             member.until("ready", |status| status.ready && status.members.len() == usize::from(members)).await;
@@ -281,7 +291,7 @@ impl Member {
 
     /// Waits for a stream to every other member. A node is ready before it has a stream to a member that owns no keys
     /// yet, and until then commands about all nodes, such as `CLIENT LIST`, fail.
-    pub async fn until_connected(&self) {
+    async fn until_connected(&self) {
         let engine = self.engine();
         let is_connected = |name: MemberName| {
             name == engine.identity().name || engine.links().get(&name).is_some_and(|link| link.is_up())

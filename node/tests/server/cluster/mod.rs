@@ -120,13 +120,7 @@ async fn a_member_that_leaves_hands_over_its_data_first() {
 async fn gossip_uses_the_streams_where_udp_is_blocked_and_the_node_reports_it() {
     support::log();
     let place = Place::new();
-    let mut members = Vec::new();
-    for member in 1..=2 {
-        members.push(Member::start(place.settings(member, 2), false).await);
-    }
-    for member in &members {
-        member.until("ready", |status| status.ready && status.members.len() == 2).await;
-    }
+    let mut members = place.cluster_without_udp(2).await;
     let message = members[0].until_problem("GossipUnreachable", &place.name(2)).await;
     assert!(message.contains("3322/udp"), "{message}");
     members[0].set("a", "1").await;
