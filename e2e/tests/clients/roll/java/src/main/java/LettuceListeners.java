@@ -7,14 +7,17 @@ import io.lettuce.core.api.StatefulRedisConnection;
 import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
+import io.lettuce.core.codec.StringCodec;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.api.sync.RedisPubSubCommands;
 import io.lettuce.core.support.caching.CacheAccessor;
 import io.lettuce.core.support.caching.ClientSideCaching;
 import java.net.SocketAddress;
 import java.time.Duration;
-import java.util.Map;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Function;
 import java.util.stream.IntStream;
 
 /** The clients of {@link Listen} that use Lettuce. */
@@ -26,21 +29,11 @@ final class LettuceListeners {
     subscriber("lettuce/pattern", client).psubscribe("numbers*");
     subscriber("lettuce/shard", client).ssubscribe("shard-numbers");
 
-    readCached("lettuce/cache", client.connect(), new ConcurrentHashMap<>());
-    var connection = client.connect();
-    var values = new ConcurrentHashMap<String, String>();
-    connection.addListener(new RedisConnectionStateListener() {
-      @Override
-      public void onRedisConnected(RedisChannelHandler<?, ?> handler, SocketAddress address) {
-        connection.async().clientTracking(TrackingArgs.Builder.enabled()).thenRun(values::clear);
-      }
-    });
-    connection.addListener(push -> {
-      if (push.getType().equals("invalidate") && push.getContent().get(1) == null) {
-        values.clear();
-      }
-    });
-    readCached("lettuce+setting/cache", connection, values);
+    var accessor = CacheAccessor.forMap(new ConcurrentHashMap<String, String>());
+    var builtIn = ClientSideCaching.enable(accessor, client.connect(), TrackingArgs.Builder.enabled());
+    Listen.read("lettuce/cache", () -> builtIn.get("round"));
+    var documented = documentedCache(client.connect());
+    Listen.read("lettuce+setting/cache", () -> documented.apply("round"));
 
     readAllPods("lettuce/cluster", RedisClusterClient.create(client.getResources(), uri));
     var refreshing = RedisClusterClient.create(client.getResources(), uri);
@@ -49,9 +42,30 @@ final class LettuceListeners {
     readAllPods("lettuce+setting/cluster", refreshing);
   }
 
-  static void readCached(String name, StatefulRedisConnection<String, String> connection, Map<String, String> values) {
-    var cache = ClientSideCaching.enable(CacheAccessor.forMap(values), connection, TrackingArgs.Builder.enabled());
-    Listen.read(name, () -> cache.get("round"));
+  /** The client-side cache of docs/client-side-caching.md. Returns the function that reads a key. */
+  static Function<String, String> documentedCache(StatefulRedisConnection<String, String> connection) {
+    var values = new ConcurrentHashMap<String, CompletableFuture<String>>();
+    connection.addListener(new RedisConnectionStateListener() {
+      @Override
+      public void onRedisConnected(RedisChannelHandler<?, ?> handler, SocketAddress address) {
+        connection.async().clientTracking(TrackingArgs.Builder.enabled()).thenRun(values::clear);
+      }
+    });
+    connection.addListener(push -> {
+      if (!push.getType().equals("invalidate")) {
+        return;
+      }
+      if (push.getContent(StringCodec.UTF8::decodeKey).get(1) instanceof List<?> keys) {
+        keys.forEach(values::remove);
+      } else {
+        values.clear();
+      }
+    });
+    connection.sync().clientTracking(TrackingArgs.Builder.enabled());
+    Function<String, String> get = key -> values.compute(key, (name, known) ->
+        known == null || known.isCompletedExceptionally() ? connection.async().get(name).toCompletableFuture() : known
+    ).join();
+    return get;
   }
 
   /**
