@@ -319,6 +319,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),
     mutant("numbers_of_forwards_are_reused", no_foreign_value::NAME),
     mutant("maps_share_their_keys", no_foreign_value::NAME),
+    // L1, L2: leaving
+    mutant(
+        "leaving_member_counts_while_another_is_away",
+        "scenarios::planned_changes::a_member_that_leaves_while_another_is_away_hands_over_its_only_copies",
+    ),
     // S1, S2: volumes
     mutant("checksum_of_snapshots_is_ignored", "scenarios::volumes::damaged_parts_of_a_snapshot_are_not_served"),
     mutant(

@@ -228,3 +228,24 @@ fn a_member_that_departs_stays_while_the_other_one_restarts() {
         assert_eq!(cluster.world.statistics.emptied_partitions, 0, "{}", cluster.trace());
     }
 }
+
+/// The second member holds the only copy of the partitions that both had, so it needs new copies to hand over to.
+#[test]
+fn a_member_that_leaves_while_another_is_away_hands_over_its_only_copies() {
+    for seed in 0..12 {
+        let mut cluster = Cluster::seeded(ClusterSpec { members: 4, partitions: 24, ..ClusterSpec::THREE_NODES }, seed);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.wait_until_healthy();
+        cluster.write_keys(0..300, "1");
+        let hosts = [seed as usize % 4, (seed as usize + 1) % 4];
+        for host in hosts {
+            cluster.begin_leave(host, Intent::Restart);
+            cluster.wait_until_handed_over(host);
+            cluster.leave_topology(host);
+            cluster.shut_down(host);
+        }
+        hosts.into_iter().for_each(|host| cluster.start(host));
+        cluster.wait_until_healthy();
+        assert_eq!(cluster.keys(), 300, "{}", cluster.trace());
+    }
+}

@@ -623,7 +623,7 @@ impl Next<'_> {
     }
 
     /// Starts building the wanted copies that are missing. `builds` counts each member's running builds. While a member
-    /// is `away`, only partitions with too few copies for a write get new ones.
+    /// is `away`, only partitions with too few copies for a write on the members that stay get new ones.
     fn add_copies(
         &mut self,
         partition: usize,
@@ -637,7 +637,8 @@ impl Next<'_> {
             let takes =
                 matches!(self.state(*id), Some(MemberState::Active)) && !mutant!("lost_copies_are_not_replaced");
             let takes_writes = assignment.copies.len() >= needed;
-            let rests = away && takes_writes;
+            let staying = assignment.copies.iter().filter(|copy| !self.is_leaving(copy.member)).count();
+            let rests = away && mutant!("leaving_member_counts_while_another_is_away", staying >= needed, takes_writes);
             let building = builds.entry(*id).or_default();
             let is_full = takes_writes && *building >= MAX_BUILDS_PER_MEMBER;
             if assignment.holds(*id) || !takes || rests || is_full {
