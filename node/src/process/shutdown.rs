@@ -83,8 +83,10 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     let began = Instant::now();
     let engine = server.engine().clone();
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
-    let left_behind = hand_over(&engine, began + engine.settings().leave_timeout).await;
+    engine.node().admin().begin_leave(Intent::Restart, engine.clock());
+    // The handover runs meanwhile. Check it afterwards, because a node that was still starting may have joined by then.
     sleep_until(began + settle).await;
+    let left_behind = wait_for_handover(&engine, began + engine.settings().leave_timeout).await;
     engine.node().requests().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
@@ -99,10 +101,9 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     left_behind
 }
 
-/// Hands the primaries over. Returns the number of keys that no remaining member has.
-async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
+/// Returns the number of keys that no remaining member has.
+async fn wait_for_handover(engine: &Engine, deadline: Instant) -> u64 {
     let node = engine.node();
-    node.admin().begin_leave(Intent::Restart, engine.clock());
     if !until(deadline, || node.admin().leave_progress().drained).await {
         let primaries = node.admin().leave_progress().primaries;
         tracing::error!(primaries, "timed out before all primaries were handed over; raise leave_timeout");

@@ -1,10 +1,14 @@
 //! Members with volumes have their data again after all of them stopped (rules S1 and S2, volumes).
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, ops::RangeInclusive, path::Path, time::Duration};
 
 use futures::future::join_all;
 use mizuya_node::process::shutdown;
-use mizuya_wire::settings::{Mode, Settings};
+use mizuya_wire::{
+    admin::StatusReply,
+    settings::{Mode, Settings},
+};
+use tempfile::TempDir;
 
 use crate::support::{self, LIMIT, Member, Place};
 
@@ -15,47 +19,82 @@ fn on(settings: Settings, folder: &Path) -> Settings {
 }
 
 async fn leave(members: Vec<Member>) {
-    let leaving = members.into_iter().map(|mut member| shutdown::leave(member.server.take().unwrap(), Duration::ZERO));
-    join_all(leaving).await;
+    leave_after(members, Duration::ZERO).await;
+}
+
+/// Shuts the members down as pods do, which serve for `settle` after the signal.
+async fn leave_after(members: Vec<Member>, settle: Duration) {
+    join_all(members.into_iter().map(|mut member| shutdown::leave(member.server.take().unwrap(), settle))).await;
+}
+
+/// Three members with volumes, which have written their keys and stopped.
+struct StoppedCluster {
+    place: Place,
+    volumes: TempDir,
+    id: String,
+}
+
+impl StoppedCluster {
+    async fn new() -> Self {
+        support::log();
+        let cluster = Self { place: Place::new(), volumes: tempfile::tempdir().unwrap(), id: String::new() };
+        let members = cluster.start(1..=3).await;
+        wait_until_replicated(&members).await;
+        for key in 0..KEYS {
+            members[0].set(&format!("key-{key}"), &format!("value-{key}")).await;
+        }
+        for key in (0..KEYS).step_by(3) {
+            members[1].call(&["DEL", &format!("key-{key}")]).await;
+        }
+        let id = members[0].engine().status().cluster_id;
+        leave(members).await;
+        Self { id, ..cluster }
+    }
+
+    async fn start(&self, numbers: RangeInclusive<u8>) -> Vec<Member> {
+        let mut members = Vec::new();
+        for number in numbers {
+            let folder = self.volumes.path().join(number.to_string());
+            members.push(self.place.start(on(self.place.settings(number, 3), &folder)).await);
+        }
+        members
+    }
+
+    async fn assert_restored(&self, members: &[Member]) {
+        wait_until_replicated(members).await;
+        assert_eq!(members[0].engine().status().cluster_id, self.id);
+        for key in 0..KEYS {
+            let expected = (key % 3 != 0).then(|| format!("value-{key}"));
+            assert_eq!(members[2].get(&format!("key-{key}")).await, expected, "key-{key}");
+        }
+        assert_eq!(members[0].engine().status().totals.unwrap().lost_partitions, 0);
+    }
+}
+
+async fn wait_until_replicated(members: &[Member]) {
+    let is_replicated = |status: &StatusReply| {
+        status.ready
+            && status.members.len() == 3
+            && status.partitions_under_replicated + status.partitions_unavailable == 0
+    };
+    for member in members {
+        member.until_within(LIMIT * 3, "fully replicated", is_replicated).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_that_all_stopped_have_their_data_again() {
-    support::log();
-    let place = Place::new();
-    let volumes = tempfile::tempdir().unwrap();
-    let folder = |member: u8| volumes.path().join(member.to_string());
-    let start = async || {
-        let mut members = Vec::new();
-        for member in 1..=3 {
-            members.push(place.start(on(place.settings(member, 3), &folder(member))).await);
-        }
-        for member in &members {
-            let whole = |status: &mizuya_wire::admin::StatusReply| {
-                status.ready
-                    && status.members.len() == 3
-                    && status.partitions_under_replicated + status.partitions_unavailable == 0
-            };
-            member.until_within(LIMIT * 3, "whole", whole).await;
-        }
-        members
-    };
-    let members = start().await;
-    for key in 0..KEYS {
-        members[0].set(&format!("key-{key}"), &format!("value-{key}")).await;
-    }
-    for key in (0..KEYS).step_by(3) {
-        members[1].call(&["DEL", &format!("key-{key}")]).await;
-    }
-    let cluster = members[0].engine().status().cluster_id;
-    leave(members).await;
-    let members = start().await;
-    assert_eq!(members[0].engine().status().cluster_id, cluster);
-    for key in 0..KEYS {
-        let expected = (key % 3 != 0).then(|| format!("value-{key}"));
-        assert_eq!(members[2].get(&format!("key-{key}")).await, expected, "key-{key}");
-    }
-    assert_eq!(members[0].engine().status().totals.unwrap().lost_partitions, 0);
+    let cluster = StoppedCluster::new().await;
+    cluster.assert_restored(&cluster.start(1..=3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_are_terminated_before_the_cluster_has_formed_again_keep_their_data() {
+    let cluster = StoppedCluster::new().await;
+    let terminated = cluster.start(2..=3).await;
+    let ((), mut members) = tokio::join!(leave_after(terminated, Duration::from_secs(2)), cluster.start(1..=1));
+    members.extend(cluster.start(2..=3).await);
+    cluster.assert_restored(&members).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -324,6 +324,22 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "leaving_member_counts_while_another_is_away",
         "scenarios::planned_changes::a_member_that_leaves_while_another_is_away_hands_over_its_only_copies",
     ),
+    mutant(
+        "leaving_node_is_a_founder",
+        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+    ),
+    mutant(
+        "leaving_founder_ignores_its_cluster",
+        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+    ),
+    mutant(
+        "founder_exits_before_the_commit",
+        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+    ),
+    mutant(
+        "exiting_node_accepts_its_first_topology",
+        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+    ),
     // S1, S2: volumes
     mutant("checksum_of_snapshots_is_ignored", "scenarios::volumes::damaged_parts_of_a_snapshot_are_not_served"),
     mutant(

@@ -5,6 +5,7 @@ mod batches;
 mod collections;
 mod eviction;
 mod failures;
+mod interrupted_starts;
 mod isolation;
 mod load;
 mod losses;

@@ -139,7 +139,7 @@ impl Cluster {
     }
 }
 
-fn spec_for(seed: u64) -> ClusterSpec {
+pub(super) fn spec_for(seed: u64) -> ClusterSpec {
     let (members, factor) = [(3, 2), (3, 3), (3, 1), (2, 2)][seed as usize % 4];
     ClusterSpec { members, factor, ..ClusterSpec::THREE_NODES }
 }

@@ -52,7 +52,7 @@ impl AdminApi<'_> {
 
     /// Returns the progress of the handover or drain.
     pub fn leave_progress(self) -> LeaveProgress {
-        self.node.control.lock().leave_progress(&self.node.shared.view.routing())
+        self.node.control.lock().leave_progress(&self.node.shared)
     }
 
     /// Counts the keys that would be lost with this member, because no remaining member has an in-sync copy (rule L2,

@@ -113,8 +113,11 @@ pub(crate) struct Bootstrap<'a> {
 }
 
 impl Bootstrap<'_> {
+    /// Returns a node's recent hello. A node that is leaving before it has joined counts as missing.
     fn fresh(&self, name: &MemberName) -> Option<&Hello> {
-        self.hellos.get(name).filter(|received| received.is_fresh(self.now)).map(|received| &received.hello)
+        let hello = &self.hellos.get(name).filter(|received| received.is_fresh(self.now))?.hello;
+        let is_leaving = !hello.joining && hello.topology.is_none();
+        (!is_leaving || mutant!("leaving_node_is_a_founder")).then_some(hello)
     }
 
     /// Returns the founding members if this node must start the cluster: all configured peers, or the present ones

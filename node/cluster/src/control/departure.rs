@@ -42,9 +42,26 @@ impl Departure {
         self.said_goodbye
     }
 
+    /// Whether this node may take its first topology.
+    ///
+    /// A joining member holds nothing, so a node that is leaving stays out. But a founder is active at once: it is
+    /// assigned partitions, and its snapshot may be restored. So it must join, and then leave like any member (rule L2,
+    /// shutdown).
+    pub(super) fn may_join(&self, topology: &Topology, shared: &Shared) -> bool {
+        let Some(me) = shared.config.identity.in_topology(topology) else { return false };
+        let must_join = me.state != MemberState::Joining && !mutant!("leaving_founder_ignores_its_cluster");
+        !self.has_begun() || (must_join && !self.said_goodbye)
+    }
+
     /// Begins to leave. Returns the change to request, or `None` if this node is no member or is already draining.
     pub(super) fn begin(&mut self, intent: Intent, shared: &Shared) -> Option<TopologyChange> {
         self.intent = Some(intent);
+        self.request(shared)
+    }
+
+    /// Returns the change that tells the coordinator of this departure, or `None` if there is nothing to tell.
+    pub(super) fn request(&self, shared: &Shared) -> Option<TopologyChange> {
+        let intent = self.intent?;
         let routing = shared.view.routing();
         let member = routing.topology.as_ref()?.member(routing.me?)?;
         if matches!(member.state, MemberState::Leaving(_)) {
@@ -56,6 +73,7 @@ impl Departure {
     /// Returns the change that announces this member's exit, or `None` if this node is no member. The caller must end
     /// the lease before it requests the change.
     pub(super) fn say_goodbye(&mut self, shared: &Shared) -> Option<TopologyChange> {
+        self.said_goodbye = true;
         let routing = shared.view.routing();
         let (topology, me) = routing.topology.as_ref().zip(routing.me)?;
         let departs = topology.member(me).is_some_and(|member| member.state == MemberState::Leaving(Intent::Depart));
@@ -66,7 +84,6 @@ impl Departure {
         } else {
             TopologyChange::SetState(name, MemberState::Away)
         };
-        self.said_goodbye = true;
         Some(change)
     }
 
@@ -85,9 +102,11 @@ impl Departure {
         }
     }
 
-    pub(super) fn progress(&self, routing: &Routing, volume: &Volume) -> LeaveProgress {
+    /// `awaits_commit` is true if this node has accepted its first topology, which may be committed at any moment.
+    pub(super) fn progress(&self, routing: &Routing, volume: &Volume, awaits_commit: bool) -> LeaveProgress {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else {
-            return LeaveProgress { drained: true, gone: true, ..LeaveProgress::default() };
+            let drained = !awaits_commit || mutant!("founder_exits_before_the_commit");
+            return LeaveProgress { drained, gone: true, ..LeaveProgress::default() };
         };
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());

@@ -72,7 +72,7 @@ use crate::{
     message::{Hello, Message, Refusal, TopologyChange},
     replica::{CopyReports, ReadyReply},
     snapshot::Header,
-    topology::{Epoch, Routing, Topology, proposer::HandedOver, voter::Voter},
+    topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
 };
 
 pub(crate) struct Control {
@@ -461,8 +461,10 @@ impl Control {
         self.request(change, now);
     }
 
-    pub(crate) fn leave_progress(&self, routing: &Routing) -> LeaveProgress {
-        self.departure.progress(routing, &self.volume)
+    pub(crate) fn leave_progress(&self, shared: &Shared) -> LeaveProgress {
+        let accepted = self.voter.accepted().filter(|_| self.voter.committed().is_none());
+        let awaits_commit = accepted.is_some_and(|topology| self.departure.may_join(topology, shared));
+        self.departure.progress(&shared.view.routing(), &self.volume, awaits_commit)
     }
 
     pub(crate) fn has_departed(&self, shared: &Shared) -> bool {

@@ -46,6 +46,11 @@ impl Control {
         if identity.in_topology(topology).is_none() {
             return;
         }
+        // A cluster must not start with a founder that is about to exit.
+        let is_exiting = self.departure.has_said_goodbye() && !mutant!("exiting_node_accepts_its_first_topology");
+        if is_exiting && self.voter.committed().is_none() {
+            return;
+        }
         match self.voter.accept(topology, cx.now(), proposal_timeout) {
             Acceptance::NotForMe => {}
             Acceptance::Refused(promised) => {
@@ -105,8 +110,7 @@ impl Control {
     pub(super) fn commit(&mut self, topology: &Arc<Topology>, handed_over: HandedOver, cx: &mut CallContext<'_>) {
         let before = self.voter.committed().cloned();
         let own = cx.shared.config.identity.in_topology(topology);
-        // A node that began to leave before it joined has nothing to hand over, and must not be assigned anything.
-        if before.is_none() && (own.is_none() || self.departure.has_begun()) {
+        if before.is_none() && !self.departure.may_join(topology, cx.shared) {
             return;
         }
         if self.volume.is_retired() || !self.voter.commit(topology) {
@@ -140,6 +144,9 @@ impl Control {
         transition.log_changes(cx.effects);
         transition.assign_roles(cx);
         cx.shared.view.publish(topology, Some(me));
+        if let Some(change) = self.departure.request(cx.shared).filter(|_| before.is_none()) {
+            self.request(change, cx.now());
+        }
         let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);
         cx.shared.partitions.protection.fills.share_among(sharing);
         self.renew_lease(cx.shared);
