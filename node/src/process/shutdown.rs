@@ -86,10 +86,13 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     engine.node().admin().begin_leave(Intent::Restart, engine.clock());
     // The handover runs meanwhile. Check it afterwards, because a node that was still starting may have joined by then.
     sleep_until(began + settle).await;
-    let left_behind = wait_for_handover(&engine, began + engine.settings().leave_timeout).await;
+    let deadline = began + engine.settings().leave_timeout;
+    let left_behind = wait_for_handover(&engine, deadline).await;
     engine.node().requests().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
+    // The node may also have joined while its clients were draining.
+    until(deadline, || engine.node().admin().leave_progress().drained).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
     until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;

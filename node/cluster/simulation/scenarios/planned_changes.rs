@@ -244,7 +244,9 @@ fn a_member_that_leaves_while_another_is_away_hands_over_its_only_copies() {
             cluster.leave_topology(host);
             cluster.shut_down(host);
         }
-        hosts.into_iter().for_each(|host| cluster.start(host));
+        for host in hosts {
+            cluster.start(host);
+        }
         cluster.wait_until_healthy();
         assert_eq!(cluster.keys(), 300, "{}", cluster.trace());
     }

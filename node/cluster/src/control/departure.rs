@@ -44,9 +44,9 @@ impl Departure {
 
     /// Whether this node may take its first topology.
     ///
-    /// A joining member holds nothing, so a node that is leaving stays out. But a founder is active at once: it is
-    /// assigned partitions, and its snapshot may be restored. So it must join, and then leave like any member (rule L2,
-    /// shutdown).
+    /// A joining member holds nothing, so a node that is leaving stays out. But a founder or a returning member is
+    /// active at once: it is assigned partitions, and its snapshot may be restored. So it must join, and then leave
+    /// like any member (rule L2, shutdown).
     pub(super) fn may_join(&self, topology: &Topology, shared: &Shared) -> bool {
         let Some(me) = shared.config.identity.in_topology(topology) else { return false };
         let must_join = me.state != MemberState::Joining && !mutant!("leaving_founder_ignores_its_cluster");
