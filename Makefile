@@ -12,6 +12,7 @@ BUILD := scripts/cargo build $(CI_PROFILE) --workspace --bins
 STATIC_BUILDS = $${CARGO_TARGET_DIR:-target}/$(shell . scripts/static-build.sh && echo "$$CARGO_BUILD_TARGET")
 BIN = $(STATIC_BUILDS)/ci
 RELEASE = $(STATIC_BUILDS)/release
+LANGUAGES := go python3-venv java=default-jdk-headless mvn=maven npm php=php-cli ruby=ruby-redis
 # Debian's packages that are no programs, each with the folder by which it is recognised.
 FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesupport=ruby-activesupport \
 	$(foreach part,cache redis session,/usr/share/doc/php-illuminate-$(part)=php-illuminate-$(part)) \
@@ -30,7 +31,7 @@ demo-down: build ## Delete the Kubernetes cluster of the demo. With CLUSTER=curr
 	@if [ "$(CLUSTER)" = current ]; then $(BIN)/demo remove; else $(BIN)/local-kubernetes down; fi
 
 build: ## Build every program.
-	@.ci/tools >&2
+	@.ci/tools
 	@$(BUILD)
 
 test: ## Run the lints, unit tests, simulation and Kubernetes scenarios. Suites with their own target are left out or sampled. ONLY="lint unit" selects stages.
@@ -40,6 +41,7 @@ sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays o
 	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
 
 sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
+	@.ci/tools go
 	@rm -f target/histories.jsonl
 	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
 	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
@@ -80,7 +82,7 @@ picture: images ## Run the demo, and render its output to docs/demo.svg.
 	@$(BIN)/demo show | scripts/picture docs/demo.svg
 
 picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
-	@.ci/tools tmux >&2
+	@.ci/tools tmux
 	@TOP_SCREEN=$(CURDIR)/target/top.txt scripts/cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
 	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt
 
@@ -94,36 +96,37 @@ compose: ## Test the README's `docker run` and the Docker Compose examples with 
 	@scripts/compose
 
 gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
+	@.ci/tools go python3
 	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
 
 keda: install ## Test that KEDA scales a cache to its recommended size. Builds KEDA first.
-	@.ci/tools prometheus >&2
+	@.ci/tools go prometheus
 	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
 
 monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
-	@.ci/tools prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter) >&2
+	@.ci/tools go openssl prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter)
 	@scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
 
 update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
 	@scripts/update
 
 demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg.
-	@.ci/tools initdb=postgresql >&2
+	@.ci/tools initdb=postgresql
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
 loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
-	@.ci/tools initdb=postgresql >&2
+	@.ci/tools initdb=postgresql
 	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
 
 demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
-	@.ci/tools java=default-jdk-headless mvn=maven npm=npm php=php-cli ruby=ruby-redis /usr/share/doc/php-redis=php-redis
+	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
 	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
 frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas.
-	@.ci/tools java=default-jdk-headless mvn=maven npm=npm php=php-cli ruby=ruby-redis $(FRAMEWORKS)
+	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
 	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 
 chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
@@ -150,32 +153,36 @@ BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --r
 BENCH_OPTIONS = --node $(RELEASE)/mizuya-node $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
 bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (7), MILLIS=length of a round (1000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg.
-	@.ci/tools memcached haproxy nutcracker >&2
+	@.ci/tools redis-server redis-cli=redis-tools memcached haproxy nutcracker
 	@$(BUILD)
 	@$(BUILD_MEASURED_NODE)
 	@scripts/with-servers $(BIN)/bench $(BENCH_OPTIONS) --rounds $(or $(ROUNDS),7) --millis $(or $(MILLIS),1000) $(if $(PLOT),--plot "$(PLOT)")
 
 bench-instructions: ## Count the instructions of all nodes per command with callgrind. ONLY=part of a row's name, BEFORE=an earlier mizuya-node, PROFILES=folder for the profiles.
-	@.ci/tools valgrind >&2
+	@.ci/tools valgrind
 	@$(BUILD)
 	@$(BUILD_MEASURED_NODE)
 	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)")
 
 bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7).
+	@.ci/tools redis-server redis-cli=redis-tools
 	@scripts/with-servers $(BIN)/bench --pods --rounds $(or $(ROUNDS),7)
 
 .PHONY: docs audit
 
 docs: ## Build the documentation site into target/docs/site, and check its links. Needs micromamba, or mdbook, mdbook-mermaid and lychee.
+	@command -v python3 >/dev/null || .ci/apt-install python3
 	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
 
 audit: ## Check spelling, shell scripts, workflows and dependencies, including security advisories. Needs micromamba, or the tools.
 	@scripts/with-tools typos shellcheck actionlint cargo-deny -- scripts/audit
 
 fmt: ## Format the code.
+	@.ci/tools rustfmt
 	@cargo fmt --all
 
 lint: ## Check formatting, clippy and the API documentation, and also spelling and dependencies if typos and cargo-deny are installed.
+	@.ci/tools rustfmt clippy
 	@cargo fmt --all --check
 	@if command -v typos >/dev/null; then typos; else echo "skipped: typos is not installed"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check licenses bans sources; else echo "skipped: cargo-deny is not installed"; fi
