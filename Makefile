@@ -174,8 +174,8 @@ docs: ## Build the documentation site into target/docs/site, and check its links
 	@command -v python3 >/dev/null || .ci/apt-install python3
 	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
 
-audit: ## Check spelling, shell scripts, workflows and dependencies, including security advisories. Needs micromamba, or the tools.
-	@scripts/with-tools typos shellcheck actionlint cargo-deny -- scripts/audit
+audit: ## Check spelling, shell scripts, workflows and dependencies, including unused ones and security advisories. Needs micromamba, or the tools.
+	@scripts/with-tools typos shellcheck actionlint cargo-deny cargo-machete -- scripts/audit
 
 fmt: ## Format the code.
 	@.ci/tools rustfmt
