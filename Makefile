@@ -52,7 +52,14 @@ sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ON
 	@RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants" \
 		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
-cluster-up: build ## Start the Kubernetes cluster. CLUSTER=local (needs root), kind or current.
+# Reports what is missing before the build, which takes minutes. The local cluster installs its own packages.
+.PHONY: cluster-tools
+cluster-tools:
+	@[ "$(CLUSTER)" != local ] || [ "$$(id -u)" = 0 ] || \
+		{ echo "the local cluster needs root: run .ci/as-root make $(MAKECMDGOALS), or install kind and Docker and set CLUSTER=kind" >&2; exit 1; }
+	@case "$(CLUSTER)" in local) .ci/tools go ;; kind) .ci/tools kind kubectl ;; current) .ci/tools kubectl ;; esac
+
+cluster-up: cluster-tools build ## Start the Kubernetes cluster. CLUSTER=local (needs root), kind or current.
 	@$(BIN)/local-kubernetes up
 
 cluster-down: build ## Delete the Kubernetes cluster, unless CLUSTER=current.
@@ -61,8 +68,13 @@ cluster-down: build ## Delete the Kubernetes cluster, unless CLUSTER=current.
 kubeconfig: build ## Print the path of the cluster's kubeconfig.
 	@$(BIN)/local-kubernetes kubeconfig
 
-images: cluster-up ## Build the images of the node and the operator, and load them into the cluster.
+images: cluster-up ## Build the images of the node and the operator, and load them into the cluster. With CLUSTER=current, they are release builds.
+ifeq ($(CLUSTER), current)
+	@scripts/cargo build --release --package mizuya-node --package mizuya-operator --bins
+	@$(BIN)/local-kubernetes build-images --load --binaries $(RELEASE)
+else
 	@$(BIN)/local-kubernetes build-images --load
+endif
 
 install: images ## Build and install the operator of this source tree.
 	@$(BIN)/demo install
@@ -91,6 +103,10 @@ release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), th
 
 push: ## Push the images and the chart that `make release` built.
 	@scripts/push
+
+.PHONY: dockerfile
+dockerfile: ## Build both images from source with Docker, and test them. ARCHITECTURE=amd64 or arm64, BUILDER=image with Rust.
+	@scripts/check-dockerfile $(if $(BUILDER),--build-arg "BUILDER=$(BUILDER)")
 
 compose: ## Test the README's `docker run` and the Docker Compose examples with the image that `make release` built.
 	@scripts/compose

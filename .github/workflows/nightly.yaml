@@ -59,6 +59,20 @@ jobs:
         env:
           ONLY: tools build cluster images install disruptions
 
+  dockerfile:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        architecture: [amd64, arm64]
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - run: make dockerfile
+        env:
+          ARCHITECTURE: ${{ matrix.architecture }}
+
   macos:
     runs-on: macos-15
     timeout-minutes: 60

@@ -73,8 +73,8 @@ impl Cluster {
             Self::Kind => archives.iter().try_for_each(|archive| kind::load_image(archive)),
             Self::Current => {
                 eprintln!(
-                    "CLUSTER=current: this can't load images into your nodes. Push them to a registry that the nodes \
-                     can pull from and set IMAGE_PREFIX to it, as in IMAGE_PREFIX=registry.example/mizuya"
+                    "CLUSTER=current: this can't load images into your nodes. Import the archives below, as with \
+                     `minikube image load`. To install from a registry instead, follow docs/install.md"
                 );
                 Ok(())
             }

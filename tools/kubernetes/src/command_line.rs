@@ -1,13 +1,13 @@
 //! The command line of `local-kubernetes`.
 
 use crate::artifacts::go_modules::test_program;
-use crate::artifacts::images;
+use crate::artifacts::images::{self, Builder};
 use crate::cluster::Cluster;
 use crate::{faults, kind};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// A real Kubernetes on this machine, for tests and for trying things out
@@ -39,6 +39,9 @@ enum Command {
         /// The images' tag.
         #[arg(long, default_value = "dev")]
         tag: String,
+        /// The folder with the static binaries, if it isn't this program's folder.
+        #[arg(long)]
+        binaries: Option<PathBuf>,
         /// Also load them into every node.
         #[arg(long)]
         load: bool,
@@ -103,7 +106,7 @@ fn execute(arguments: Arguments) -> Result<ExitCode> {
             return Ok(if cluster.status()? { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Command::LoadImage { archives } => cluster.load_images(&archives)?,
-        Command::BuildImages { tag, load } => build_images(cluster, &tag, load)?,
+        Command::BuildImages { tag, binaries, load } => build_images(cluster, binaries.as_deref(), &tag, load)?,
         Command::Kubeconfig => println!("{}", cluster.kubeconfig()?.display()),
         Command::KubectlPath => println!("{}", cluster.kubectl()?.display()),
         Command::Program { name } => println!("{}", test_program(&name)?.display()),
@@ -118,8 +121,9 @@ fn execute(arguments: Arguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn build_images(cluster: Cluster, tag: &str, load: bool) -> Result<()> {
-    let archives = images::of_mizuya(tag)?;
+fn build_images(cluster: Cluster, binaries: Option<&Path>, tag: &str, load: bool) -> Result<()> {
+    let builder = if cluster == Cluster::Local { Builder::Buildah } else { Builder::detect() };
+    let archives = images::of_mizuya(builder, binaries, tag)?;
     if load {
         cluster.load_images(&archives)?;
     }

@@ -88,6 +88,11 @@ pub fn audit_log() -> Result<PathBuf> {
     Ok(StateFolder::from_environment()?.audit_log())
 }
 
+/// The top of the source tree from which this program was built.
+pub(crate) fn source_tree() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
 /// The folder for programs and images that are slow to build: `mizuya` below `$XDG_CACHE_HOME` or `~/.cache`.
 pub fn cache_folder() -> Result<PathBuf> {
     let base = match std::env::var_os("XDG_CACHE_HOME") {

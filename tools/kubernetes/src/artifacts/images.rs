@@ -1,9 +1,10 @@
-//! Container images, built without a container engine or a registry. buildah copies one static binary into an empty
-//! image. The result is an OCI archive, cached under a hash of its content.
+//! Container images, built without a registry. buildah or Docker copies one static binary into an empty image. The
+//! result is an archive, cached under a hash of its content.
 
 use super::go_modules::{COREDNS, HASH_DIGITS, PAUSE, hex};
 use crate::command;
-use crate::folders::cache_folder;
+use crate::folders::{cache_folder, source_tree};
+use crate::host::packages;
 use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 use std::fs;
@@ -13,12 +14,28 @@ use std::process::Command;
 /// The image that keeps a pod's namespaces open.
 pub(crate) const PAUSE_IMAGE: &str = "localhost/mizuya/pause:1";
 pub(crate) const COREDNS_IMAGE: &str = "localhost/mizuya/coredns:1";
-/// Size limit of a Mizuya image. Images must stay small, because users' Kubernetes nodes have to pull them.
+/// Size limit of a compressed Mizuya image. Images must stay small, because users' Kubernetes nodes have to pull them.
 const LARGEST: u64 = 40_000_000;
 /// Folders that buildah creates regardless of its `--root` and `--runroot`.
 const BUILDAH_FOLDERS: [&str; 4] = ["/etc/cni", "/etc/containers/networks", "/run/containers", "/var/lib/containers"];
-/// Mizuya's own images: the folder of each Containerfile, and the binary that it expects.
+/// Mizuya's own images: each stage of the Dockerfile, and the binary that it expects.
 const MIZUYA: [(&str, &str); 2] = [("node", "mizuya-node"), ("operator", "mizuya-operator")];
+
+/// The program that builds an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Builder {
+    /// Needs no container engine. Writes compressed OCI archives.
+    Buildah,
+    /// Needs no root. Its archives may be uncompressed.
+    Docker,
+}
+
+impl Builder {
+    /// Chooses Docker if its engine answers.
+    pub(crate) fn detect() -> Self {
+        if command::run(Command::new("docker").arg("info")).is_ok() { Self::Docker } else { Self::Buildah }
+    }
+}
 
 /// Builds the archive of [`PAUSE_IMAGE`] or [`COREDNS_IMAGE`].
 pub(crate) fn of_cluster(reference: &str) -> Result<PathBuf> {
@@ -28,25 +45,24 @@ pub(crate) fn of_cluster(reference: &str) -> Result<PathBuf> {
 }
 
 /// Builds the archives of `localhost/mizuya/node:<tag>` and `localhost/mizuya/operator:<tag>`, from the binaries in
-/// this program's folder.
-pub(crate) fn of_mizuya(tag: &str) -> Result<Vec<PathBuf>> {
-    let workspace =
-        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).context("the package is in a workspace")?;
+/// `binaries`, or else in this program's folder.
+pub(crate) fn of_mizuya(builder: Builder, binaries: Option<&Path>, tag: &str) -> Result<Vec<PathBuf>> {
     // The binaries next to this program were linked in the same way.
-    if !cfg!(target_feature = "crt-static") {
+    if binaries.is_none() && !cfg!(target_feature = "crt-static") {
         bail!("images need static binaries, but this build is linked dynamically: run `make images`");
     }
     let this_program = std::env::current_exe().context("can't find this program's folder")?;
-    let archive = |(folder, program): (&str, &str)| {
-        let binary = this_program.with_file_name(program);
+    let archive = |(stage, program): (&str, &str)| {
+        let binary = binaries.map_or_else(|| this_program.with_file_name(program), |folder| folder.join(program));
         if !binary.exists() {
-            bail!("{} is missing: `make build` builds it", binary.display());
+            bail!("{} is missing: `make images` builds it", binary.display());
         }
-        let reference = format!("localhost/mizuya/{folder}:{tag}");
-        let archive = build(&workspace.join(folder).join("Containerfile"), &binary, &reference)?;
+        let reference = format!("localhost/mizuya/{stage}:{tag}");
+        let recipe = command::output(Command::new(source_tree().join("scripts/image-stage")).arg(stage))?;
+        let archive = build_with(builder, &recipe, &binary, &reference)?;
         let bytes = archive.metadata()?.len();
         println!("{reference}: {:.1} MB", bytes as f64 / 1e6);
-        if bytes > LARGEST {
+        if builder == Builder::Buildah && bytes > LARGEST {
             bail!("{reference} has {bytes} bytes, more than the allowed {LARGEST}");
         }
         Ok(archive)
@@ -56,10 +72,16 @@ pub(crate) fn of_mizuya(tag: &str) -> Result<Vec<PathBuf>> {
 
 /// Builds an image archive unless it is cached. The context of `containerfile` contains nothing but `binary`.
 pub(crate) fn build(containerfile: &Path, binary: &Path, reference: &str) -> Result<PathBuf> {
-    let recipe = fs::read(containerfile).with_context(|| format!("can't read {}", containerfile.display()))?;
+    let recipe =
+        fs::read_to_string(containerfile).with_context(|| format!("can't read {}", containerfile.display()))?;
+    build_with(Builder::Buildah, &recipe, binary, reference)
+}
+
+fn build_with(builder: Builder, recipe: &str, binary: &Path, reference: &str) -> Result<PathBuf> {
     let content = fs::read(binary).with_context(|| format!("can't read {}", binary.display()))?;
     let mut hash = Sha256::new();
-    for part in [recipe.as_slice(), reference.as_bytes(), content.as_slice()] {
+    hash.update([builder as u8]);
+    for part in [recipe.as_bytes(), reference.as_bytes(), content.as_slice()] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
@@ -69,30 +91,54 @@ pub(crate) fn build(containerfile: &Path, binary: &Path, reference: &str) -> Res
     let archive = folder.join(format!("{name}-{}.tar", &hex(&hash.finalize())[..HASH_DIGITS]));
     if !archive.exists() {
         let unfinished = tempfile::Builder::new().prefix(".building-").tempdir_in(&folder)?;
-        let new_folders: Vec<_> = BUILDAH_FOLDERS.iter().filter(|folder| !Path::new(folder).exists()).collect();
-        let built = run_buildah(unfinished.path(), containerfile, binary, reference);
-        for folder in new_folders {
-            // The folder doesn't exist if buildah failed early.
-            let _ = fs::remove_dir_all(folder);
+        let context = unfinished.path().join("context");
+        fs::create_dir(&context)?;
+        fs::copy(binary, context.join(binary.file_name().context("a binary has a name")?))?;
+        let containerfile = unfinished.path().join("Containerfile");
+        fs::write(&containerfile, recipe)?;
+        let build = Build { reference, containerfile, context, archive: unfinished.path().join("image.tar") };
+        match builder {
+            Builder::Buildah => build.run_buildah(unfinished.path())?,
+            Builder::Docker => build.run_docker()?,
         }
-        let built = built?;
         remove_older(&folder, &name)?;
-        fs::rename(built, &archive)?;
+        fs::rename(build.archive, &archive)?;
     }
     Ok(archive)
 }
 
-fn run_buildah(scratch: &Path, containerfile: &Path, binary: &Path, reference: &str) -> Result<PathBuf> {
-    let context = scratch.join("context");
-    fs::create_dir(&context)?;
-    fs::copy(binary, context.join(binary.file_name().context("a binary has a name")?))?;
-    let archive = scratch.join("image.tar");
-    let mut build = buildah(scratch);
-    build.args(["build", "--isolation=chroot", "--format=oci", "--timestamp=0", "--quiet", "--tag", reference]);
-    command::run(build.arg("--file").arg(containerfile).arg(&context))?;
-    let destination = format!("oci-archive:{}:{reference}", archive.display());
-    command::run(buildah(scratch).args(["push", "--quiet", reference, &destination]))?;
-    Ok(archive)
+/// The inputs and the output of one image's build.
+struct Build<'a> {
+    reference: &'a str,
+    containerfile: PathBuf,
+    context: PathBuf,
+    archive: PathBuf,
+}
+
+impl Build<'_> {
+    fn run_buildah(&self, scratch: &Path) -> Result<()> {
+        packages::install(&packages::missing(&[("buildah", "buildah")]))?;
+        let new_folders: Vec<_> = BUILDAH_FOLDERS.iter().filter(|folder| !Path::new(folder).exists()).collect();
+        let mut build = buildah(scratch);
+        build.args(["build", "--isolation=chroot", "--format=oci", "--timestamp=0", "--quiet"]);
+        build.args(["--tag", self.reference, "--file"]).args([&self.containerfile, &self.context]);
+        let destination = format!("oci-archive:{}:{}", self.archive.display(), self.reference);
+        let result = command::run(&mut build)
+            .and_then(|()| command::run(buildah(scratch).args(["push", "--quiet", self.reference, &destination])));
+        for folder in new_folders {
+            // The folder doesn't exist if buildah failed early.
+            let _ = fs::remove_dir_all(folder);
+        }
+        result
+    }
+
+    fn run_docker(&self) -> Result<()> {
+        let build = ["build", "--quiet", "--tag", self.reference, "--file"];
+        command::run(Command::new("docker").args(build).args([&self.containerfile, &self.context]))?;
+        command::run(Command::new("docker").args(["save", self.reference, "--output"]).arg(&self.archive))?;
+        // Otherwise every rebuild would leave an untagged image behind.
+        command::run(Command::new("docker").args(["image", "rm", self.reference]))
+    }
 }
 
 /// A buildah that keeps its storage in `scratch` and mounts nothing.

@@ -1,7 +1,8 @@
 //! The Debian packages that the cluster needs on this machine.
 
 use crate::command;
-use anyhow::{Result, bail};
+use crate::folders::source_tree;
+use anyhow::{Context, Result, bail, ensure};
 use std::process::Command;
 
 /// Each program that we need, and its package.
@@ -48,23 +49,14 @@ pub(crate) fn missing(programs: &[(&str, &'static str)]) -> Vec<&'static str> {
     packages
 }
 
+/// Installs packages with the script that `make` uses, which waits for the locks of apt.
 pub(crate) fn install(missing: &[&str]) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    if !command::is_installed("apt-get") {
-        bail!("install these first (there is no apt-get to do it): {}", missing.join(" "));
-    }
-    eprintln!("  installing {}", missing.join(" "));
-    let install = || {
-        let mut apt = Command::new("apt-get");
-        apt.env("DEBIAN_FRONTEND", "noninteractive");
-        command::run(apt.args(["install", "-y", "--no-install-recommends"]).args(missing))
-    };
-    // The package lists are only fetched if installing fails: they may be outdated, or missing on a new machine.
-    if install().is_err() {
-        command::run(Command::new("apt-get").arg("update"))?;
-        install()?;
-    }
+    let script = source_tree().join(".ci/apt-install");
+    let status =
+        Command::new(&script).args(missing).status().with_context(|| format!("can't start {}", script.display()))?;
+    ensure!(status.success(), "can't install {}", missing.join(" "));
     Ok(())
 }
