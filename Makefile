@@ -160,6 +160,16 @@ scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) 
 fuzz: ## Fuzz the parsers of untrusted input, each for MINUTES (1). ONLY=part of a name.
 	@scripts/fuzz
 
+.PHONY: sanitize miri
+sanitize: ## Run the unit tests of crates with unsafe code under AddressSanitizer. Fails if they miss an unsafe block.
+	@scripts/sanitize
+
+miri: ## Run the tests of the store's unsafe code under Miri. Installs a nightly Rust. ONLY=part of a name selects other tests.
+	@cargo +nightly miri --version >/dev/null 2>&1 || \
+		rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
+	@MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=3 cargo +nightly miri test --locked --package mizuya-store --lib -- \
+		$(or $(ONLY),entries::entry:: entries::defrag::)
+
 kind-check: build ## Test the demo on kind without Docker: builds kind and its node image, and cleans up afterwards.
 	@$(BIN)/local-kubernetes kind-check
 

@@ -21,6 +21,8 @@ jobs:
           - sim-porcupine
           - sim-mutants
           - fuzz
+          - sanitize
+          - miri
           - chaos
           - attack
           - loads

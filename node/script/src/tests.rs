@@ -375,6 +375,33 @@ fn many_scripts_wait_on_one_thread_also_inside_pcall_and_continue_on_another() {
     std::thread::spawn(finish).join().unwrap();
 }
 
+/// Each thread ends before the next step, so `make sanitize` reports any pointer into its thread-local pools.
+#[test]
+fn a_script_outlives_each_thread_that_has_resumed_it() {
+    fn on_new_thread<T: Send>(step: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| scope.spawn(step).join().unwrap())
+    }
+    // Each `pcall` begins on one thread, and catches an error that is raised on the next.
+    let source = "local caught = {} for i = 1, 3 do
+        caught[i] = select(2, pcall(function() error(redis.call('next') .. i, 0) end)) end return table.concat(caught)";
+    let waiting_for_last_reply = || {
+        let mut script = on_new_thread(|| suspendable(source));
+        for reply in [Reply::Nil, Reply::text("a"), Reply::text("b")] {
+            let progress = on_new_thread(|| next(&mut script, Ok(reply)));
+            assert!(matches!(&progress, ScriptProgress::Command(args) if args == &["next"]), "{progress:?}");
+        }
+        script
+    };
+
+    let mut finished = waiting_for_last_reply();
+    let progress = on_new_thread(|| next(&mut finished, Ok(Reply::text("c"))));
+    let ScriptProgress::Ended(ran) = progress else { panic!("the script has not ended: {progress:?}") };
+    assert_eq!(ran.result, Ok(Reply::text("a1b2c3")));
+
+    let stopped = waiting_for_last_reply();
+    on_new_thread(move || drop(stopped));
+}
+
 #[test]
 fn a_script_that_computes_pauses_and_can_be_stopped_there() {
     let endless = "local s = ('x'):rep(500000) while true do pcall(function() while true do end end) end";

@@ -39,4 +39,20 @@ mod tests {
         scan_pages_rarely();
         assert_eq!(get(), rarely);
     }
+
+    #[test]
+    #[allow(unsafe_code)]
+    fn returning_free_memory_keeps_blocks_in_use() {
+        const BYTES: usize = 1 << 20;
+        // SAFETY: the block has `BYTES` bytes, is written before it is read, and is freed last.
+        unsafe {
+            let block = libmimalloc_sys::mi_malloc(BYTES).cast::<u8>();
+            assert!(!block.is_null());
+            block.write_bytes(7, BYTES);
+            libmimalloc_sys::mi_free(libmimalloc_sys::mi_malloc(BYTES));
+            return_free_memory();
+            assert!(std::slice::from_raw_parts(block, BYTES).iter().all(|byte| *byte == 7));
+            libmimalloc_sys::mi_free(block.cast());
+        }
+    }
 }

@@ -951,6 +951,19 @@ mod tests {
     }
 
     #[test]
+    fn entries_are_shared_between_threads_and_dropped_on_another() {
+        for length in [100, MIN_SHARED_VALUE] {
+            let made = (0, b"k".to_vec(), vec![7; length], NEVER, 1, 1);
+            let entry = EntryBox::new(0, &contents(&made, &tags_of(&made.2)));
+            std::thread::scope(|scope| {
+                scope.spawn(|| check(&entry, &made));
+                scope.spawn(|| check(&entry, &made));
+            });
+            std::thread::spawn(move || drop(entry)).join().unwrap();
+        }
+    }
+
+    #[test]
     fn an_entry_of_the_usual_size_fits_its_block() {
         // A key of 16 bytes, a value of 100, an epoch of Unix seconds, 16 million changes.
         let made = (0, vec![1; 16], vec![2; 100], NEVER, 1_800_000_000, (1 << 24) - 1);
