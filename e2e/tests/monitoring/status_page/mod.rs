@@ -1,4 +1,4 @@
-//! The status page in Chromium. `PICTURES=1` also writes the pictures of docs/status-page.md.
+//! The status page in Chromium. `PICTURES=1` also writes the pictures of the README and docs/status-page.md.
 
 mod browser;
 mod nodes;
