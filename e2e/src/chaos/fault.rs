@@ -79,6 +79,11 @@ impl Fault {
         }
     }
 
+    /// Whether the nodes hand over their partitions first, so that no command may fail.
+    pub(super) fn is_planned(self) -> bool {
+        matches!(self, Self::Roll | Self::Scaling | Self::ScalingAndRoll)
+    }
+
     /// Whether the fault can destroy every copy of every key, so that the cache may restart empty.
     pub(super) fn loses_all_copies(self) -> bool {
         self == Self::PowerCut

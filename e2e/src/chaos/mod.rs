@@ -15,6 +15,7 @@ use crate::testbed::{Cache, Kubernetes, operator};
 use anyhow::{Context, Result, bail, ensure};
 use collections::CollectionLoad;
 use fault::{Fault, FaultInjector};
+use mizuya_local_kubernetes::Cluster;
 use mizuya_local_kubernetes::faults::heal_partitions;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -28,10 +29,12 @@ const NAME: &str = "attacked";
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(6);
 const WRITES_BETWEEN_FAULTS: u64 = 6_000;
 
-/// Injects faults whose name contains `only`, and prints a summary. Fails if acknowledged data was lost.
+/// Injects faults whose name contains `only`, and prints a summary. Fails if acknowledged data was lost, or if a
+/// planned change caused an error.
 pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
     let kinds: Vec<Fault> = Fault::ALL.into_iter().filter(|kind| kind.name().contains(only)).collect();
     ensure!(!kinds.is_empty(), "no fault matches {only:?}; the faults are: {}", Fault::ALL.map(Fault::name).join(", "));
+    Cluster::require_local("injecting faults")?;
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     println!("chaos for {} s with seed {seed}", duration.as_secs());
@@ -58,7 +61,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await?;
     let mut injector = FaultInjector::new(cache, kinds, StdRng::seed_from_u64(seed));
     let mut summary = Summary::default();
-    while start.elapsed() < duration {
+    while summary.faults() == 0 || start.elapsed() < duration {
         let fault = injector.choose(summary.faults());
         if fault.loses_all_copies() {
             finish(cache, load, collections).await?;
@@ -92,6 +95,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
         for text in texts {
             println!("    {text}");
         }
+        ensure!(errors == 0 || !fault.is_planned(), "{errors} commands failed during a planned change: {description}");
         collections.require_correct()?;
         summary.add(fault, injected.elapsed(), errors);
     }

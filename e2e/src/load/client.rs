@@ -173,7 +173,7 @@ impl Client {
     }
 }
 
-/// Records a successful reply, or returns the text of an error reply.
+/// Records a successful reply, or returns why the command has failed.
 fn failure(progress: &Progress, purpose: &Purpose, reply: &Reply) -> Option<String> {
     if let Reply::Error(text) = reply {
         return Some(text.to_string());
@@ -183,7 +183,11 @@ fn failure(progress: &Progress, purpose: &Purpose, reply: &Reply) -> Option<Stri
             progress.check(expected, reply);
             progress.counts().reads += 1;
         }
-        Purpose::Write(key) => progress.acknowledge(*key),
+        Purpose::Write(key) => match reply {
+            Reply::SimpleString(text) if text == "OK" => progress.acknowledge(*key),
+            Reply::Integer(0 | 1) => progress.acknowledge(*key),
+            other => return Some(format!("the reply is {other:?}")),
+        },
     }
     None
 }

@@ -78,7 +78,9 @@ impl Progress {
         match reply {
             Reply::Null => counts.ledger.check(*expected, None, now),
             Reply::BulkString(value) => counts.ledger.check(*expected, Some(value), now),
-            _ => None,
+            Reply::Error(_) => None,
+            // No key has such a value, so the ledger counts the reply as wrong.
+            other => counts.ledger.check(*expected, Some(format!("{other:?}").as_bytes()), now),
         };
     }
 
@@ -112,7 +114,7 @@ impl Progress {
             writes: *self.writes.borrow(),
             reads: counts.reads,
             duration,
-            verified: if addresses == 0 { 0 } else { self.options.keys as usize },
+            verified: self.options.keys as usize,
             addresses,
             lost: ledger.count(Violation::Lost),
             wrong: ledger.count(Violation::Wrong),
@@ -123,5 +125,20 @@ impl Progress {
             downtimes: counts.downtime.longest().to_vec(),
             examples,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::options::Retries;
+
+    #[test]
+    fn a_read_that_gets_the_reply_of_another_command_is_wrong() {
+        let progress = Progress::new(Options::new(([127, 0, 0, 1], 1).into(), Retries::Off));
+        let reads = progress.expectations(&[Key(0), Key(1)]);
+        progress.check(&reads[0].0, &Reply::SimpleString("OK".into()));
+        progress.check(&reads[1].0, &Reply::Integer(1));
+        assert_eq!(progress.report(Millis(1), 1).wrong, 2);
     }
 }

@@ -6,7 +6,7 @@ use super::ledger::{Key, Millis, name};
 use super::options::Options;
 use super::progress::Progress;
 use super::report::Report;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,6 +104,7 @@ impl Load {
 
     /// Stops writing and reads every key through each of `addresses`.
     pub async fn finish(mut self, addresses: &[SocketAddr]) -> Result<Report> {
+        ensure!(!addresses.is_empty(), "there is no address through which to verify the keys");
         self.progress.stop.cancel();
         while let Some(ended) = self.clients.join_next().await {
             ended??;
@@ -154,5 +155,5 @@ impl Load {
 async fn delete_keys(options: &Options) -> Result<()> {
     let deletes = (0..options.keys).map(|key| vec!["DEL".to_owned(), name(&options.prefix, Key(key))]);
     let mut connection = Connection::open(options.address).await?;
-    connection.exchange(&deletes.collect::<Vec<Command>>(), |_, _| {}).await
+    connection.execute_all(&deletes.collect::<Vec<Command>>()).await
 }

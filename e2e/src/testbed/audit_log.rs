@@ -1,10 +1,11 @@
 //! Reads the API writes from the local cluster's audit log, which has one JSON event per line.
 
 use super::operator;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use mizuya_local_kubernetes::Cluster;
 use serde::Deserialize;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 /// One write. These are the fields of an audit event that tests use.
@@ -62,19 +63,22 @@ pub struct AuditLog {
 impl AuditLog {
     /// Starts at the current end of the log.
     pub fn from_now() -> Result<Self> {
+        Cluster::require_local("reading the audit log")?;
         let path = mizuya_local_kubernetes::audit_log()?;
-        let from = std::fs::metadata(&path)
-            .with_context(|| format!("there is no audit log {}: this needs the local cluster", path.display()))?
-            .len();
+        let from = std::fs::metadata(&path).with_context(|| format!("there is no audit log {}", path.display()))?.len();
         Ok(Self { path, from })
     }
 
     /// Returns all writes since `from_now`.
     pub fn writes(&self) -> Result<Vec<Write>> {
         let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(self.from))?;
-        let lines = BufReader::new(file).lines();
-        Ok(lines.map_while(Result::ok).filter_map(|line| serde_json::from_str(&line).ok()).collect())
+        ensure!(file.metadata()?.len() >= self.from, "the audit log was rotated during the test");
+        file.seek(SeekFrom::Start(self.from.saturating_sub(1)))?;
+        let mut text = String::new();
+        file.read_to_string(&mut text)?;
+        // The first line began before `from_now`, and the API server may still be writing the last line.
+        let lines = text.split_inclusive('\n').skip(usize::from(self.from > 0)).filter(|line| line.ends_with('\n'));
+        lines.map(|line| serde_json::from_str(line).with_context(|| format!("invalid audit event: {line}"))).collect()
     }
 
     /// Returns the operator's writes in one namespace since `from_now`.

@@ -27,6 +27,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> {
+    let faults: Vec<_> = Fault::ALL.into_iter().filter(|fault| fault.name().contains(&options.only)).collect();
+    ensure!(!faults.is_empty(), "ONLY={} matches no fault", options.only);
     let primary = Arc::new(Postgres::start().await?);
     let cache = create(scenario, &primary).await?;
     let replica = primary.start_synchronous_replica().await?;
@@ -40,7 +42,7 @@ pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> 
     let mut violations = Vec::new();
     println!("| fault | seconds | changes/s | reads/s | failed reads | queries/s | stalest read | connections |");
     println!("|---|---|---|---|---|---|---|---|");
-    for fault in Fault::ALL.into_iter().filter(|fault| fault.name().contains(&options.only)) {
+    for fault in faults {
         let name = fault.name();
         let begun = Instant::now();
         let queries_before = primary.queries_of_reader("products").await?;

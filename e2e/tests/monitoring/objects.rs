@@ -66,6 +66,7 @@ async fn the_chart_has_no_monitoring_by_default_and_otherwise_that_of_the_manife
     // Helm must not evaluate the templates of Prometheus and Grafana.
     ensure!(chart.rules()? == manifest.rules()? && chart.text.contains("{{ $labels.cache }}"));
     ensure!(chart.dashboard()? == manifest.dashboard()?);
+    ensure!(chart.all("PodMonitor").len() == manifest.all("PodMonitor").len(), "the chart has other PodMonitors");
     for (found, expected) in chart.all("PodMonitor").into_iter().zip(manifest.all("PodMonitor")) {
         ensure!(found["spec"]["podMetricsEndpoints"] == expected["spec"]["podMetricsEndpoints"], "{found}");
     }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::{Patch, PatchParams};
 use kube::core::DynamicObject;
 use kube::{Api, ResourceExt};
-use mizuya_e2e::testbed::audit_log::AuditLog;
+use mizuya_e2e::testbed::audit_log::{AuditLog, Write};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario, wait};
 use serde_json::{Value, json};
@@ -27,7 +27,12 @@ const CHILDREN: &str = "statefulsets,services,configmaps,secrets,poddisruptionbu
 #[test]
 fn a_cache_at_rest_is_not_written_to_for_five_minutes() {
     scenario("at-rest", Duration::from_secs(1000), async |scenario| {
+        let creation = AuditLog::from_now()?;
         let cache = settled(scenario).await?;
+        ensure!(
+            !creation.operator_writes(&scenario.namespace)?.is_empty(),
+            "the audit log lacks the operator's writes"
+        );
         // The last status is visible before its events are written.
         let audit = Wait::new("the operator to write nothing for a while", READY_LIMIT)
             .by_polling(async || {
@@ -36,19 +41,8 @@ fn a_cache_at_rest_is_not_written_to_for_five_minutes() {
                 Ok(audit.operator_writes(&scenario.namespace)?.is_empty().then_some(audit))
             })
             .await?;
-        let written = || {
-            let writes = audit.operator_writes(&scenario.namespace)?;
-            anyhow::Ok(writes.iter().map(mizuya_e2e::testbed::audit_log::Write::summary).collect::<Vec<_>>())
-        };
         watch_for(AT_REST, &cache).await?;
-        let mut lines = written()?;
-        if !lines.is_empty() {
-            // On a busy machine the operator may have had one legitimate reason to write.
-            scenario.log(format!("watching once more, because of {}", lines.join(", ")));
-            let known = lines.len();
-            watch_for(AT_REST, &cache).await?;
-            lines = written()?.split_off(known);
-        }
+        let lines: Vec<_> = audit.operator_writes(&scenario.namespace)?.iter().map(Write::summary).collect();
         ensure!(lines.is_empty(), "{} writes in {} s:\n{}", lines.len(), AT_REST.as_secs(), lines.join("\n"));
         scenario.log(format!("writes of the operator in {} s: 0", AT_REST.as_secs()));
         Ok(())
@@ -126,7 +120,7 @@ async fn watch_for(time: Duration, cache: &Cache) -> Result<()> {
         std::future::ready(())
     });
     // The test needs to wait here, to see that nothing happens.
-    let _ = tokio::time::timeout(time, follow).await;
+    ensure!(tokio::time::timeout(time, follow).await.is_err(), "the watch ended early");
     let object = cache.object().await?;
     ensure!(
         mizuya_e2e::testbed::cache::has_condition(&object, "Ready", "True"),

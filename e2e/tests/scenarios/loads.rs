@@ -62,7 +62,8 @@ fn loads_read_missing_rows_follow_their_changes_and_warm_another_cache() {
         for (key, row) in [("user:7", &old), ("mail:mail7", &old), ("mail:new", &Value::Null)] {
             wait_for_row(&mut connection, key, row).await?;
         }
-        ensure!(connection.call(&["SET", "user:7", "forged"]).await.is_err(), "a client has written a loaded key");
+        let forged = connection.call(&["SET", "user:7", "forged"]).await;
+        ensure!(format!("{forged:?}").contains("LOADEDKEY"), "a write of a loaded key got {forged:?}");
         client.batch_execute("UPDATE users SET mail = 'new' WHERE id = 7").await?;
         let new = json!({ "id": 7, "mail": "new" });
         for (key, row) in [("user:7", &new), ("mail:mail7", &Value::Null), ("mail:new", &new)] {
@@ -93,7 +94,7 @@ async fn warms_by_keys(scenario: &Scenario, shop: &mut Connection, europe: &Cach
     let mut europe = Connection::open(europe.service_address().await?).await?;
     // A key is sent only once for each load, and is dropped if the other cache does not answer.
     let is_warm = async || {
-        shop.exchange(&[args(["DEL", "user:8"]), args(["GET", "user:8"])], |_, _| {}).await?;
+        shop.execute_all(&[args(["DEL", "user:8"]), args(["GET", "user:8"])]).await?;
         Ok((europe.call(&["EXISTS", "user:8"]).await? == Reply::Integer(1)).then_some(()))
     };
     Wait::new("the other cache to load the same row", STEP_LIMIT).by_polling(is_warm).await?;

@@ -156,7 +156,7 @@ fn origins_are_asked_once_for_what_their_answers_allow_to_keep() {
         ensure!(confirmed.body == "content" && confirmed.status.contains("fwd-status=304"), "{}", confirmed.status);
         nginx.server.kill()?;
         ensure!(get(nodes[2], "/old", &[]).await?.body == old.body);
-        ensure!(get(nodes[2], "/private", &[]).await.is_err(), "there is no answer to give");
+        require_status(get(nodes[2], "/private", &[]).await, 502)?;
         Ok(())
     });
 }
@@ -289,14 +289,16 @@ fn origins_get_only_so_many_requests_at_once_and_rest_when_they_are_busy() {
         // An origin that takes much longer than usual is treated as failed.
         get(nodes[0], "/hang", &[]).await?;
         for (fails, path) in [(false, "/0"), (true, "/1")] {
-            ensure!(!fails || get(nodes[0], "/fail", &[]).await.is_err());
+            if fails {
+                require_status(get(nodes[0], "/fail", &[]).await, 503)?;
+            }
             let old = get(nodes[0], path, &[]).await?;
             ensure!(old.body == path && old.status.contains("stale"), "{} {}", old.status, old.body);
         }
         // An overloaded origin gets no requests that only warm the cache.
         let refused = async || Ok::<_, anyhow::Error>(get((host, port).into(), "/refused", &[]).await?.body);
         let before = refused().await?;
-        ensure!(get(nodes[0], "/warm", &["-H", "Sec-Purpose: prefetch"]).await.is_err(), "a busy service was asked");
+        require_status(get(nodes[0], "/warm", &["-H", "Sec-Purpose: prefetch"]).await, 503)?;
         ensure!(refused().await? == before, "a busy service was asked and refused");
         Ok(())
     });
@@ -333,13 +335,15 @@ fn origins_use_tls_and_stay_reachable_through_their_service_without_a_quorum() {
             Wait::new(&format!("a response with '{status}'"), CHANGE_LIMIT).by_polling(has_status).await
         };
         wait_for("hit").await?;
-        ensure!(get(address, "/answer", &[]).await.is_err(), "a request without TLS was answered");
+        require_status(get(address, "/answer", &[]).await, 400)?;
         let paths = nginx.folder.path().join("paths");
         std::fs::write(&paths, "/same\n")?;
         let printed = warm(scenario, &["web", "--origin", "shop", "--paths", &paths.display().to_string()]).await?;
         ensure!(printed.contains("stored 1 responses"), "{printed}");
 
         scenario.ends_with(&["mizuya_lost_partitions_total"]);
+        // Outside the loop, which ignores errors.
+        cache.kill_pod(&cache.pod(1)).await?;
         let outage = async {
             let stop = async |ordinal| loop {
                 // Fails while the container restarts.
@@ -367,11 +371,11 @@ fn origins_use_tls_and_stay_reachable_through_their_service_without_a_quorum() {
 /// Checks the rules of RFC 9111 that span several requests.
 async fn keeps_the_rules_of_http(nodes: &[SocketAddr]) -> Result<()> {
     let only_cached = ["-H", "Cache-Control: only-if-cached"];
-    ensure!(get(nodes[0], "/changed", &only_cached).await.is_err(), "nginx was asked");
+    require_status(get(nodes[0], "/changed", &only_cached).await, 504)?;
     let first = get(nodes[0], "/changed", &[]).await?.body;
     ensure!(get(nodes[1], "/changed", &only_cached).await?.body == first);
     // Only a successful unsafe request invalidates the cached response.
-    ensure!(get(nodes[1], "/changed", &["-X", "DELETE"]).await.is_err());
+    require_status(get(nodes[1], "/changed", &["-X", "DELETE"]).await, 403)?;
     ensure!(get(nodes[2], "/changed", &[]).await?.body == first, "a change that failed has ended the response");
     get(nodes[1], "/changed", &["-X", "PUT", "-d", "new"]).await?;
     ensure!(get(nodes[2], "/changed", &[]).await?.body != first, "the response is older than the change");
@@ -447,6 +451,13 @@ impl Answer {
         let mut headers = self.headers.lines().filter_map(|line| line.split_once(": "));
         headers.find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
     }
+}
+
+/// Fails unless a request was answered with this error status. A timeout or a refused connection doesn't count.
+fn require_status(result: Result<Answer>, status: u16) -> Result<()> {
+    let found = result.map_or_else(|error| format!("{error:#}"), |answer| answer.headers);
+    ensure!(found.contains(&format!("returned error: {status}")), "expected the status {status}: {found}");
+    Ok(())
 }
 
 async fn get(node: SocketAddr, path: &str, options: &[&str]) -> Result<Answer> {

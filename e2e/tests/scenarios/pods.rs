@@ -54,6 +54,7 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         ensure!(spec.security_context.unwrap_or_default().run_as_user == Some(4711), "it runs as another user");
         let mut node = cache.admin_client(&cache.pod(0), Credentials::Operator).await?;
         let members = node.status(StatusRequest {}).await?.into_inner().members;
+        ensure!(!members.is_empty(), "the node reports no members");
         ensure!(members.iter().all(|member| member.zone == "west"), "the node does not know its zone: {members:?}");
 
         let uids = cache.pod_uids().await?;

@@ -403,18 +403,15 @@ async fn read_pages(
     Ok(())
 }
 
-/// Connects again if the connection ends, as client libraries do.
+/// Connects again if the connection ends, as client libraries do. An error reply fails the test.
 async fn call(service: SocketAddr, connection: &mut Connection, command: &[&str]) -> Result<Reply> {
-    for _ in 0..20 {
-        if let Ok(reply) = connection.call(command).await {
-            return Ok(reply);
+    match connection.call(command).await {
+        Err(error) if !error.to_string().contains(" answered: ") && connection.is_closed() => {
+            *connection = Connection::open(service).await?;
+            connection.call(command).await
         }
-        sleep(Duration::from_millis(50)).await;
-        if let Ok(opened) = Connection::open(service).await {
-            *connection = opened;
-        }
+        result => result,
     }
-    connection.call(command).await
 }
 
 async fn fill(cache: &Cache) -> Result<()> {

@@ -82,6 +82,7 @@ fn service_of_a_cache_per_kubernetes_node_leads_only_to_the_local_one() {
         cache.patch(&json!({ "podTemplate": { "metadata": { "labels": { "team": "shop" } } } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let after = cache.pod_uids().await?;
+        ensure!(after.len() == nodes, "Ready with {} pods on {nodes} Kubernetes nodes", after.len());
         ensure!(after.iter().all(|uid| !before.contains(uid)), "Ready before every pod was replaced");
         Ok(())
     });

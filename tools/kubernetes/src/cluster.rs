@@ -93,6 +93,14 @@ impl Cluster {
         }
     }
 
+    /// Fails unless `$CLUSTER` selects the local cluster, which `action` needs.
+    pub fn require_local(action: &str) -> Result<()> {
+        if Self::from_environment()? != Self::Local {
+            bail!("{action} needs the local cluster: run as root with CLUSTER=local");
+        }
+        Ok(())
+    }
+
     /// The kubectl to use: the local cluster's own, or the one on the PATH.
     pub fn kubectl(self) -> Result<PathBuf> {
         match self {

@@ -1,6 +1,7 @@
 //! Injects faults into the local cluster, and ends them. Nodes are named as in `kubectl get nodes`.
 
 use crate::addresses::{NODES, Node};
+use crate::cluster::Cluster;
 use crate::folders::StateFolder;
 use crate::host::cgroup;
 use crate::host::daemon::{kill_all, marked_with_argument};
@@ -15,7 +16,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Stops a node's kubelet. Its pods keep running, but are not probed or restarted, and their status is not updated.
 pub fn stop_kubelet(node: &str) -> Result<()> {
-    Kubelet::new(&StateFolder::from_environment()?, node_named(node)?).daemon().stop(STOP_GRACE)
+    Kubelet::new(&existing_cluster()?, node_named(node)?).daemon().stop(STOP_GRACE)
 }
 
 /// Starts a kubelet that [`stop_kubelet`] stopped.
@@ -27,7 +28,7 @@ pub fn start_kubelet(node: &str) -> Result<()> {
 
 /// Kills a node as a power failure does: no process gets a signal that it could handle, and no pod address answers.
 pub fn kill_node(node: &str) -> Result<()> {
-    let state = StateFolder::from_environment()?;
+    let state = existing_cluster()?;
     let node = node_named(node)?;
     let containerd = Containerd::new(&state, node);
     cut_off(node)?;
@@ -58,6 +59,7 @@ pub fn partition(one: Ipv4Addr, other: Ipv4Addr) -> Result<()> {
 
 /// Drops the packets of a protocol, such as `tcp`, from one pod address to another.
 pub fn drop_packets(from: Ipv4Addr, to: Ipv4Addr, protocol: &str) -> Result<()> {
+    existing_cluster()?;
     let from = from.to_string();
     let to = to.to_string();
     change(&["-A", PARTITION_CHAIN, "-s", &from, "-d", &to, "-p", protocol, "-j", "DROP"])
@@ -65,6 +67,7 @@ pub fn drop_packets(from: Ipv4Addr, to: Ipv4Addr, protocol: &str) -> Result<()> 
 
 /// Ends every [`partition`] and [`drop_packets`].
 pub fn heal_partitions() -> Result<()> {
+    existing_cluster()?;
     change(&["-F", PARTITION_CHAIN])
 }
 
@@ -90,6 +93,7 @@ fn node_named(name: &str) -> Result<Node> {
 }
 
 fn existing_cluster() -> Result<StateFolder> {
+    Cluster::require_local("injecting faults")?;
     let state = StateFolder::from_environment()?;
     if !state.exists() {
         bail!("there is no cluster; `up` creates one");

@@ -1,7 +1,7 @@
 //! Queries the admin service of a cache's nodes.
 
 use super::Cache;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use mizuya_wire::admin::admin_client::AdminClient;
 use mizuya_wire::admin::{StatusReply, StatusRequest, TopologyReply, TopologyRequest};
 use redis_protocol::redis_keyslot;
@@ -51,12 +51,13 @@ impl Cache {
         Ok(reply.into_inner())
     }
 
-    /// Returns [`Self::node_status`] of every node, in the order of the pods' ordinals.
+    /// Returns [`Self::node_status`] of every node, in the order of the pods' ordinals. Fails without pods.
     pub async fn node_statuses(&self) -> Result<Vec<StatusReply>> {
         let mut statuses = Vec::new();
         for pod in self.pod_names().await? {
             statuses.push(self.node_status(&pod).await?);
         }
+        ensure!(!statuses.is_empty(), "{} has no pods", self.name);
         Ok(statuses)
     }
 

@@ -194,12 +194,14 @@ impl Cache {
         self.kubernetes.port_forwards.open(self.api(), Target::Pod(pod.to_owned()), port).await
     }
 
-    /// Where this machine can reach the client port of each pod.
+    /// Where this machine can reach the client port of each pod. Fails without pods, because a check of every pod would
+    /// then pass.
     pub async fn pod_addresses(&self) -> Result<Vec<SocketAddr>> {
         let mut addresses = Vec::new();
         for pod in self.pod_names().await? {
             addresses.push(self.reachable_address(&pod, CLIENT_PORT).await?);
         }
+        ensure!(!addresses.is_empty(), "{} has no pods", self.name);
         Ok(addresses)
     }
 
