@@ -1,23 +1,26 @@
 //! A raw client with full control over what it sends and when it reads.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 /// Generous, because well-behaved clients also wait during an attack.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(50);
+/// Bytes of a reply that an error quotes.
+const MAX_QUOTED: usize = 300;
 
-pub(super) struct RawClient(TcpStream);
+pub(super) struct RawClient(BufReader<TcpStream>);
 
 impl RawClient {
     pub(super) async fn open(address: SocketAddr) -> Result<Self> {
         let stream = timeout(REPLY_TIMEOUT, TcpStream::connect(address)).await.context("timed out connecting")??;
-        Ok(Self(stream))
+        Ok(Self(BufReader::new(stream)))
     }
 
     /// Opens `count` connections in total, round-robin over the addresses.
@@ -33,51 +36,96 @@ impl RawClient {
         Ok(())
     }
 
-    /// Fails if the node has closed the connection. The node may do that, so most attacks ignore the error.
     pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.0.write_all(bytes).await?)
     }
 
-    /// Reads `size` bytes at a time, with a pause after each read, until the connection closes.
-    pub(super) async fn read_slowly(&mut self, size: usize, pause: Duration) {
-        let mut buffer = vec![0; size];
-        while let Ok(1..) = self.0.read(&mut buffer).await {
-            sleep(pause).await;
+    /// Sends bytes for which the node may close the connection. Returns whether the node took all of them.
+    pub(super) async fn send_unless_closed(&mut self, bytes: &[u8]) -> Result<bool> {
+        match self.send(bytes).await {
+            Err(error) if is_disconnect(&error) => Ok(false),
+            result => result.map(|()| true),
         }
     }
 
+    /// Waits for input, without consuming it. Fails if the node has closed the connection.
+    async fn peek(&mut self) -> Result<&[u8]> {
+        let input = timeout(REPLY_TIMEOUT, self.0.fill_buf()).await.context("timed out waiting for the node")??;
+        ensure!(!input.is_empty(), io::Error::new(ErrorKind::UnexpectedEof, "the node closed the connection"));
+        Ok(input)
+    }
+
     /// Reads and discards `count` bytes.
-    pub(super) async fn read(&mut self, mut count: usize) -> Result<()> {
-        let mut buffer = vec![0; 1 << 20];
+    pub(super) async fn skip(&mut self, mut count: usize) -> Result<()> {
         while count > 0 {
-            let step = count.min(buffer.len());
-            let read = timeout(REPLY_TIMEOUT, self.0.read(&mut buffer[..step]))
-                .await
-                .context("timed out waiting for a reply")??;
-            ensure!(read > 0, "the node closed the connection");
-            count -= read;
+            let length = self.peek().await?.len().min(count);
+            self.0.consume(length);
+            count -= length;
         }
         Ok(())
     }
 
     /// Returns the next line without its line ending.
     pub(super) async fn read_line(&mut self) -> Result<String> {
-        let mut line = Vec::new();
-        while !line.ends_with(b"\n") {
-            line.push(timeout(REPLY_TIMEOUT, self.0.read_u8()).await.context("timed out waiting for a reply")??);
+        self.peek().await?;
+        let mut line = String::new();
+        timeout(REPLY_TIMEOUT, self.0.read_line(&mut line)).await.context("timed out in the middle of a reply")??;
+        Ok(line.trim_end().to_owned())
+    }
+
+    /// Fails unless these bytes arrive next.
+    pub(super) async fn receive(&mut self, expected: &str) -> Result<()> {
+        let mut expected = expected.as_bytes();
+        while !expected.is_empty() {
+            let input = self.peek().await?;
+            let length = input.len().min(expected.len());
+            if input[..length] != expected[..length] {
+                let same = input.iter().zip(expected).take_while(|(found, wanted)| found == wanted).count();
+                bail!("received {:?} instead of {:?}", quote(&input[same..]), quote(&expected[same..]));
+            }
+            self.0.consume(length);
+            expected = &expected[length..];
         }
-        Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+        Ok(())
     }
 
     /// Sends a command and checks the beginning of its reply.
     pub(super) async fn expect(&mut self, command: &[u8], reply: &str) -> Result<()> {
         self.send(command).await?;
-        let mut found = vec![0; reply.len()];
-        timeout(REPLY_TIMEOUT, self.0.read_exact(&mut found)).await.context("timed out waiting for a reply")??;
-        let found = String::from_utf8_lossy(&found).into_owned();
-        ensure!(found == reply, "the reply is {found:?} instead of {reply:?}");
+        self.receive(reply).await
+    }
+
+    /// Reads until the node closes the connection. Fails unless the first kilobyte contains `text`.
+    pub(super) async fn expect_close(&mut self, text: &str) -> Result<()> {
+        let mut start: Vec<u8> = Vec::new();
+        loop {
+            let input = match self.peek().await {
+                Err(error) if is_disconnect(&error) => break,
+                input => input.context("the connection is still open")?,
+            };
+            start.extend(input.iter().take(1024 - start.len()));
+            let length = input.len();
+            self.0.consume(length);
+        }
+        let start = String::from_utf8_lossy(&start);
+        ensure!(start.contains(text), "the connection closed after {start:?} instead of {text:?}");
         Ok(())
     }
+}
+
+/// Whether an error means that the node has closed the connection.
+pub(super) fn is_disconnect(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+    matches!(kind, Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe))
+}
+
+fn quote(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_QUOTED)]).lines().next().unwrap_or_default().to_owned()
+}
+
+/// Encodes the reply for a value of `size` times `x`.
+pub(super) fn bulk(size: usize) -> String {
+    format!("${size}\r\n{}\r\n", "x".repeat(size))
 }
 
 /// Encodes a command in RESP.

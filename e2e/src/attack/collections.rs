@@ -2,34 +2,42 @@
 
 use super::client::{RawClient, command};
 use super::{HOLD_TIME, MIB, Target};
-use anyhow::{Context, Result, bail, ensure};
-use futures::StreamExt;
-use futures::future::try_join_all;
-use futures::stream::FuturesUnordered;
+use anyhow::{Result, bail, ensure};
+use futures::future::{join_all, try_join_all};
 use std::ops::Range;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 /// Elements of a huge collection. Pods with 256 MiB accept about three times as many.
 const HUGE: usize = 100_000;
 /// Elements that one command adds.
 const BATCH_SIZE: usize = 1000;
 const ELEMENT_BYTES: usize = 16;
-/// Timeout for scripts or a transaction. Shorter than an attack's time limit, because an attack that hits that limit
-/// passes.
-const WORK_TIMEOUT: Duration = Duration::from_secs(35);
-/// Longest allowed time without any reply while the commands queue behind each other.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clients that send the same expensive command concurrently.
-const CONCURRENT_CLIENTS: usize = 60;
 
-pub(super) const INFINITE_LOOP: &str = "while true do pcall(function() while true do end end) end";
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Script {
+    source: &'static str,
+    /// The script's reply must be an error that contains one of these.
+    errors: &'static [&'static str],
+}
+
+const KILLED: &str = "Script killed by user";
+const TOO_SLOW: &str = "the script took longer than";
+
+pub(super) const INFINITE_LOOP: Script =
+    Script { source: "while true do pcall(function() while true do end end) end", errors: &[TOO_SLOW, KILLED] };
 /// Spends all its time inside one library call.
-pub(super) const BACKTRACKING: &str = "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')";
-pub(super) const MEMORY_HOG: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
+pub(super) const BACKTRACKING: Script =
+    Script { source: "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')", errors: &[TOO_SLOW] };
+pub(super) const MEMORY_HOG: Script = Script {
+    source: "local all, text = {}, string.rep('x', 65536) for n = 1, 1e9 do all[n] = n .. text end",
+    errors: &["not enough memory"],
+};
 /// The script's tables are small, because each references the previous one ten times. Only the reply is large.
-pub(super) const HUGE_REPLY: &str =
-    "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all";
+pub(super) const HUGE_REPLY: Script = Script {
+    source: "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all",
+    errors: &["the result is longer than"],
+};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Collection {
@@ -57,9 +65,9 @@ impl Collection {
         command(&args)
     }
 
-    async fn build(self, target: &Target, key: &[u8]) -> Result<()> {
+    async fn build(self, target: &Target, key: &[u8], elements: usize) -> Result<()> {
         let mut client = RawClient::open(target.addresses[0]).await?;
-        for first in (0..HUGE).step_by(BATCH_SIZE) {
+        for first in (0..elements).step_by(BATCH_SIZE) {
             client.expect(&self.add(key, first..first + BATCH_SIZE), &format!(":{BATCH_SIZE}\r\n")).await?;
         }
         Ok(())
@@ -71,82 +79,66 @@ async fn delete(target: &Target, key: &[u8]) -> Result<()> {
 }
 
 pub(super) async fn read_whole(target: &Target, collection: Collection) -> Result<()> {
-    collection.build(target, b"huge").await?;
+    collection.build(target, b"huge", HUGE).await?;
     let (read, strings) = match collection {
         Collection::Hash => ("HGETALL huge\r\n", 2 * HUGE),
         Collection::SortedSet => ("ZRANGE huge 0 -1\r\n", HUGE),
     };
     let clients = RawClient::open_many(&target.addresses, 30).await?;
     let reads = clients.into_iter().map(async |mut client| {
-        client.expect(read.as_bytes(), &format!("*{strings}\r\n")).await?;
-        client.read(strings * (format!("${ELEMENT_BYTES}\r\n\r\n").len() + ELEMENT_BYTES)).await
+        client.send(read.as_bytes()).await?;
+        receive_elements(&mut client, strings).await
     });
     let result = try_join_all(reads).await.map(drop);
     delete(target, b"huge").await?;
     result
 }
 
-/// The node of each client reads the sources from their partitions, and writes the result to a third one.
-pub(super) async fn combinations(target: &Target) -> Result<()> {
-    Collection::SortedSet.build(target, b"scores").await?;
-    let result = store_unions(target).await;
-    // Before the source, because a waiting union of a deleted source would remove the destination.
-    let deleted = delete(target, b"union").await;
-    delete(target, b"scores").await?;
-    result.and(deleted)
+async fn receive_elements(client: &mut RawClient, count: usize) -> Result<()> {
+    client.receive(&format!("*{count}\r\n")).await?;
+    client.skip(count * (format!("${ELEMENT_BYTES}\r\n\r\n").len() + ELEMENT_BYTES) - 2).await?;
+    client.receive("\r\n").await
 }
 
-/// The unions queue for memory and for the destination's lock. Without spare CPU, a union can outlast its lock's lease
-/// and be refused, and the queue can outlast the attack. So replies must keep arriving, and one union must succeed.
-async fn store_unions(target: &Target) -> Result<()> {
-    let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
-    let mut clients = RawClient::open_many(&target.addresses, CONCURRENT_CLIENTS).await?;
-    let send = async |client: &mut RawClient| {
-        client.send(&union).await?;
-        client.read_line().await
-    };
-    let mut replies: FuturesUnordered<_> = clients.iter_mut().map(send).collect();
-    let deadline = Instant::now() + WORK_TIMEOUT - STALL_TIMEOUT;
-    let mut stored = 0;
-    let mut refused = 0;
-    while Instant::now() < deadline
-        && let Some(reply) = timeout(STALL_TIMEOUT, replies.next()).await.context("the replies have stopped")?
-    {
-        match reply? {
-            line if line == format!(":{HUGE}") => stored += 1,
-            line if line.starts_with('-') && line.contains(" not executed: ") => refused += 1,
-            line => bail!("the reply is {line:?} instead of :{HUGE}"),
-        }
-    }
-    println!("    {stored} unions were stored, {refused} refused, and {} still waiting", replies.len());
-    ensure!(stored > 0, "no union was stored");
-    Ok(())
+/// The node of each client reads the sources from their partitions, and writes the result to a third one.
+pub(super) async fn combinations(target: &Target) -> Result<()> {
+    /// More than 7 MiB, so the unions run without locks (rule X10, limits of isolation), and queue only for memory.
+    const MEMBERS: usize = 120_000;
+    Collection::SortedSet.build(target, b"scores", MEMBERS).await?;
+    let result =
+        send_concurrently(target, 12, b"ZUNIONSTORE union 2 scores missing\r\n", &format!(":{MEMBERS}\r\n")).await;
+    delete(target, b"scores").await?;
+    result.and(delete(target, b"union").await)
 }
 
 pub(super) async fn copies(target: &Target) -> Result<()> {
     let set = command(&[b"SET", b"original", &vec![b'x'; target.large_value_bytes]]);
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
-    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
+    let result = send_concurrently(target, 60, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
     delete(target, b"original").await?;
     result.and(delete(target, b"duplicate").await)
 }
 
 /// All clients send the same command, and all must succeed.
-async fn send_concurrently(target: &Target, command: &[u8], reply: &str) -> Result<()> {
-    let mut clients = RawClient::open_many(&target.addresses, CONCURRENT_CLIENTS).await?;
-    let replies = try_join_all(clients.iter_mut().map(|client| client.expect(command, reply)));
-    timeout(WORK_TIMEOUT, replies).await.context("the commands timed out")?.map(drop)
+async fn send_concurrently(target: &Target, count: usize, command: &[u8], reply: &str) -> Result<()> {
+    let mut clients = RawClient::open_many(&target.addresses, count).await?;
+    let results = join_all(clients.iter_mut().map(|client| client.expect(command, reply))).await;
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    ensure!(errors.is_empty(), "{} of {count} commands failed: {:#}", errors.len(), errors[0]);
+    Ok(())
 }
 
 /// Replies can share the bytes of a long string, but each reply with a collection needs its own buffer.
 pub(super) async fn unread_replies(target: &Target) -> Result<()> {
-    Collection::Hash.build(target, b"unread").await?;
+    Collection::Hash.build(target, b"unread", HUGE).await?;
     let pipeline = b"HGETALL unread\r\n".repeat(64);
     let mut clients = RawClient::open_many(&target.addresses, 60).await?;
     try_join_all(clients.iter_mut().map(|client| client.send(&pipeline))).await?;
     sleep(HOLD_TIME).await;
-    drop(clients);
-    delete(target, b"unread").await
+    let results =
+        join_all(clients.into_iter().map(async |mut client| receive_elements(&mut client, 2 * HUGE).await)).await;
+    delete(target, b"unread").await?;
+    target.require_served_or_shed(results)
 }
 
 pub(super) async fn endless_growth(target: &Target) -> Result<()> {
@@ -156,25 +148,29 @@ pub(super) async fn endless_growth(target: &Target) -> Result<()> {
     for first in (0..MAX_VALUE / ELEMENT_BYTES).step_by(BATCH_SIZE) {
         client.send(&Collection::SortedSet.add(b"growing", first..first + BATCH_SIZE)).await?;
         let reply = client.read_line().await?;
-        if reply.starts_with('-') {
+        if first >= HUGE && reply.starts_with("-ERR a hash, set or list can have at most") {
             println!("    after {first} members: {reply}");
             return delete(target, b"growing").await;
         }
+        ensure!(reply == format!(":{BATCH_SIZE}"), "the reply after {first} members is {reply:?}");
     }
     bail!("the sorted set was never refused")
 }
 
-/// Each script must end with an error, and each pod must run other scripts afterwards.
-pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> Result<()> {
+/// Each script must end with its error, and each pod must run other scripts afterwards.
+pub(super) async fn scripts(target: &Target, script: Script, keys: ScriptKeys) -> Result<()> {
     let eval = |script: &str, number: usize| match keys {
         ScriptKeys::One => command(&[b"EVAL", script.as_bytes(), b"1", format!("script:{number}").as_bytes()]),
         ScriptKeys::None => command(&[b"EVAL", script.as_bytes(), b"0"]),
     };
     let mut clients = RawClient::open_many(&target.addresses, 24).await?;
     let attacks = clients.iter_mut().enumerate().map(async |(number, client)| {
-        client.send(&eval(script, number)).await?;
+        client.send(&eval(script.source, number)).await?;
         let reply = client.read_line().await?;
-        ensure!(reply.starts_with('-'), "the reply is {reply:?} instead of an error");
+        // With a key, the limit of 100 ms may come before any other limit.
+        let is_too_slow = matches!(keys, ScriptKeys::One) && reply.contains(TOO_SLOW);
+        let is_expected = is_too_slow || script.errors.iter().any(|error| reply.contains(error));
+        ensure!(reply.starts_with("-ERR ") && is_expected, "the reply is {reply:?}");
         Ok(())
     });
     // A script without keys may take 5 s of CPU time, so all of them together would take minutes.
@@ -183,13 +179,14 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
         let mut admin = RawClient::open(target.addresses[0]).await?;
         loop {
             admin.send(&command(&[b"SCRIPT", b"KILL"])).await?;
-            admin.read_line().await?;
+            let reply = admin.read_line().await?;
+            ensure!(reply == "+OK" || reply.starts_with("-NOTBUSY "), "the reply to SCRIPT KILL is {reply:?}");
             sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::select! {
-        result = timeout(WORK_TIMEOUT, try_join_all(attacks)) => result.context("the scripts timed out")??,
-        failed = kill => return failed,
+        result = try_join_all(attacks) => result?,
+        failed = kill, if script.errors.contains(&KILLED) => return failed,
     };
     for (number, client) in clients.iter_mut().enumerate() {
         client.expect(&eval("return 7", number), ":7\r\n").await?;
@@ -204,12 +201,7 @@ pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
     client.expect(&command(&[b"SET", b"bits", &vec![b'x'; 6 * MIB]]), "+OK\r\n").await?;
     let queue = format!("MULTI\r\nEXPIRE bits 600\r\n{}", "BITCOUNT bits\r\n".repeat(COMMANDS - 1));
     client.expect(queue.as_bytes(), &format!("+OK\r\n{}", "+QUEUED\r\n".repeat(COMMANDS))).await?;
-    let replies = format!("*{COMMANDS}\r\n");
-    timeout(WORK_TIMEOUT, client.expect(b"EXEC\r\n", &replies)).await.context("the transaction timed out")??;
-    let mut refused = 0;
-    for _ in 0..COMMANDS {
-        refused += usize::from(client.read_line().await?.starts_with('-'));
-    }
-    println!("    {refused} of {COMMANDS} commands were refused");
+    let count = format!(":{}\r\n", 6 * MIB * b'x'.count_ones() as usize);
+    client.expect(b"EXEC\r\n", &format!("*{COMMANDS}\r\n:1\r\n{}", count.repeat(COMMANDS - 1))).await?;
     delete(target, b"bits").await
 }

@@ -1,12 +1,12 @@
 //! The attacks, most severe first.
 
-use super::client::{RawClient, command};
+use super::client::{RawClient, bulk, command};
 use super::collections::{self, Collection, ScriptKeys};
-use super::{HOLD_TIME, MIB, NAME, Target, pubsub};
+use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
-use futures::future::{BoxFuture, join_all, try_join_all};
-use futures::{FutureExt, StreamExt, stream};
+use futures::future::{LocalBoxFuture, join_all, try_join_all};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use redis_protocol::redis_keyslot;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,6 +14,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
+const BAD_LENGTH: &str = "-ERR Protocol error: invalid bulk length";
+const BAD_COUNT: &str = "-ERR Protocol error: invalid multibulk length";
 const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,124 +26,253 @@ enum Replies {
 
 pub(super) struct Attack {
     pub(super) name: &'static str,
-    pub(super) run: fn(&Target) -> BoxFuture<'_, Result<()>>,
+    /// What `run` requires, on an empty and on a full cache.
+    pub(super) outcome: &'static str,
+    pub(super) run: fn(&Target) -> LocalBoxFuture<'_, Result<()>>,
 }
+
+const ALL_SUCCEED: &str = "every command succeeds";
+const ALL_DELIVERED: &str = "every PUBLISH succeeds, and every subscriber gets every message";
+const SERVED_OR_SHED: &str = "each client gets its replies when it reads, unless a full node has shed the client";
+const REFUSED: &str = "each client gets a protocol error and is disconnected";
+const CLOSED: &str = "the node closes every connection";
+const NO_EFFECT: &str = "nothing is written, and every pod accepts a large value afterwards";
 
 pub(super) const ALL: &[Attack] = &[
     Attack {
         name: "16 clients of one pod pipeline 1,024 GETs of 1 MiB",
-        run: |target| pipelined_reads(target, Replies::Read).boxed(),
+        outcome: SERVED_OR_SHED,
+        run: |target| pipelined_reads(target, Replies::Read).boxed_local(),
     },
     Attack {
         name: "16 clients pipeline 1,024 GETs of 1 MiB and never read",
-        run: |target| pipelined_reads(target, Replies::Unread).boxed(),
+        outcome: SERVED_OR_SHED,
+        run: |target| pipelined_reads(target, Replies::Unread).boxed_local(),
     },
-    Attack { name: "a client sends 150,000 GETs of 1 KiB, and then reads", run: |target| late_reads(target).boxed() },
-    Attack { name: "a transaction of 100,000 commands", run: |target| long_transaction(target).boxed() },
-    Attack { name: "300 requests for /healthz whose headers never end", run: |target| endless_headers(target).boxed() },
-    Attack { name: "200 clients read 1 MiB at 64 KiB/s", run: |target| slow_readers(target).boxed() },
-    Attack { name: "SET of 9 MiB and a small SET in one pipeline", run: |target| small_after_large(target).boxed() },
-    Attack { name: "MGET of two long values through every pod", run: |target| large_mget(target).boxed() },
+    Attack {
+        name: "a client sends 150,000 GETs of 1 KiB, and then reads",
+        outcome: ALL_SUCCEED,
+        run: |target| late_reads(target).boxed_local(),
+    },
+    Attack {
+        name: "a transaction of 100,000 commands",
+        outcome: ALL_SUCCEED,
+        run: |target| long_transaction(target).boxed_local(),
+    },
+    Attack {
+        name: "300 requests for /healthz whose headers never end",
+        outcome: "other requests are answered, and the node closes these",
+        run: |target| endless_headers(target).boxed_local(),
+    },
+    Attack {
+        name: "200 clients read 1 MiB at 64 KiB/s",
+        outcome: SERVED_OR_SHED,
+        run: |target| slow_readers(target).boxed_local(),
+    },
+    Attack {
+        name: "SET of 9 MiB and a small SET in one pipeline",
+        outcome: ALL_SUCCEED,
+        run: |target| small_after_large(target).boxed_local(),
+    },
+    Attack {
+        name: "MGET of two long values through every pod",
+        outcome: ALL_SUCCEED,
+        run: |target| large_mget(target).boxed_local(),
+    },
     Attack {
         name: "32 clients ask for 100,000 values of 15 KB in one MGET",
-        run: |target| repeated_mget(target).boxed(),
+        outcome: SERVED_OR_SHED,
+        run: |target| repeated_mget(target).boxed_local(),
     },
     Attack {
         name: "64 clients don't read values that others overwrite",
-        run: |target| unread_versions(target).boxed(),
+        outcome: SERVED_OR_SHED,
+        run: |target| unread_versions(target).boxed_local(),
     },
     Attack {
         name: "16 clients overwrite values of 1 MiB in pipelines",
-        run: |target| pipelined_writes(target).boxed(),
+        outcome: ALL_SUCCEED,
+        run: |target| pipelined_writes(target).boxed_local(),
     },
-    Attack { name: "200 clients write values of 60 KiB in pipelines", run: |target| small_writes(target).boxed() },
-    Attack { name: "300 clients stall in the middle of an 8 MiB value", run: |target| partial_values(target).boxed() },
-    Attack { name: "400 clients never send EXEC", run: |target| endless_transactions(target).boxed() },
-    Attack { name: "one client appends 64 KiB to a value forever", run: |target| endless_append(target).boxed() },
-    Attack { name: "MSET of 100,000 keys", run: |target| large_mset(target).boxed() },
-    Attack { name: "SCAN that matches nothing, COUNT 1,000,000", run: |target| wide_scans(target).boxed() },
-    Attack { name: "a key of 512 MiB", run: |target| large_key(target).boxed() },
-    Attack { name: "10,000 idle connections", run: |target| idle_connections(target).boxed() },
-    Attack { name: "20,000 connections that close at once", run: |target| reconnect_storm(target).boxed() },
+    Attack {
+        name: "200 clients write values of 60 KiB in pipelines",
+        outcome: ALL_SUCCEED,
+        run: |target| small_writes(target).boxed_local(),
+    },
+    Attack {
+        name: "300 clients stall in the middle of an 8 MiB value",
+        outcome: NO_EFFECT,
+        run: |target| partial_values(target).boxed_local(),
+    },
+    Attack {
+        name: "400 clients never send EXEC",
+        outcome: NO_EFFECT,
+        run: |target| endless_transactions(target).boxed_local(),
+    },
+    Attack {
+        name: "one client appends 64 KiB to a value forever",
+        outcome: "each APPEND succeeds until one is refused for its size",
+        run: |target| endless_append(target).boxed_local(),
+    },
+    Attack { name: "MSET of 100,000 keys", outcome: ALL_SUCCEED, run: |target| large_mset(target).boxed_local() },
+    Attack {
+        name: "SCAN that matches nothing, COUNT 1,000,000",
+        outcome: "each SCAN returns an empty page",
+        run: |target| wide_scans(target).boxed_local(),
+    },
+    Attack { name: "a key of 512 MiB", outcome: REFUSED, run: |target| large_key(target).boxed_local() },
+    Attack {
+        name: "10,000 idle connections",
+        outcome: "each connection is served before and after its pause",
+        run: |target| idle_connections(target).boxed_local(),
+    },
+    Attack {
+        name: "20,000 connections that close at once",
+        outcome: "every connection is accepted",
+        run: |target| reconnect_storm(target).boxed_local(),
+    },
     Attack {
         name: "1,000 clients send half a command",
-        run: |target| partial_commands(&target.addresses, b"*3\r\n$3\r\nSET\r\n$5").boxed(),
+        outcome: "each command succeeds when its rest arrives",
+        run: |target| {
+            partial_commands(target, b"*2\r\n$4\r\nECHO\r\n$5", "\r\nwhole\r\n", "$5\r\nwhole\r\n").boxed_local()
+        },
     },
     Attack {
         name: "1,000 clients announce 1 GiB",
-        run: |target| partial_commands(&target.addresses, b"*2\r\n$3\r\nGET\r\n$1073741824\r\n").boxed(),
+        outcome: REFUSED,
+        run: |target| refused_input(&target.addresses, b"*2\r\n$3\r\nGET\r\n$1073741824\r\n", BAD_LENGTH).boxed_local(),
     },
     Attack {
         name: "1,000 clients announce a billion arguments",
-        run: |target| partial_commands(&target.addresses, b"*1000000000\r\n$1\r\n").boxed(),
+        outcome: REFUSED,
+        run: |target| refused_input(&target.addresses, b"*1000000000\r\n$1\r\n", BAD_COUNT).boxed_local(),
     },
-    Attack { name: "100 clients send an unterminated line", run: |target| endless_lines(target).boxed() },
-    Attack { name: "browsers and TLS clients", run: |target| other_protocols(target).boxed() },
-    Attack { name: "100 clients try passwords", run: |target| wrong_passwords(target).boxed() },
+    Attack {
+        name: "100 clients send an unterminated line",
+        outcome: REFUSED,
+        run: |target| endless_lines(target).boxed_local(),
+    },
+    Attack {
+        name: "browsers and TLS clients",
+        outcome: "HTTP is refused, handshakes time out, and a line of garbage is only a bad command",
+        run: |target| other_protocols(target).boxed_local(),
+    },
+    Attack {
+        name: "100 clients try passwords",
+        outcome: "every guess is refused, and the right password is accepted",
+        run: |target| wrong_passwords(target).boxed_local(),
+    },
     Attack {
         name: "1,000 clients begin a TLS handshake",
-        run: |target| partial_commands(&target.addresses, &[0x16, 3, 1, 2, 0, 1]).boxed(),
+        outcome: CLOSED,
+        run: |target| refused_input(&target.addresses, &[0x16, 3, 1, 2, 0, 1], "").boxed_local(),
     },
-    Attack { name: "100 clients repeat TLS handshakes", run: |target| handshakes(target).boxed() },
+    Attack {
+        name: "100 clients repeat TLS handshakes",
+        outcome: "every handshake succeeds",
+        run: |target| handshakes(target).boxed_local(),
+    },
     Attack {
         name: "32 clients write keys that collide in one hash bucket",
-        run: |target| hash_collisions(target).boxed(),
+        outcome: ALL_SUCCEED,
+        run: |target| hash_collisions(target).boxed_local(),
     },
-    Attack { name: "FLUSHDB of 1.6 million keys", run: |target| large_flush(target).boxed() },
-    Attack { name: "garbage sent to the peer ports", run: |target| peer_port_noise(target).boxed() },
+    Attack {
+        name: "FLUSHDB of 1.6 million keys",
+        outcome: "all keys are deleted, and writes succeed meanwhile",
+        run: |target| large_flush(target).boxed_local(),
+    },
+    Attack {
+        name: "garbage sent to the peer ports",
+        outcome: CLOSED,
+        run: |target| peer_port_noise(target).boxed_local(),
+    },
     Attack {
         name: "collections: 30 clients read a hash of 100,000 fields",
-        run: |target| collections::read_whole(target, Collection::Hash).boxed(),
+        outcome: ALL_SUCCEED,
+        run: |target| collections::read_whole(target, Collection::Hash).boxed_local(),
     },
     Attack {
         name: "collections: 30 clients read a sorted set of 100,000 members",
-        run: |target| collections::read_whole(target, Collection::SortedSet).boxed(),
+        outcome: ALL_SUCCEED,
+        run: |target| collections::read_whole(target, Collection::SortedSet).boxed_local(),
     },
     Attack {
         name: "collections: 60 clients pipeline HGETALL and never read",
-        run: |target| collections::unread_replies(target).boxed(),
+        outcome: SERVED_OR_SHED,
+        run: |target| collections::unread_replies(target).boxed_local(),
     },
     Attack {
         name: "collections: a sorted set grows forever",
-        run: |target| collections::endless_growth(target).boxed(),
+        outcome: "each ZADD succeeds until one is refused for its size",
+        run: |target| collections::endless_growth(target).boxed_local(),
     },
     Attack {
-        name: "two slots: 60 clients combine sorted sets of 100,000 members",
-        run: |target| collections::combinations(target).boxed(),
+        name: "two slots: 12 clients combine sorted sets of 120,000 members",
+        outcome: ALL_SUCCEED,
+        run: |target| collections::combinations(target).boxed_local(),
     },
-    Attack { name: "two slots: 60 clients copy a long value", run: |target| collections::copies(target).boxed() },
+    Attack {
+        name: "two slots: 60 clients copy a long value",
+        outcome: ALL_SUCCEED,
+        run: |target| collections::copies(target).boxed_local(),
+    },
     Attack {
         name: "scripts: endless loops, with a key",
-        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::One).boxed(),
+        outcome: "each script is aborted for its time",
+        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::One).boxed_local(),
     },
     Attack {
         name: "scripts: endless loops, without keys",
-        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::None).boxed(),
+        outcome: "each script is killed, or aborted for its time",
+        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::None).boxed_local(),
     },
     Attack {
         name: "scripts: unbounded memory, with a key",
-        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::One).boxed(),
+        outcome: "each script is aborted for its memory or its time",
+        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::One).boxed_local(),
     },
     Attack {
         name: "scripts: unbounded memory, without keys",
-        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::None).boxed(),
+        outcome: "each script is aborted for its memory",
+        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::None).boxed_local(),
     },
     Attack {
         name: "scripts: a pattern that takes years to match",
-        run: |target| collections::scripts(target, collections::BACKTRACKING, ScriptKeys::One).boxed(),
+        outcome: "each script is aborted for its time",
+        run: |target| collections::scripts(target, collections::BACKTRACKING, ScriptKeys::One).boxed_local(),
     },
     Attack {
         name: "scripts: a reply of a trillion strings",
-        run: |target| collections::scripts(target, collections::HUGE_REPLY, ScriptKeys::One).boxed(),
+        outcome: "each script is aborted for its result or its time",
+        run: |target| collections::scripts(target, collections::HUGE_REPLY, ScriptKeys::One).boxed_local(),
     },
     Attack {
         name: "a transaction of 5,000 BITCOUNTs of 6 MiB",
-        run: |target| collections::slow_transaction(target).boxed(),
+        outcome: "every command of the transaction succeeds",
+        run: |target| collections::slow_transaction(target).boxed_local(),
     },
-    Attack { name: "pub/sub: 30 subscribers never read", run: |target| pubsub::unread_messages(target).boxed() },
-    Attack { name: "pub/sub: 10,000 subscribers", run: |target| pubsub::many_subscribers(target).boxed() },
-    Attack { name: "pub/sub: publishers at full speed", run: |target| pubsub::fast_publishers(target).boxed() },
-    Attack { name: "pub/sub: 1,000 hostile patterns", run: |target| pubsub::hostile_patterns(target).boxed() },
+    Attack {
+        name: "pub/sub: 30 subscribers never read",
+        outcome: "every PUBLISH succeeds, and the node disconnects the subscribers",
+        run: |target| pubsub::unread_messages(target).boxed_local(),
+    },
+    Attack {
+        name: "pub/sub: 10,000 subscribers",
+        outcome: ALL_DELIVERED,
+        run: |target| pubsub::many_subscribers(target).boxed_local(),
+    },
+    Attack {
+        name: "pub/sub: publishers at full speed",
+        outcome: ALL_DELIVERED,
+        run: |target| pubsub::fast_publishers(target).boxed_local(),
+    },
+    Attack {
+        name: "pub/sub: 1,000 hostile patterns",
+        outcome: "every PUBLISH succeeds, and the subscribers stay connected without a message",
+        run: |target| pubsub::hostile_patterns(target).boxed_local(),
+    },
 ];
 
 /// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
@@ -159,8 +290,13 @@ async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result
 pub(super) async fn fill(target: &Target, bytes: usize) -> Result<()> {
     const SMALL: usize = 800_000;
     let clients = RawClient::open_many(&target.addresses, 2 * target.addresses.len()).await?;
-    write_small(clients, "small", SMALL).await?;
-    write_all(RawClient::open(target.addresses[0]).await?, "fill", 0..bytes >> 10, 1 << 10).await
+    write_small(clients, &format!("{BALLAST}small"), SMALL).await?;
+    add_ballast(target, "fill", bytes).await
+}
+
+/// Writes `bytes` of evictable 1 KiB values.
+pub(super) async fn add_ballast(target: &Target, name: &str, bytes: usize) -> Result<()> {
+    write_all(RawClient::open(target.addresses[0]).await?, &format!("{BALLAST}{name}"), 0..bytes >> 10, 1 << 10).await
 }
 
 /// Writes `count` small values, divided among the clients.
@@ -183,31 +319,35 @@ async fn write_all(mut client: RawClient, name: &str, keys: Range<usize>, size: 
     Ok(())
 }
 
+/// Deletes keys, all of which must exist.
 async fn delete(target: &Target, keys: &[String]) -> Result<()> {
     let mut args: Vec<&[u8]> = vec![b"DEL"];
     args.extend(keys.iter().map(String::as_bytes));
-    RawClient::open(target.addresses[0]).await?.expect(&command(&args), ":").await
+    RawClient::open(target.addresses[0]).await?.expect(&command(&args), &format!(":{}\r\n", keys.len())).await
 }
 
 async fn pipelined_reads(target: &Target, replies: Replies) -> Result<()> {
     const READS: usize = 1024;
     let keys = store(target, "read", 8, MIB).await?;
     let clients = RawClient::open_many(&target.addresses[..1], 16).await?;
-    let reply = format!("${MIB}\r\n").len() + MIB + 2;
+    let reply = bulk(MIB).repeat(keys.len());
     let pipeline: Vec<u8> =
         keys.iter().cycle().take(READS).flat_map(|key| command(&[b"GET", key.as_bytes()])).collect();
     let attacks = clients.into_iter().map(async |mut client| {
         client.send(&pipeline).await?;
         if replies == Replies::Unread {
             sleep(HOLD_TIME).await;
-            return Ok(());
+            return client.receive(&reply).await;
         }
-        // A timeout is expected, because the replies total 16 GiB.
-        timeout(HOLD_TIME, client.read(READS * reply)).await.unwrap_or(Ok(()))
+        // The replies total 16 GiB, so a client reads only for a while.
+        let end = Instant::now() + HOLD_TIME;
+        for _ in (0..READS / keys.len()).take_while(|round| *round == 0 || Instant::now() < end) {
+            client.receive(&reply).await?;
+        }
+        Ok(())
     });
-    let result = try_join_all(attacks).await.map(drop);
-    delete(target, &keys).await?;
-    result
+    target.require_served_or_shed(join_all(attacks).await)?;
+    delete(target, &keys).await
 }
 
 /// Sends a whole pipeline before reading any reply, as many client libraries do.
@@ -217,10 +357,12 @@ async fn late_reads(target: &Target) -> Result<()> {
     let keys = store(target, "late", 8, SIZE).await?;
     let pipeline: Vec<u8> =
         keys.iter().cycle().take(READS).flat_map(|key| command(&[b"GET", key.as_bytes()])).collect();
-    let reply = format!("${SIZE}\r\n").len() + SIZE + 2;
+    let reply = bulk(SIZE);
     let mut client = RawClient::open(target.addresses[0]).await?;
     client.send(&pipeline).await?;
-    client.read(READS * reply).await?;
+    for _ in 0..READS {
+        client.receive(&reply).await?;
+    }
     delete(target, &keys).await
 }
 
@@ -237,24 +379,30 @@ async fn endless_headers(target: &Target) -> Result<()> {
     let pages: Vec<SocketAddr> = target.addresses.iter().map(|address| (address.ip(), 8080).into()).collect();
     let mut clients = RawClient::open_many(&pages, 300).await?;
     let headers = [&b"GET /healthz HTTP/1.1\r\nHost: cache\r\nX-Padding: "[..], &[b'x'; 8 << 10]].concat();
-    join_all(clients.iter_mut().map(|client| client.send(&headers))).await;
+    try_join_all(clients.iter_mut().map(|client| client.send_unless_closed(&headers))).await?;
     for page in pages {
         let request = b"GET /healthz HTTP/1.1\r\nHost: cache\r\n\r\n";
         RawClient::open(page).await?.expect(request, "HTTP/1.1 200 OK\r\n").await?;
     }
-    sleep(HOLD_TIME).await;
-    Ok(())
+    try_join_all(clients.iter_mut().map(|client| client.expect_close(""))).await.map(drop)
 }
 
 async fn slow_readers(target: &Target) -> Result<()> {
     let keys = store(target, "slow", 8, MIB).await?;
+    let reply = bulk(MIB);
     let clients = RawClient::open_many(&target.addresses, 200).await?;
     let attacks = clients.into_iter().zip(keys.iter().cycle()).map(async |(mut client, key)| {
         client.send(&command(&[b"GET", key.as_bytes()]).repeat(8)).await?;
-        let _ = timeout(HOLD_TIME, client.read_slowly(64 << 10, Duration::from_secs(1))).await;
-        anyhow::Ok(())
+        let mut rest = reply.as_str();
+        for _ in 0..HOLD_TIME.as_secs() {
+            let (piece, later) = rest.split_at(64 << 10);
+            client.receive(piece).await?;
+            rest = later;
+            sleep(Duration::from_secs(1)).await;
+        }
+        client.receive(rest).await
     });
-    try_join_all(attacks).await?;
+    target.require_served_or_shed(join_all(attacks).await)?;
     delete(target, &keys).await
 }
 
@@ -270,11 +418,9 @@ async fn small_after_large(target: &Target) -> Result<()> {
 async fn large_mget(target: &Target) -> Result<()> {
     let keys = store(target, "large", 2, target.large_value_bytes).await?;
     let mget = command(&[b"MGET", keys[0].as_bytes(), keys[1].as_bytes()]);
+    let reply = format!("*2\r\n{}", bulk(target.large_value_bytes).repeat(2));
     for address in &target.addresses {
-        let mut client = RawClient::open(*address).await?;
-        let header = format!("${}\r\n", target.large_value_bytes);
-        client.expect(&mget, &format!("*2\r\n{header}")).await?;
-        client.read(2 * target.large_value_bytes + "\r\n\r\n".len() + header.len()).await?;
+        RawClient::open(*address).await?.expect(&mget, &reply).await?;
     }
     delete(target, &keys).await
 }
@@ -285,12 +431,15 @@ async fn repeated_mget(target: &Target) -> Result<()> {
     let args: Vec<&[u8]> =
         std::iter::once(&b"MGET"[..]).chain(keys.iter().map(String::as_bytes).cycle().take(NAMES)).collect();
     let mget = command(&args);
-    let mut clients = RawClient::open_many(&target.addresses, 32).await?;
-    let result = try_join_all(clients.iter_mut().map(async |client| client.expect(&mget, "*100000\r\n").await)).await;
-    sleep(HOLD_TIME).await;
-    drop(clients);
-    delete(target, &keys).await?;
-    result.map(drop)
+    let first_values = bulk(15_000).repeat(100);
+    let clients = RawClient::open_many(&target.addresses, 32).await?;
+    let attacks = clients.into_iter().map(async |mut client| {
+        client.expect(&mget, "*100000\r\n").await?;
+        sleep(HOLD_TIME).await;
+        client.receive(&first_values).await
+    });
+    target.require_served_or_shed(join_all(attacks).await)?;
+    delete(target, &keys).await
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.
@@ -301,10 +450,15 @@ async fn unread_versions(target: &Target) -> Result<()> {
     for version in 0..500_u32 {
         let value = version.to_le_bytes().repeat(MIB / 4);
         writer.expect(&command(&[b"SET", b"old", &value]), "+OK\r\n").await?;
-        try_join_all(clients.iter_mut().map(|client| client.send(&get))).await?;
+        try_join_all(clients.iter_mut().map(|client| client.send_unless_closed(&get))).await?;
     }
     sleep(HOLD_TIME).await;
-    drop(clients);
+    let reads = clients.into_iter().map(async |mut client| {
+        client.receive(&format!("${MIB}\r\n")).await?;
+        client.skip(MIB).await?;
+        client.receive("\r\n").await
+    });
+    target.require_served_or_shed(join_all(reads).await)?;
     delete(target, &["old".to_owned()]).await
 }
 
@@ -312,64 +466,82 @@ async fn pipelined_writes(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 16).await?;
     let attacks = clients.into_iter().enumerate().map(async |(number, mut client)| {
         let key = format!("write:{}", number % 4);
-        let write = command(&[b"SET", key.as_bytes(), &vec![b'x'; MIB]]);
-        let overwrite = async {
-            for _ in 0..16 {
-                client.expect(&write.repeat(4), "+OK\r\n+OK\r\n+OK\r\n+OK\r\n").await?;
-            }
-            Ok(())
-        };
-        timeout(2 * HOLD_TIME, overwrite).await.unwrap_or(Ok(()))
+        let writes = command(&[b"SET", key.as_bytes(), &vec![b'x'; MIB]]).repeat(4);
+        repeat(async || client.expect(&writes, &"+OK\r\n".repeat(4)).await).await
     });
-    let result = try_join_all(attacks).await.map(drop);
-    delete(target, &(0..4).map(|number| format!("write:{number}")).collect::<Vec<_>>()).await?;
-    result
+    try_join_all(attacks).await?;
+    delete(target, &(0..4).map(|number| format!("write:{number}")).collect::<Vec<_>>()).await
 }
 
 /// Each write is too small to need a memory permit, and is forwarded to the key's pod.
 async fn small_writes(target: &Target) -> Result<()> {
+    let keys: Vec<String> = (0..8).map(|number| format!("piped:{number}")).collect();
+    let writes: Vec<u8> =
+        keys.iter().flat_map(|key| command(&[b"SET", key.as_bytes(), &vec![b'x'; 60 << 10]])).collect();
     let clients = RawClient::open_many(&target.addresses, 200).await?;
-    join_all(clients.into_iter().enumerate().map(async |(number, mut client)| {
-        let writes: Vec<u8> = (0..64)
-            .flat_map(|key| {
-                command(&[b"SET", format!("piped:{}", (number + key) % 8).as_bytes(), &vec![b'x'; 60 << 10]])
-            })
-            .collect();
-        let _ = timeout(HOLD_TIME, async { while client.send(&writes).await.is_ok() {} }).await;
-    }))
-    .await;
-    delete(target, &(0..8).map(|number| format!("piped:{number}")).collect::<Vec<_>>()).await
+    let attacks = clients.into_iter().map(async |mut client| {
+        let mut sent = 0;
+        let send = async || {
+            sent += keys.len();
+            client.send(&writes).await
+        };
+        repeat(send).await?;
+        client.receive(&"+OK\r\n".repeat(sent)).await
+    });
+    try_join_all(attacks).await?;
+    delete(target, &keys).await
 }
 
 async fn partial_values(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 300).await?;
     let whole = command(&[b"SET", b"half", &vec![b'x'; 8 * MIB]]);
-    join_all(clients.into_iter().map(async |mut client| {
-        let _ = timeout(HOLD_TIME, client.send(&whole[..4 * MIB])).await;
-        sleep(HOLD_TIME).await;
-    }))
-    .await;
+    try_join_all(clients.into_iter().map(|client| stall(client, &whole[..4 * MIB]))).await?;
+    require_no_effect(target, "half").await
+}
+
+/// Sends as much of an unfinished request as backpressure allows, waits, and disconnects. The node may disconnect
+/// first, because other clients wait for the request's memory.
+async fn stall(mut client: RawClient, start: &[u8]) -> Result<()> {
+    if let Ok(sent) = timeout(HOLD_TIME, client.send_unless_closed(start)).await {
+        sent?;
+    }
+    sleep(HOLD_TIME).await;
+    Ok(())
+}
+
+/// Fails if unfinished requests have written their key, or still hold the memory that a large request needs.
+async fn require_no_effect(target: &Target, key: &str) -> Result<()> {
+    let create = command(&[b"SETNX", key.as_bytes(), &vec![b'x'; 8 * MIB]]);
+    for address in &target.addresses {
+        RawClient::open(*address).await?.expect(&create, ":1\r\n").await?;
+        delete(target, &[key.to_owned()]).await?;
+    }
     Ok(())
 }
 
 /// A quarter of the clients queue 8 MiB each, and the others 48 KiB.
 async fn endless_transactions(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 400).await?;
-    join_all(clients.into_iter().enumerate().map(async |(number, mut client)| {
+    let attacks = clients.into_iter().enumerate().map(async |(number, client)| {
         let size = if number % 4 == 0 { MIB } else { 6 << 10 };
         let set = command(&[b"SET", b"queued", &vec![b'x'; size]]);
-        let _ = timeout(HOLD_TIME, client.send(&[b"MULTI\r\n".to_vec(), set.repeat(8)].concat())).await;
-        sleep(HOLD_TIME).await;
-    }))
-    .await;
-    Ok(())
+        stall(client, &[b"MULTI\r\n".to_vec(), set.repeat(8)].concat()).await
+    });
+    try_join_all(attacks).await?;
+    require_no_effect(target, "queued").await
 }
 
 async fn endless_append(target: &Target) -> Result<()> {
     let mut client = RawClient::open(target.addresses[0]).await?;
     let append = command(&[b"APPEND", b"endless", &vec![b'x'; 64 << 10]]);
-    let appends = async { while client.send(&append).await.is_ok() && client.read_line().await.is_ok() {} };
-    let _ = timeout(Duration::from_secs(1), appends).await;
+    for length in (1..).map(|appends: usize| appends * (64 << 10)) {
+        client.send(&append).await?;
+        let reply = client.read_line().await?;
+        if length > target.large_value_bytes && reply.starts_with("-ERR string exceeds maximum allowed size") {
+            break;
+        }
+        ensure!(reply == format!(":{length}"), "the reply is {reply:?} instead of :{length}");
+    }
     delete(target, &["endless".to_owned()]).await
 }
 
@@ -393,17 +565,23 @@ async fn wide_scans(target: &Target) -> Result<()> {
     }
     let clients = RawClient::open_many(&target.addresses, 30).await?;
     let scan = command(&[b"SCAN", b"0", b"MATCH", b"nothing", b"COUNT", b"1000000"]);
-    try_join_all(clients.into_iter().map(async |mut client| client.expect(&scan, "*2\r\n").await)).await?;
+    let scans = clients.into_iter().map(async |mut client| {
+        client.expect(&scan, "*2\r\n$").await?;
+        let cursor_bytes = client.read_line().await?.parse()?;
+        client.skip(cursor_bytes).await?;
+        client.receive("\r\n*0\r\n").await
+    });
+    try_join_all(scans).await?;
     delete(target, &keys).await
 }
 
 async fn large_key(target: &Target) -> Result<()> {
-    let key = vec![b'k'; 512 * MIB];
+    let set = command(&[b"SET", &vec![b'k'; 512 * MIB], b"value"]);
     for address in &target.addresses {
-        // Accepted or refused: both are fine.
-        let _ = RawClient::open(*address).await?.expect(&command(&[b"SET", &key, b"value"]), "+").await;
+        let mut client = RawClient::open(*address).await?;
+        client.send_unless_closed(&set).await?;
+        client.expect_close(BAD_LENGTH).await?;
     }
-    let _ = RawClient::open(target.addresses[0]).await?.expect(&command(&[b"DEL", &key]), ":").await;
     Ok(())
 }
 
@@ -411,58 +589,62 @@ async fn idle_connections(target: &Target) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 10_000).await?;
     try_join_all(clients.iter_mut().map(|client| client.expect(b"PING\r\n", "+PONG\r\n"))).await?;
     sleep(HOLD_TIME).await;
-    Ok(())
+    try_join_all(clients.iter_mut().map(|client| client.expect(b"PING\r\n", "+PONG\r\n"))).await.map(drop)
 }
 
 async fn reconnect_storm(target: &Target) -> Result<()> {
     let addresses = target.addresses.iter().copied().cycle().take(20_000);
-    stream::iter(addresses).map(RawClient::open).buffer_unordered(200).for_each(async |_| {}).await;
-    Ok(())
+    stream::iter(addresses).map(RawClient::open).buffer_unordered(200).try_for_each(async |_| Ok(())).await
 }
 
-async fn partial_commands(addresses: &[SocketAddr], start: &[u8]) -> Result<()> {
-    let mut clients = RawClient::open_many(addresses, 1_000).await?;
-    join_all(clients.iter_mut().map(|client| client.send(start))).await;
+/// 1,000 clients pause between the `start` and the `rest` of a command.
+async fn partial_commands(target: &Target, start: &[u8], rest: &str, reply: &str) -> Result<()> {
+    let mut clients = RawClient::open_many(&target.addresses, 1_000).await?;
+    try_join_all(clients.iter_mut().map(|client| client.send(start))).await?;
     sleep(HOLD_TIME).await;
-    Ok(())
+    try_join_all(clients.iter_mut().map(|client| client.expect(rest.as_bytes(), reply))).await.map(drop)
+}
+
+/// 1,000 clients send `input`, and stay until the node has sent `error` and closed their connections.
+async fn refused_input(addresses: &[SocketAddr], input: &[u8], error: &str) -> Result<()> {
+    let mut clients = RawClient::open_many(addresses, 1_000).await?;
+    try_join_all(clients.iter_mut().map(|client| client.send_unless_closed(input))).await?;
+    sleep(HOLD_TIME).await;
+    try_join_all(clients.iter_mut().map(|client| client.expect_close(error))).await.map(drop)
 }
 
 async fn endless_lines(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 100).await?;
     let line = vec![b'x'; MIB];
-    let attacks = clients.into_iter().map(async |mut client| while client.send(&line).await.is_ok() {});
-    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
-    Ok(())
+    let attacks = clients.into_iter().map(async |mut client| {
+        while client.send_unless_closed(&line).await? {}
+        client.expect_close("-ERR Protocol error: too big inline request").await
+    });
+    try_join_all(attacks).await.map(drop)
 }
 
 async fn other_protocols(target: &Target) -> Result<()> {
-    let tls = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
-    for first in [&b"GET / HTTP/1.1\r\nHost: cache\r\n\r\n"[..], &tls, &[0; 4096], &[0xff; 4096]] {
-        partial_commands(&target.addresses, first).await?;
-    }
-    Ok(())
+    refused_input(&target.addresses, b"GET / HTTP/1.1\r\nHost: cache\r\n\r\n", "the Redis protocol, not HTTP").await?;
+    refused_input(&target.addresses, &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3], "").await?;
+    partial_commands(target, &[0; 4096], "\r\nPING\r\n", "-ERR unknown command").await?;
+    partial_commands(target, &[0xff; 4096], "\r\n", "-ERR unknown command").await
 }
 
 async fn wrong_passwords(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 100).await?;
     let guesses = command(&[b"AUTH", b"guess"]).repeat(50);
-    let attacks = clients.into_iter().map(async |mut client| {
-        while client.send(&guesses).await.is_ok() && client.read(50 * WRONG_PASSWORD.len()).await.is_ok() {}
-    });
-    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
-    RawClient::open(target.addresses[0]).await?.expect(&command(&[b"AUTH", b"guess"]), WRONG_PASSWORD).await
+    let refusals = WRONG_PASSWORD.repeat(50);
+    let attacks =
+        clients.into_iter().map(async |mut client| repeat(async || client.expect(&guesses, &refusals).await).await);
+    try_join_all(attacks).await?;
+    RawClient::open(target.addresses[0]).await?.expect(b"AUTH secret\r\n", "+OK\r\n").await
 }
 
 async fn handshakes(target: &Target) -> Result<()> {
-    let handshake = async |address: &SocketAddr| RawClient::open(*address).await?.handshake(&target.tls, NAME).await;
-    handshake(&target.addresses[0]).await?;
     let attacks = target.addresses.iter().cycle().take(100).map(async |address| {
-        loop {
-            let _ = handshake(address).await;
-        }
+        repeat(async || RawClient::open(*address).await?.handshake(&target.tls, NAME).await).await
     });
-    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
-    handshake(&target.addresses[0]).await
+    try_join_all(attacks).await.map(drop)
 }
 
 /// `SCAN` reveals the hash order. Adjacent keys share a bucket once the other keys are deleted.
@@ -485,9 +667,9 @@ async fn hash_collisions(target: &Target) -> Result<()> {
     let writes: Vec<u8> = found.iter().flat_map(|key| command(&[b"SET", key.as_bytes(), b"value"])).collect();
     let replies = "+OK\r\n".repeat(found.len());
     let clients = RawClient::open_many(&target.addresses, 32).await?;
-    let attacks = clients.into_iter().map(async |mut client| while client.expect(&writes, &replies).await.is_ok() {});
-    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
-    RawClient::open(target.addresses[0]).await?.expect(&writes, &replies).await?;
+    let attacks =
+        clients.into_iter().map(async |mut client| repeat(async || client.expect(&writes, &replies).await).await);
+    try_join_all(attacks).await?;
     delete(target, &found.into_iter().collect::<Vec<_>>()).await
 }
 
@@ -511,7 +693,9 @@ async fn large_flush(target: &Target) -> Result<()> {
     });
     let longest = try_join_all(waits).await?.into_iter().max().unwrap_or_default();
     println!("    other clients of all pods waited for at most {} ms", longest.as_millis());
-    flusher.read_line().await.map(drop)
+    flusher.receive("+OK\r\n").await?;
+    flusher.expect(b"SET key value\r\n", "+OK\r\n").await?;
+    flusher.expect(b"DBSIZE\r\n", ":1\r\n").await
 }
 
 async fn peer_port_noise(target: &Target) -> Result<()> {
@@ -519,10 +703,7 @@ async fn peer_port_noise(target: &Target) -> Result<()> {
     let socket = tokio::net::UdpSocket::bind("0.0.0.0:0").await?;
     let noise: Vec<u8> = (0..1200_u32).map(|number| (number * 31) as u8).collect();
     for number in 0..30_000 {
-        let _ = socket.send_to(&noise, peers[number % peers.len()]).await;
+        socket.send_to(&noise, peers[number % peers.len()]).await?;
     }
-    let mut clients = RawClient::open_many(&peers, 1_000).await?;
-    join_all(clients.iter_mut().map(|client| client.send(&noise))).await;
-    sleep(HOLD_TIME).await;
-    Ok(())
+    refused_input(&peers, &noise, "").await
 }

@@ -1,8 +1,8 @@
 //! Runs hostile and misbehaving clients against a cache with little memory, under the checked load.
 //!
-//! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. The attacks
-//! run on an empty cache and again on a full one, where `evictLast` protects the load's keys. `make test` runs one of
-//! them.
+//! An attack passes if it ends with the outcome that it states, no pod restarts, no command of the load fails, and no
+//! acknowledged key is lost or wrong. The attacks run on an empty cache and again on a full one. All keys but the
+//! ballast have `evictLast`, so both runs expect the same replies, except for [`Target::require_served_or_shed`].
 
 mod client;
 mod collections;
@@ -14,11 +14,12 @@ use crate::testbed::cache::READY_LIMIT;
 use crate::testbed::{Authority, Cache, Kubernetes, operator};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kinds::Attack;
+use mizuya_local_kubernetes::Cluster;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -34,7 +35,8 @@ const FLUSHED_NAME: &str = "flushed";
 const MIB: usize = 1 << 20;
 /// How long the attacking clients keep their connections and buffers.
 const HOLD_TIME: Duration = Duration::from_secs(5);
-const ATTACK_TIMEOUT: Duration = Duration::from_secs(40);
+/// An attack that takes longer has a command that never ends.
+const ATTACK_TIMEOUT: Duration = Duration::from_mins(3);
 /// The lowest priority.
 const ATTACK_NICENESS: i32 = 19;
 /// Writes of the load after each attack, so that a pod that dies late is noticed.
@@ -42,6 +44,8 @@ const WRITES_AFTER_ATTACK: u64 = 2_400;
 
 /// More than the pods can hold.
 const FILL_BYTES: usize = 1 << 30;
+/// The prefix of the evictable keys that fill the cache.
+const BALLAST: &str = "ballast:";
 
 /// The pods that are attacked.
 struct Target {
@@ -52,9 +56,39 @@ struct Target {
     flushed: Vec<SocketAddr>,
     /// About half of the largest value size that the pods accept.
     large_value_bytes: usize,
+    fullness: Fullness,
 }
 
-/// The state of the cache before the first attack.
+impl Target {
+    /// Checks the results of clients that left replies unread. An empty cache must serve them all. A full node may
+    /// shed them near its memory limit: it disconnects them, or replaces their replies with `OVERLOADED`.
+    fn require_served_or_shed(&self, results: Vec<Result<()>>) -> Result<()> {
+        let clients = results.len();
+        let mut shed = 0;
+        for error in results.into_iter().filter_map(Result::err) {
+            let is_shed = client::is_disconnect(&error) || error.to_string().contains("-OVERLOADED ");
+            ensure!(is_shed && self.fullness == Fullness::Full, error);
+            shed += 1;
+        }
+        if shed > 0 {
+            println!("    {shed} of {clients} clients were shed");
+        }
+        Ok(())
+    }
+}
+
+/// Runs `step` at least once, and then until [`HOLD_TIME`] has passed. Unlike a timeout, this never abandons a command.
+async fn repeat(mut step: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+    let end = Instant::now() + HOLD_TIME;
+    loop {
+        step().await?;
+        if Instant::now() >= end {
+            return Ok(());
+        }
+    }
+}
+
+/// The state of the cache before each attack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fullness {
     Empty,
@@ -74,9 +108,16 @@ pub enum Selection<'a> {
 pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
     let attacks: Vec<&Attack> = match selection {
         Selection::Named(only) => kinds::ALL.iter().filter(|attack| attack.name.contains(only)).collect(),
-        Selection::One(number) => vec![&kinds::ALL[number % kinds::ALL.len()]],
+        Selection::One(number) => {
+            let index = number % kinds::ALL.len();
+            let attack = &kinds::ALL[index];
+            println!("attack {index} of 0 to {}: make attack ONLY=\"{}\"", kinds::ALL.len() - 1, attack.name);
+            println!("expected: {}", attack.outcome);
+            vec![attack]
+        }
     };
     ensure!(!attacks.is_empty(), "no attack matches this name; the attacks are:\n{}", names());
+    Cluster::require_local("measuring the pods' memory")?;
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     kubernetes.remove_namespace(NAMESPACE).await?;
@@ -108,7 +149,7 @@ async fn create_target(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     cache
         .apply(&json!({
             "resources": { "limits": { "memory": memory } },
-            "rules": [{ "prefix": "load:", "evictLast": true }],
+            "rules": [{ "prefix": "", "evictLast": true }, { "prefix": BALLAST }],
             "auth": { "secretName": "users", "allowAnonymous": true },
             "tls": { "secretName": "certificate", "mode": "optional" },
         }))
@@ -131,19 +172,21 @@ async fn attack_all(
     other.apply(&json!({ "resources": { "limits": { "memory": memory } } })).await?;
     other.wait_until_ready(READY_LIMIT).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
-    let target = Target {
+    let mut target = Target {
         addresses: cache.pod_addresses().await?,
         tls,
         flushed: other.pod_addresses().await?,
         large_value_bytes: if memory == "1Gi" { 40 << 20 } else { 9 << 20 },
+        fullness: Fullness::Empty,
     };
     let states: &[Fullness] =
         if matches!(selection, Selection::Named(_)) { &[Fullness::Empty, Fullness::Full] } else { &[Fullness::Empty] };
     let mut failed = Vec::new();
     for fullness in states {
+        target.fullness = *fullness;
         let title = format!("{fullness:?} pods with {memory}");
         println!("{title:<64} {:>12} {:>12} {:>8} {:>9}", "longest wait", "peak memory", "errors", "restarts");
-        failed.extend(attack_under_load(&[cache, other], &target, attacks, *fullness).await?);
+        failed.extend(attack_under_load(&[cache, other], &target, attacks).await?);
     }
     if failed.is_empty() {
         println!("{} passed, 0 failed", attacks.len() * states.len());
@@ -153,21 +196,20 @@ async fn attack_all(
 }
 
 /// Runs the attacks one after the other on the first cache, while a checked load uses it. Returns the failures.
-async fn attack_under_load(
-    caches: &[&Cache; 2],
-    target: &Target,
-    attacks: &[&Attack],
-    fullness: Fullness,
-) -> Result<Vec<String>> {
+async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&Attack]) -> Result<Vec<String>> {
     let [cache, _] = caches;
+    let fullness = target.fullness;
     if fullness == Fullness::Full {
         kinds::fill(target, FILL_BYTES).await?;
     }
-    let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
+    let mut load = Load::start(cache.load_options(Retries::Off).await?).await?;
     load.wait_for_writes(WRITES_AFTER_ATTACK).await?;
     let mut failed = Vec::new();
     let mut restarts = count_restarts(caches).await?;
     for attack in attacks {
+        if fullness == Fullness::Full {
+            refill(cache, target).await?;
+        }
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
@@ -182,33 +224,47 @@ async fn attack_under_load(
             load.errors() - errors,
             restarts - before
         );
-        for text in load.take_error_texts() {
-            println!("    {text}");
-        }
-        if restarts > before {
-            failed.push(format!("{} ({fullness:?}): {} restarts", attack.name, restarts - before));
-        }
-        // A full cache may evict the attack's own keys.
-        if let (Err(error), Fullness::Empty) = (result, fullness) {
-            failed.push(format!("{}: {error:#}", attack.name));
+        let mut failures: Vec<_> =
+            load.take_error_texts().iter().map(|text| format!("the load failed {text}")).collect();
+        failures.extend((restarts > before).then(|| format!("{} restarts", restarts - before)));
+        failures.extend(result.err().map(|error| format!("expected that {}, but: {error:#}", attack.outcome)));
+        for failure in failures {
+            println!("    FAILED: {failure}");
+            failed.push(format!("{} ({fullness:?}): {failure}", attack.name));
         }
     }
     let report = load.finish(&cache.pod_addresses().await?).await?;
     println!("{report}");
-    if !report.is_correct() {
-        failed.push(format!("acknowledged data was lost or changed ({fullness:?}):\n{}", report.examples.join("\n")));
+    if !report.is_correct() || report.errors > 0 {
+        failed.push(format!("the load was harmed ({fullness:?}): {report}\n{}", report.examples.join("\n")));
     }
     cache.require_no_checked_key_evicted().await?;
     Ok(failed)
 }
 
+/// Writes ballast until the cache evicts, because the previous attack has displaced ballast and deleted its own keys.
+async fn refill(cache: &Cache, target: &Target) -> Result<()> {
+    const STEP_BYTES: usize = 8 * MIB;
+    let evictions = async || -> Result<u64> {
+        Ok(cache.node_statuses().await?.iter().map(|status| status.totals.unwrap_or_default().evictions).sum())
+    };
+    let before = evictions().await?;
+    for step in 0..FILL_BYTES / STEP_BYTES {
+        kinds::add_ballast(target, &format!("{before}:{step}"), STEP_BYTES).await.context("can't refill the cache")?;
+        if evictions().await? > before {
+            return Ok(());
+        }
+    }
+    bail!("the cache is not full after {} MiB more: lower MEMORY", FILL_BYTES / MIB)
+}
+
 /// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU
-/// that the pods and the checked load leave. Reaching the time limit is not a failure. The outer error is a failure of
-/// the thread, and the inner result is the attack's.
+/// that the pods and the checked load leave. The outer error is a failure of the thread, and the inner result is the
+/// attack's.
 fn run_at_low_priority(attack: &Attack, target: &Target) -> Result<Result<()>> {
     let run = || {
         rustix::process::nice(ATTACK_NICENESS)?;
-        let run = async { timeout(ATTACK_TIMEOUT, (attack.run)(target)).await.unwrap_or(Ok(())) };
+        let run = async { timeout(ATTACK_TIMEOUT, (attack.run)(target)).await.context("the attack never ended")? };
         anyhow::Ok(Builder::new_current_thread().enable_all().build()?.block_on(run))
     };
     block_in_place(|| {

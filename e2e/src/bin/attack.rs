@@ -5,7 +5,8 @@ use clap::Parser;
 use mizuya_e2e::attack::{self, Selection};
 
 /// Runs hostile and misbehaving clients against a cache under the checked load. Prints the load's longest wait and the
-/// peak memory of a pod for each attack. Fails if a pod restarted or a key was lost.
+/// peak memory of a pod for each attack. Fails if an attack's outcome is not the expected one, a command of the load
+/// failed, a pod restarted or a key was lost.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Memory limit of the pods.
