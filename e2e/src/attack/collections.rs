@@ -35,7 +35,8 @@ pub(super) const MEMORY_HOG: Script = Script {
 };
 /// The script's tables are small, because each references the previous one ten times. Only the reply is large.
 pub(super) const HUGE_REPLY: Script = Script {
-    source: "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all",
+    source: "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end \
+             return all",
     errors: &["the result is longer than"],
 };
 
