@@ -17,6 +17,7 @@ use bytes::Bytes;
 use clap::Parser;
 use mizuya_cluster::{
     NearCacheConfig, Node,
+    codec::to_wire,
     config::{Config, Identity},
     effects::Effects,
     membership::{
@@ -31,7 +32,7 @@ use mizuya_cluster::{
         next_topology::{BaseState, CoordinatorInput, Joiner, next_topology},
     },
 };
-use mizuya_node::peer::{FRAME_BYTES, convert::to_wire};
+use mizuya_node::peer::FRAME_BYTES;
 use mizuya_store::clock::{Clock, Millis};
 use mizuya_wire::{
     peer::Frame,

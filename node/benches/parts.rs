@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, hint::black_box, sync::Arc};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use mizuya_cluster::{
+    codec::{from_wire, to_wire},
     flat::{Append, AppendsWriter, write_record},
     membership::member::{Generation, Member, MemberId, MemberName, MemberState, ProtocolRange},
     message::Message,
@@ -19,7 +20,6 @@ use mizuya_cluster::{
         next_topology::{BaseState, CoordinatorInput, first_topology, next_topology},
     },
 };
-use mizuya_node::peer::convert::{from_wire, to_wire};
 use mizuya_store::{
     clock::Millis,
     entries::{Op, Store, Tags},

@@ -17,6 +17,7 @@
 //! | [`membership`] | member identities and states, and the failure detector |
 //! | [`topology`] | partition ownership: the plan for the next topology, and how members agree on it |
 //! | [`partitions`], [`replica`] | this member's copies: entries, log, and the progress of replicas |
+//! | [`codec`] | how messages are converted to protobuf and back |
 //! | [`flat`] | how changes and confirmations are encoded, in the log and on the wire |
 //! | [`peers`] | outgoing messages for other members |
 //! | [`events`] | the interests of all members, and the events on their way to them |
@@ -38,6 +39,7 @@ extern crate mizuya_store;
 pub mod api;
 pub mod budget;
 mod call;
+pub mod codec;
 pub mod config;
 mod control;
 pub mod effects;

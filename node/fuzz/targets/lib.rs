@@ -17,6 +17,7 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use crc::{CRC_32_ISCSI, Crc};
 use mizuya_cluster::{
+    codec,
     membership::{
         failure_detector::{FailureDetector, Output, Setup},
         member::{Generation, MemberName},
@@ -26,7 +27,6 @@ use mizuya_cluster::{
 };
 use mizuya_node::{
     client,
-    peer::convert,
     process::{
         listeners::Listeners,
         server::{Server, StartOptions},
@@ -199,13 +199,13 @@ pub fn datagrams(data: &[u8]) {
 pub fn frames(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
     for message in frame.messages {
-        if let Ok(Some(message)) = convert::from_wire(message, NOW.now) {
+        if let Ok(Some(message)) = codec::from_wire(message, NOW.now) {
             match &message {
                 PeerMessage::Appends(appends) => drop(appends.decode(NOW.now)),
                 PeerMessage::Confirms(confirms) => confirms.decode().for_each(drop),
                 _ => {}
             }
-            convert::to_wire(message, NOW.now);
+            codec::to_wire(message, NOW.now);
         }
     }
 }

@@ -11,6 +11,7 @@ use std::{
 
 use futures::{SinkExt, StreamExt};
 use mizuya_cluster::{
+    codec,
     effects::Effects,
     flat::Appends,
     membership::member::{Generation, MemberName},
@@ -29,7 +30,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
-    convert,
     frames::{Frames, OPENING_TIMEOUT, allow_large_frames, move_to_this_thread, opening},
 };
 use crate::engine::Engine;
@@ -194,7 +194,7 @@ fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Mess
     static UNKNOWN_LOGGED: AtomicBool = AtomicBool::new(false);
     static MALFORMED_LOGGED: AtomicBool = AtomicBool::new(false);
     let is_first = |logged: &AtomicBool| !logged.swap(true, Ordering::Relaxed);
-    match convert::from_wire(message, now) {
+    match codec::from_wire(message, now) {
         Ok(Some(message)) => return Some(message),
         Ok(None) if is_first(&UNKNOWN_LOGGED) => {
             tracing::warn!(%peer, "a peer runs a newer version: messages that this version does not know are ignored");

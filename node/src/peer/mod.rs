@@ -2,12 +2,11 @@
 //!
 //! Each member opens two streams to every other member ([`outgoing`]) and only sends on them. It receives over the
 //! streams that the other members opened ([`incoming`]). The [`listener`] accepts connections for streams and for the
-//! [`admin_service`]. [`frames`] defines a stream's wire format, [`convert`] turns messages into protobuf and back, and
-//! [`diagnosis`] finds out why a peer cannot be reached.
+//! [`admin_service`]. [`frames`] defines a stream's wire format, [`mizuya_cluster::codec`] turns messages into
+//! protobuf and back, and [`diagnosis`] finds out why a peer cannot be reached.
 
 mod admin_service;
 mod caller;
-pub mod convert;
 pub(crate) mod diagnosis;
 mod frames;
 mod incoming;

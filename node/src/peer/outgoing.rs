@@ -18,7 +18,7 @@ use futures::{
     stream::{SplitSink, SplitStream},
 };
 use mizuya_cluster::{
-    POLL_INTERVAL,
+    POLL_INTERVAL, codec,
     membership::member::MemberName,
     message::{Lane, Message},
 };
@@ -36,7 +36,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::{either::Either, sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent, convert,
+    FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent,
     frames::{Frames, OPENING_TIMEOUT, PREFACE, frames, opening, prepare},
 };
 use crate::engine::links::{Link, LinkError, connect_timeout};
@@ -291,7 +291,7 @@ impl PeerStreams {
         loop {
             let now = self.port.engine.clock().now;
             let messages = self.port.engine.node().peers().take_control_messages(&self.name);
-            let messages = messages.into_iter().map(|message| convert::to_wire(message, now)).collect();
+            let messages = messages.into_iter().map(|message| codec::to_wire(message, now)).collect();
             let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
                 self.link.has_control_messages().await;
@@ -355,7 +355,7 @@ fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec
         }
         filled += bytes;
         if let Some(frame) = frames.last_mut() {
-            frame.messages.push(convert::to_wire(message, now));
+            frame.messages.push(codec::to_wire(message, now));
         }
     }
     frames

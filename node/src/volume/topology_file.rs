@@ -11,7 +11,7 @@ use std::{fs, io, path::Path};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use crc::{CRC_32_ISCSI, Crc};
-use mizuya_cluster::topology::Topology;
+use mizuya_cluster::{codec, topology::Topology};
 use mizuya_wire::peer as wire;
 use prost::Message;
 
@@ -19,7 +19,6 @@ use super::{
     atomic_file::{remove, replace, set_aside, try_replace, unlink},
     outdated,
 };
-use crate::peer::convert;
 
 const FILE: &str = "table";
 const COPY: &str = "table.copy";
@@ -68,7 +67,7 @@ fn encode(topology: &Topology) -> BytesMut {
     let mut bytes = BytesMut::new();
     bytes.put_slice(MAGIC);
     bytes.put_u16_le(FORMAT);
-    bytes.put_slice(&convert::topology_out(topology).encode_to_vec());
+    bytes.put_slice(&codec::topology_out(topology).encode_to_vec());
     let sum = CRC.checksum(&bytes);
     bytes.put_u32_le(sum);
     bytes
@@ -122,7 +121,7 @@ fn decode(bytes: &[u8]) -> Result<Topology, Unreadable> {
         return Err(Unreadable::Damaged);
     }
     let topology = wire::Topology::decode(Bytes::copy_from_slice(body)).map_err(|_| Unreadable::Damaged)?;
-    convert::topology_in(topology).map_err(|_| Unreadable::Damaged)
+    codec::topology_in(topology).map_err(|_| Unreadable::Damaged)
 }
 
 #[cfg(test)]

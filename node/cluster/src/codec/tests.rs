@@ -1,16 +1,4 @@
 use bytes::Bytes;
-use mizuya_cluster::{
-    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
-    forward_batch::ForwardBatch,
-    membership::member::{Intent, Member, MemberId, MemberState, ProtocolRange},
-    message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
-    topology::{
-        Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
-        copy_report::{CopyId, Demotion},
-        difference::Difference,
-        saved_state::{SavedPartition, SavedState, SnapshotIndex},
-    },
-};
 use mizuya_store::{
     commands::{
         Access, Database,
@@ -25,6 +13,18 @@ use proptest::{collection::vec, option, prelude::*};
 use prost::Message as _;
 
 use super::*;
+use crate::{
+    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
+    forward_batch::ForwardBatch,
+    membership::member::{Intent, Member, MemberId, MemberState, ProtocolRange},
+    message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
+    topology::{
+        Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
+        copy_report::{CopyId, Demotion},
+        difference::Difference,
+        saved_state::{SavedPartition, SavedState, SnapshotIndex},
+    },
+};
 
 const NOW: Millis = Millis(1_000_000);
 

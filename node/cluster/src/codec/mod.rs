@@ -2,7 +2,7 @@
 //!
 //! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both
 //! forms share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends
-//! and confirmations are encoded already: see [`mizuya_cluster::flat`].
+//! and confirmations are encoded already: see [`crate::flat`].
 
 mod events;
 mod records;
@@ -11,14 +11,6 @@ mod topology;
 
 use std::sync::Arc;
 
-use mizuya_cluster::{
-    flat::{Appends, Confirms},
-    forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
-    membership::member::{Generation, MemberId, MemberName},
-    message::{Hello, MemberReport, Message, Refusal},
-    topology::Epoch,
-    topology::saved_state::SavedState,
-};
 use mizuya_store::entries::miniatures::{Counts, Scale};
 use mizuya_store::{
     clock::Millis,
@@ -28,7 +20,15 @@ use mizuya_store::{
 use mizuya_wire::peer as wire;
 use wire::message::Kind;
 
-pub(crate) use self::topology::{topology_in, topology_out};
+pub use self::topology::{topology_in, topology_out};
+use crate::{
+    flat::{Appends, Confirms},
+    forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
+    membership::member::{Generation, MemberId, MemberName},
+    message::{Hello, MemberReport, Message, Refusal},
+    topology::Epoch,
+    topology::saved_state::SavedState,
+};
 
 /// Why a message from a peer cannot be used. Only this message is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,7 +1,6 @@
 //! Requests that are forwarded to the primary of a partition.
 
 use bytes::Bytes;
-use mizuya_cluster::{forward_batch::ForwardBatch, message::Forward};
 use mizuya_store::commands::{
     Access, Database,
     request::{AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey},
@@ -9,6 +8,7 @@ use mizuya_store::commands::{
 use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 
 use super::{Malformed, need, partition_in};
+use crate::{forward_batch::ForwardBatch, message::Forward};
 
 pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
     let ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;

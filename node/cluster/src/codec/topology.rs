@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use mizuya_cluster::{
+use mizuya_store::version::PartitionEpoch;
+use mizuya_wire::{peer as wire, quorum::MemberQuorum};
+
+use super::{Malformed, epoch_in, epoch_out, need, partition_in, small, version_in, version_out};
+use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
     message::TopologyChange,
     topology::{
@@ -12,10 +16,6 @@ use mizuya_cluster::{
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
     },
 };
-use mizuya_store::version::PartitionEpoch;
-use mizuya_wire::{peer as wire, quorum::MemberQuorum};
-
-use super::{Malformed, epoch_in, epoch_out, need, partition_in, small, version_in, version_out};
 
 pub(super) fn cluster_out(cluster: ClusterId) -> wire::ClusterId {
     wire::ClusterId { high: (cluster.0 >> 64) as u64, low: cluster.0 as u64 }
@@ -25,7 +25,7 @@ pub(super) fn cluster_in(cluster: wire::ClusterId) -> ClusterId {
     ClusterId(u128::from(cluster.high) << 64 | u128::from(cluster.low))
 }
 
-pub(crate) fn topology_out(topology: &Topology) -> wire::Topology {
+pub fn topology_out(topology: &Topology) -> wire::Topology {
     wire::Topology {
         cluster: Some(cluster_out(topology.cluster)),
         epoch: Some(epoch_out(topology.epoch)),
@@ -39,7 +39,7 @@ pub(crate) fn topology_out(topology: &Topology) -> wire::Topology {
     }
 }
 
-pub(crate) fn topology_in(topology: wire::Topology) -> Result<Topology, Malformed> {
+pub fn topology_in(topology: wire::Topology) -> Result<Topology, Malformed> {
     let partitions = topology.partitions.len();
     if partitions == 0 || u16::try_from(partitions).is_err() {
         return Err(Malformed::Range("partitions", partitions as u64));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mizuya_cluster::message::{Chunk, Digests, Forwarded, Message};
 use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
@@ -17,6 +16,7 @@ use mizuya_store::{
 use mizuya_wire::peer as wire;
 
 use super::{Malformed, need, partition_in, version_in, version_out};
+use crate::message::{Chunk, Digests, Forwarded, Message};
 
 fn op_out(op: Op, now: Millis) -> wire::Op {
     use wire::op::Kind;

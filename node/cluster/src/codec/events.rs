@@ -1,12 +1,12 @@
 //! Interests and events (rules E1 and E5, events).
 
-use mizuya_cluster::{
-    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
-    membership::member::Generation,
-};
 use mizuya_wire::peer::{self as wire, event::Kind};
 
 use super::{Malformed, need, partition_in, requests::database_in};
+use crate::{
+    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
+    membership::member::Generation,
+};
 
 pub(super) fn interests_out(update: InterestUpdate) -> wire::Interests {
     let count = |(Interest { kind, name }, connections)| wire::InterestCount { kind: kind as u32, name, connections };
