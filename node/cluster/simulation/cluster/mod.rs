@@ -48,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) newest_protocol: u32,
     /// The isolation setting of the processes that start now.
     pub(crate) isolation: Isolation,
+    /// Whether every message passes through the protobuf codec. Most random histories save that time.
+    pub(crate) encodes_messages: bool,
     /// The replies to the scenario's commands.
     pub(crate) answers: Vec<Reply>,
     /// The events delivered to each host. Only hosts that a scenario has inserted into this map are recorded.
@@ -71,6 +73,7 @@ impl Cluster {
             faults: Faults::new(spec.members),
             newest_protocol: ProtocolRange::SUPPORTED.newest,
             isolation: Isolation::Auto,
+            encodes_messages: true,
             answers: Vec::new(),
             recorded_deliveries: BTreeMap::new(),
             monitor: Monitor::new(fault_model),

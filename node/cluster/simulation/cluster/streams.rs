@@ -6,6 +6,7 @@ use rand::RngExt;
 
 use super::Cluster;
 use crate::{
+    invariants::messages_arrive_unchanged,
     nodes::host_of,
     world::{Arrival, Cut, Ends, Event, HOSTS, convert_deadlines},
 };
@@ -97,6 +98,10 @@ impl Cluster {
             }
             let world = &mut self.world;
             for message in &mut messages {
+                if self.encodes_messages {
+                    world.statistics.encoded_messages += 1;
+                    world.report(messages_arrive_unchanged::round_trip(message, clock.now));
+                }
                 convert_deadlines(message, |expires| Millis(expires.0.wrapping_sub(clock.now.0)));
                 let violation = self.monitor.message_sent(process, from, to, message, &mut world.statistics);
                 world.report(violation);

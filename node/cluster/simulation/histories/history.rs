@@ -17,6 +17,8 @@ const RECOVERY_TIMEOUT: u64 = 60_000;
 /// How long queues may take to become empty after the last command, in milliseconds: longer than a node holds a command
 /// or waits for another node that executes it.
 const DRAIN_TIMEOUT: u64 = 8500;
+/// One of this many histories encodes its messages. No variation is chosen by this divisor, so each gets its share.
+const ENCODED_ONE_IN: u64 = 7;
 
 pub(crate) struct Played {
     pub(crate) fault_model: FaultModel,
@@ -38,6 +40,7 @@ pub(crate) fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Clust
     let (fault_model, mut spec) = FaultModel::draw(&mut rng);
     spec.vary(seed, fault_model);
     let mut cluster = Cluster::new(fault_model, spec, rng, trace);
+    cluster.encodes_messages = seed.is_multiple_of(ENCODED_ONE_IN);
     prepare(&mut cluster);
     if fault_model == FaultModel::Unlimited && seed % 11 == 3 {
         start_without_one(&mut cluster);

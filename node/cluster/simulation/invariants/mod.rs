@@ -6,6 +6,7 @@ pub(crate) mod copies_are_restored;
 pub(crate) mod former_primary_is_silent;
 pub(crate) mod linearizable;
 pub(crate) mod memory_and_queues_are_bounded;
+pub(crate) mod messages_arrive_unchanged;
 pub(crate) mod monotonic_reads;
 pub(crate) mod no_acknowledged_write_lost;
 pub(crate) mod no_foreign_value;

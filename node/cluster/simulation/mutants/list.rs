@@ -2,8 +2,9 @@
 
 use crate::invariants::{
     copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable, memory_and_queues_are_bounded,
-    monotonic_reads, no_acknowledged_write_lost, no_foreign_value, no_stale_read, one_primary_per_epoch, one_topology,
-    planned_changes_hide_no_key, planned_changes_lose_nothing, planned_changes_refuse_nothing,
+    messages_arrive_unchanged, monotonic_reads, no_acknowledged_write_lost, no_foreign_value, no_stale_read,
+    one_primary_per_epoch, one_topology, planned_changes_hide_no_key, planned_changes_lose_nothing,
+    planned_changes_refuse_nothing,
 };
 
 pub(crate) struct Mutant {
@@ -372,6 +373,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "partition_does_not_wait_for_its_last_copy",
         "scenarios::volumes::a_partition_waits_until_its_only_copy_has_restarted",
     ),
+    // The protobuf codec
+    mutant("codec_confirms_every_heartbeat", messages_arrive_unchanged::NAME),
+    mutant("codec_drops_deadlines", messages_arrive_unchanged::NAME),
     // C: what clients see
     mutant("near_cache_survives_a_write_through_its_node", no_stale_read::NAME),
     mutant("near_cache_keeps_a_reply_from_before_a_write", no_stale_read::NAME),

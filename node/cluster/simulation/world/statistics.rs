@@ -19,6 +19,7 @@ pub(crate) struct Statistics {
     pub(crate) fetched_replies: u64,
     pub(crate) deferred_commands: u64,
     pub(crate) batched_commands: u64,
+    pub(crate) encoded_messages: u64,
     pub(crate) emptied_partitions: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
@@ -48,6 +49,7 @@ impl Statistics {
         self.fetched_replies += other.fetched_replies;
         self.deferred_commands += other.deferred_commands;
         self.batched_commands += other.batched_commands;
+        self.encoded_messages += other.encoded_messages;
         self.emptied_partitions += other.emptied_partitions;
         self.operations += other.operations;
         self.acknowledged += other.acknowledged;
@@ -65,7 +67,7 @@ impl Statistics {
     }
 
     /// Returns the events that a run of many histories must cover at least once, with their counts.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 13] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 14] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -80,6 +82,7 @@ impl Statistics {
             ("replies that another node held", self.fetched_replies),
             ("commands that waited for earlier ones", self.deferred_commands),
             ("commands that shared a batch with an earlier one", self.batched_commands),
+            ("messages that were encoded as protobuf", self.encoded_messages),
         ]
     }
 }

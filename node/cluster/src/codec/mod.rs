@@ -114,7 +114,9 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             report: Box::new(report_in(beat.report.unwrap_or_default())),
             silent: beat.silent.into_iter().map(MemberId).collect(),
         },
-        Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms }) => Message::HeartbeatAck { sent, confirms },
+        Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms }) => {
+            Message::HeartbeatAck { sent, confirms: confirms || mutant!("codec_confirms_every_heartbeat") }
+        }
         Kind::Prepare(epoch) => Message::Prepare(epoch_in(epoch)),
         Kind::Promise(promise) => Message::Promise {
             asked: epoch_in(need(promise.asked, "asked")?),

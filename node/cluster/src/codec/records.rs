@@ -96,6 +96,7 @@ fn deadline_out(expires: Option<Millis>, now: Millis) -> (Option<u64>, u64) {
 }
 
 fn deadline_in(left_ms: Option<u64>, ended_ms: u64, now: Millis) -> Option<Millis> {
+    let left_ms = mutant!("codec_drops_deadlines", left_ms, None);
     left_ms.map(|left| now + Duration::from_millis(left) - Duration::from_millis(ended_ms))
 }
 
