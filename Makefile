@@ -48,8 +48,11 @@ sim-porcupine: ## Check simulated histories for linearizability with Porcupine. 
 
 sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
 	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
-	@# assertions: the simulation must find each bug by what clients would notice.
-	@RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants" \
+	@# assertions: a test's own checks must find each bug. The unit tests are short, so they are not optimised.
+	@export RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants"; \
+		built=$$(scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --lib --no-run \
+			--config profile.ci.package.mizuya-cluster.opt-level=0 --message-format json-render-diagnostics) && \
+		UNIT_TESTS=$$(printf '%s\n' "$$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') \
 		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
 # Reports what is missing before the build, which takes minutes. The local cluster installs its own packages.

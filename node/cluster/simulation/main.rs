@@ -32,8 +32,8 @@
 //!   `cluster/faults/mod.rs`. This changes what each seed gives.
 //! - a scenario: a test in `scenarios/`.
 //! - a mutant: `mutant!("what_is_wrong")` where the code would be wrong, and a row in `mutants/list.rs` with the
-//!   invariant or the scenario that must catch it. Each rule of the protocol should have one: it shows that the
-//!   simulation would notice if the rule were broken.
+//!   invariant, scenario or unit test that must catch it. Each rule of the protocol should have one: it shows that the
+//!   tests would notice if the rule were broken.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

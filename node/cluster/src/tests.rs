@@ -1,5 +1,6 @@
 mod batches;
 mod budget;
+mod coordinator;
 mod digests;
 mod fairness;
 mod forwards;
@@ -8,7 +9,7 @@ mod near_cache;
 mod quorums;
 mod refills;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -28,7 +29,7 @@ use crate::{
     membership::member::{Generation, MemberId, MemberName, ProtocolRange},
     message::Message,
     origin::RequestId,
-    topology::{LiveSettings, electorate::MaxVoters},
+    topology::{LiveSettings, Topology, electorate::MaxVoters},
 };
 
 const PARTITIONS: u16 = 16;
@@ -113,6 +114,19 @@ impl Net {
         carried
     }
 
+    /// Delivers a message that the test has made up.
+    fn inject(&self, from: usize, to: usize, message: Message) -> Effects {
+        let mut effects = Effects::default();
+        let (_, name, generation) = &self.nodes[from];
+        self.nodes[to].0.peers().receive(name, *generation, message, self.clock, 1, &mut effects);
+        effects
+    }
+
+    /// Returns the topology that a node has committed.
+    fn topology(&self, number: usize) -> Arc<Topology> {
+        self.nodes[number].0.routing().topology.clone().expect("a topology")
+    }
+
     /// Restarts a node with a new generation.
     fn restart(&mut self, number: usize) {
         let (old, name, generation) = &self.nodes[number];
@@ -185,7 +199,7 @@ impl Net {
     }
 }
 
-fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, generation: Generation) -> Config {
+pub(crate) fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, generation: Generation) -> Config {
     Config {
         identity: Identity {
             cluster_name: "test".to_owned(),

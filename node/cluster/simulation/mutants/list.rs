@@ -10,7 +10,7 @@ use crate::invariants::{
 pub(crate) struct Mutant {
     /// The name in its `mutant!` call.
     pub(crate) name: &'static str,
-    /// The invariant that it must violate, or the path of the scenario that must fail.
+    /// The invariant that it must violate, or the path of the scenario or unit test that must fail.
     pub(crate) caught_by: &'static str,
 }
 
@@ -385,118 +385,113 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "member_without_a_lease_is_kept_while_it_answers_datagrams",
         "scenarios::failures::a_member_that_answers_only_datagrams_is_replaced",
     ),
+    // T, W, F: orders of events that fewer than one in thousands of histories reaches, so unit tests arrange them
+    mutant("promises_are_not_kept", "topology::voter::tests::a_proposal_below_a_promise_is_refused"),
+    mutant(
+        "highest_proposed_topology_is_ignored",
+        "tests::coordinator::a_proposal_continues_the_highest_topology_that_a_voter_has_accepted",
+    ),
+    mutant("older_topology_is_applied", "topology::voter::tests::a_late_or_repeated_commit_is_ignored"),
+    mutant(
+        "counters_of_a_forgotten_majority_are_used_again",
+        "tests::coordinator::a_survivor_skips_the_counters_that_a_lost_majority_may_have_used",
+    ),
+    mutant(
+        "left_out_coordinator_never_judges",
+        "tests::coordinator::an_excluded_coordinator_listens_once_more_and_then_declares_members_down",
+    ),
+    mutant("votes_move_at_once", "tests::coordinator::a_vote_moves_only_after_the_voters_were_unchanged_for_a_lease"),
+    mutant(
+        "late_hello_of_a_former_process_replaces_the_present_one",
+        "tests::coordinator::a_late_hello_does_not_replace_a_member_that_sends_heartbeats",
+    ),
+    mutant("late_hello_replaces_a_member", "control::tests::the_late_hello_of_a_replaced_generation_is_ignored"),
+    mutant(
+        "member_that_never_ran_is_waited_for",
+        "control::tests::a_member_that_never_ran_is_told_from_one_that_just_started",
+    ),
+    mutant(
+        "old_verdict_removes_a_member_that_others_hear",
+        "control::tests::an_old_verdict_does_not_remove_a_member_that_others_hear",
+    ),
+    mutant(
+        "dead_joining_member_is_a_voter",
+        "topology::next_topology::tests::a_member_that_dies_while_it_joins_is_removed",
+    ),
+    mutant(
+        "answer_to_a_former_process_extends_the_lease",
+        "control::heartbeats::tests::an_answer_to_another_process_has_no_time_here",
+    ),
+    mutant("late_topology_ends_a_handover", "replica::tests::what_was_handed_over_stays_at_rest"),
+    mutant(
+        "copy_is_in_sync_before_everything_is_confirmed",
+        "replica::tests::a_copy_is_reported_in_sync_only_when_it_has_every_entry",
+    ),
+    mutant("eligible_copy_is_emptied", "replica::tests::a_copy_that_may_be_promoted_is_not_emptied_to_be_rebuilt"),
+    mutant(
+        "incomplete_copy_keeps_its_version_when_promoted",
+        "replica::tests::a_primary_whose_entries_are_of_more_than_one_moment_is_at_no_version_of_another_member",
+    ),
+    mutant(
+        "pipeline_does_not_wait_when_the_topology_changes",
+        "requests::awaited::tests::after_a_topology_change_a_command_waits_for_all_earlier_ones_of_its_partition",
+    ),
+    mutant(
+        "later_forward_overtakes_a_returned_one",
+        "tests::forwards::a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back",
+    ),
+    mutant(
+        "later_request_overtakes_a_relayed_one",
+        "tests::forwards::a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary",
+    ),
+    mutant(
+        "reply_is_dropped_after_its_first_piece",
+        "tests::forwards::a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_read",
+    ),
 ];
 
-/// Mutants that the simulation does not catch in a run of the default length, and why. They are only played if `ONLY`
+/// Mutants that disable one of two safeguards, each with the safeguard that remains. They are only played if `ONLY`
 /// names them.
-pub(crate) const UNCAUGHT: &[(Mutant, &str)] = &[
+pub(crate) const REDUNDANT: &[(Mutant, &str)] = &[
     (
         mutant(
             "victims_come_from_the_partition_that_is_written",
             "scenarios::load::a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more",
         ),
-        "redundant at the scenario's rate of writes: each tick also evicts from all partitions",
-    ),
-    (mutant("older_topology_is_applied", former_primary_is_silent::NAME), "rare: not in 10,000 histories"),
-    (mutant("pipeline_does_not_wait_when_the_topology_changes", linearizable::NAME), "rare: not in 10,000 histories"),
-    (
-        mutant("later_forward_overtakes_a_returned_one", linearizable::NAME),
-        "rare: one in 50,000 histories; a unit test of the forwards catches it",
-    ),
-    (
-        mutant("late_hello_replaces_a_member", one_topology::NAME),
-        "rare: one in 10,000 histories; a unit test of the handshake catches it",
-    ),
-    (
-        mutant("old_verdict_removes_a_member_that_others_hear", no_acknowledged_write_lost::NAME),
-        "rare: one in 30,000 histories; a unit test of the reachability catches it",
-    ),
-    (
-        mutant("copy_is_in_sync_before_everything_is_confirmed", copies_are_equal::NAME),
-        "rare: a primary must crash between the topology and the last chunk",
-    ),
-    (
-        mutant("eligible_copy_is_emptied", no_acknowledged_write_lost::NAME),
-        "rare: its primary must send it a first chunk at that moment; a unit test of the copy catches it",
-    ),
-    (
-        mutant("incomplete_copy_keeps_its_version_when_promoted", copies_are_equal::NAME),
-        "rare: another copy must have the very version at which this one is incomplete; a unit test of the copy catches it",
+        "each tick also evicts from all partitions, which is enough at the scenario's rate of writes",
     ),
     (
         mutant("sync_claim_of_an_older_epoch_is_accepted", no_acknowledged_write_lost::NAME),
-        "redundant: a claim also has the number of the copy's build, and is soon forgotten",
+        "a claim also has the number of the copy's build, and is soon forgotten",
     ),
     (
         mutant("primary_ignores_the_epoch_of_confirmations", no_acknowledged_write_lost::NAME),
-        "redundant: a confirmation has a version, which the primary looks up in its own log",
-    ),
-    (
-        mutant("highest_proposed_topology_is_ignored", one_primary_per_epoch::NAME),
-        "rare: only a topology can be lost that nobody but its dead proposer knew to be committed",
-    ),
-    (
-        mutant("promises_are_not_kept", no_acknowledged_write_lost::NAME),
-        "redundant: no node applies a topology that is older than the committed one",
-    ),
-    (
-        mutant("dead_joining_member_is_a_voter", one_topology::NAME),
-        "rare: it only needs one vote more, until the dead member returns",
+        "a confirmation has a version, which the primary looks up in its own log",
     ),
     (
         mutant("entries_survive_the_start_of_a_sync", copies_are_equal::NAME),
-        "redundant: copies are compared by digest, and rebuilt where they differ",
+        "copies are compared by digest, and rebuilt where they differ",
     ),
     (
         mutant("isolated_coordinator_removes_members_at_once", no_acknowledged_write_lost::NAME),
-        "redundant: no member is declared down that was heard within the suspicion time",
+        "no member is declared down that was heard within the suspicion time",
     ),
     (
         mutant("remote_reply_is_forgotten_with_its_peer", planned_changes_refuse_nothing::NAME),
-        "redundant: clients repeat a read that is not answered in time",
+        "clients repeat a read that is not answered in time",
     ),
-    (
-        mutant("answer_to_a_former_process_extends_the_lease", former_primary_is_silent::NAME),
-        "rare: one history in 20,000. A unit test covers it",
-    ),
-    (
-        mutant("late_hello_of_a_former_process_replaces_the_present_one", one_topology::NAME),
-        "rare: one history in 20,000",
-    ),
-    (
-        mutant("counters_of_a_forgotten_majority_are_used_again", one_primary_per_epoch::NAME),
-        "rare: one history in 60,000",
-    ),
-    (
-        mutant("reply_is_dropped_after_its_first_piece", no_foreign_value::NAME),
-        "rare: the values are shorter than what a member may hold. A unit test covers it",
-    ),
-    (
-        mutant("member_that_never_ran_is_waited_for", one_topology::NAME),
-        "rare: one history in 10,000. A unit test covers it",
-    ),
-    (mutant("left_out_coordinator_never_judges", one_topology::NAME), "rare: one history in 10,000"),
     (
         mutant(
             "snapshot_of_another_cluster_is_restored",
             "scenarios::volumes::the_snapshot_of_another_cluster_is_not_served",
         ),
-        "redundant: entries of another cluster are dropped when a topology arrives",
-    ),
-    (
-        mutant("votes_move_at_once", "scenarios::voters::former_voters_give_no_lease"),
-        "rare: a stream breaks between three topologies that are committed within a heartbeat, and then the network splits",
-    ),
-    (mutant("later_request_overtakes_a_relayed_one", linearizable::NAME), "rare: one history in 9,000"),
-    (
-        mutant("late_topology_ends_a_handover", former_primary_is_silent::NAME),
-        "rare: one history in 60,000. A unit test covers it",
+        "entries of another cluster are dropped when a topology arrives",
     ),
     (
         mutant(
             "last_member_cannot_depart",
             "scenarios::planned_changes::a_departing_node_can_leave_after_its_only_peer_crashed",
         ),
-        "redundant: a member that leaves waits for no topology if no other one runs",
+        "a member that leaves waits for no topology if no other one runs",
     ),
 ];

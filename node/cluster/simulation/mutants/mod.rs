@@ -1,10 +1,10 @@
-//! `make sim-mutants`: wrong versions of the protocol, each of which the simulation must catch. This tests the tests.
+//! `make sim-mutants`: wrong versions of the protocol, each of which a test must catch. This tests the tests.
 //!
 //! A mutant is a named point in the code that ships, such as `quorum <= 1 || mutant!("no_lease_needed")`, and a row in
 //! [`list`]. The macro is explained in [`mizuya_store::mutant`]: it is `false`, except in a build with `--cfg mutants`
 //! if the environment variable `MUTANT` has this name. `make sim-mutants` makes that build of this program, in a target
 //! folder of its own. There the program starts itself again for each mutant. It plays histories until the invariant
-//! that is meant for the mutant is violated, or runs the scenario that must fail.
+//! that is meant for the mutant is violated, or runs the scenario or the unit test that must fail.
 
 mod list;
 
@@ -15,11 +15,32 @@ use std::{
     process::Command,
 };
 
-use self::list::{MUTANTS, Mutant, UNCAUGHT};
+use self::list::{MUTANTS, Mutant, REDUNDANT};
 use crate::{
     histories::{HISTORIES, number},
     world::ONLY_INVARIANT,
 };
+
+/// The variable in which `make sim-mutants` passes the path of the program with the library's unit tests.
+const UNIT_TESTS: &str = "UNIT_TESTS";
+
+/// The kind of test that catches a mutant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TestKind {
+    Histories,
+    Scenario,
+    Unit,
+}
+
+impl TestKind {
+    fn of(mutant: &Mutant) -> Self {
+        match mutant.caught_by.split_once("::") {
+            None => Self::Histories,
+            Some(("scenarios", _)) => Self::Scenario,
+            Some(_) => Self::Unit,
+        }
+    }
+}
 
 /// The folder `node/`.
 fn sources() -> PathBuf {
@@ -43,12 +64,16 @@ fn points(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Plays histories on a mutant until its invariant is violated, or runs its scenario. Returns whether the mutant was
+/// Plays histories on a mutant until its invariant is violated, or runs its test. Returns whether the mutant was
 /// caught, and its line for the table.
 fn catch(mutant: &Mutant) -> (bool, String) {
-    let mut program = Command::new(env::current_exe().expect("the path of this program"));
+    let kind = TestKind::of(mutant);
+    let mut program = match kind {
+        TestKind::Unit => Command::new(env::var_os(UNIT_TESTS).expect("`make sim-mutants` sets UNIT_TESTS")),
+        TestKind::Histories | TestKind::Scenario => Command::new(env::current_exe().expect("the path of this program")),
+    };
     program.env("MUTANT", mutant.name);
-    if mutant.caught_by.contains("::") {
+    if kind != TestKind::Histories {
         let output = program.args(["--exact", mutant.caught_by]).output().expect("this program runs");
         let text = String::from_utf8_lossy(&output.stdout);
         return (text.contains("test result: FAILED. 0 passed; 1 failed;"), format!("  {}", mutant.caught_by));
@@ -72,7 +97,7 @@ fn catch(mutant: &Mutant) -> (bool, String) {
 
 #[test]
 fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
-    let mutants = || MUTANTS.iter().chain(UNCAUGHT.iter().map(|(mutant, _)| mutant));
+    let mutants = || MUTANTS.iter().chain(REDUNDANT.iter().map(|(mutant, _)| mutant));
     let mut rows_and_points: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for mutant in mutants() {
         rows_and_points.entry(mutant.name.to_owned()).or_default().0 += 1;
@@ -84,8 +109,12 @@ fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
     assert!(rows_and_points.is_empty(), "not one row in the list and one point in the code: {rows_and_points:?}");
     for mutant in mutants() {
         if let Some((module, test)) = mutant.caught_by.rsplit_once("::") {
-            let file = sources().join(format!("cluster/simulation/{}.rs", module.replace("::", "/")));
-            let tests = fs::read_to_string(&file).expect("the file of a scenario");
+            let folder = if TestKind::of(mutant) == TestKind::Unit { "src" } else { "simulation" };
+            let read = |module: &str| {
+                fs::read_to_string(sources().join(format!("cluster/{folder}/{}.rs", module.replace("::", "/"))))
+            };
+            // A module `tests` may be inline, in the file of its parent.
+            let tests = read(module).or_else(|_| read(module.trim_end_matches("::tests"))).expect("the file of a test");
             assert!(tests.contains(&format!("fn {test}()")), "{}: {}", mutant.name, mutant.caught_by);
         }
     }
@@ -96,22 +125,26 @@ fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
 fn every_mutant_is_caught() {
     let only = env::var("ONLY").unwrap_or_default();
     let named = |mutant: &&Mutant| only.split(',').any(|part| mutant.name.contains(part));
-    let others = UNCAUGHT.iter().map(|(mutant, _)| mutant).filter(|_| !only.is_empty());
+    let others = REDUNDANT.iter().map(|(mutant, _)| mutant).filter(|_| !only.is_empty());
     println!(
-        "{:<52}{:<30}{:>10}{:>10}{:>14}{:>8}{:>8}{:>8}{:>16}",
+        "{:<60}{:<30}{:>10}{:>10}{:>14}{:>8}{:>8}{:>8}{:>16}",
         "mutant", "caught by", "histories", "faults", "acknowledged", "lost", "wrong", "stale", "unavailable ms"
     );
     let mut missed = Vec::new();
     for mutant in MUTANTS.iter().chain(others).filter(named) {
         let (caught, line) = catch(mutant);
-        let caught_by = if mutant.caught_by.contains("::") { "a scenario:" } else { mutant.caught_by };
-        println!("{:<52}{:<30}{line}", mutant.name, if caught { caught_by } else { "NOT CAUGHT" });
+        let caught_by = match TestKind::of(mutant) {
+            TestKind::Histories => mutant.caught_by,
+            TestKind::Scenario => "a scenario:",
+            TestKind::Unit => "a unit test:",
+        };
+        println!("{:<60}{:<30}{line}", mutant.name, if caught { caught_by } else { "NOT CAUGHT" });
         if !caught {
             missed.push(mutant.name);
         }
     }
-    for (mutant, why) in UNCAUGHT {
-        println!("not expected: {:<52}{why}", mutant.name);
+    for (mutant, why) in REDUNDANT {
+        println!("redundant: {:<60}{why}", mutant.name);
     }
     assert!(missed.is_empty(), "not caught: {missed:?}");
 }

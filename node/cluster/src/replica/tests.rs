@@ -617,3 +617,27 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
     }
     assert_eq!(slow.store.read_from(0, usize::MAX).0, [Record { version: first.last(), op: expiring(4_007) }]);
 }
+
+/// The primary may crash right after its report, and the copy is then promoted (rule W2, acknowledged writes).
+#[test]
+fn a_copy_is_reported_in_sync_only_when_it_has_every_entry() {
+    let mut primary = primary();
+    commit(&mut primary, (0..50).map(|key| put(key, &[1; 4 << 10])));
+    let copies = vec![
+        Copy { member: A, sync_state: SyncState::InSync, since: 1 },
+        Copy { member: B, sync_state: SyncState::Building, since: 2 },
+    ];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let mut copy = Replica::new(Partition(0), 7);
+    change_role(&mut primary, A, &assignment, 2);
+    change_role(&mut copy, B, &assignment, 2);
+    let is_reported = (0..100).any(|_| {
+        receive(&mut copy, &messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now), CLOCK.now);
+        for confirm in confirms_of(&mut copy, A) {
+            primary.on_confirm(B, &confirm, CLOCK.now, &mut Vec::new());
+        }
+        !primary.tick(CLOCK.now, Duration::from_hours(1), None).in_sync.is_empty()
+    });
+    assert!(is_reported);
+    assert_eq!(copy.store.len(), 50);
+}

@@ -60,3 +60,23 @@ impl AwaitedPartitions {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_topology_change_a_command_waits_for_all_earlier_ones_of_its_partition() {
+        let mut awaited = AwaitedPartitions::default();
+        for _ in 0..2 {
+            assert!(awaited.may_send(Partition(0), 1));
+            awaited.sent(Partition(0), 1);
+        }
+        assert!(awaited.may_send(Partition(1), 2));
+        for _ in 0..2 {
+            assert!(!awaited.may_send(Partition(0), 2));
+            awaited.answered(Partition(0));
+        }
+        assert!(awaited.may_send(Partition(0), 2));
+    }
+}

@@ -198,6 +198,32 @@ fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
     assert!(!returns(&mut net, 3, epoch), "it was sent after that");
 }
 
+/// The relay can't reach the former primary either, so the first command is on its way back.
+#[test]
+fn a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(2, 1);
+    let mut effects = net.cut_one_way(0, 2);
+    net.cut_one_way(1, 2);
+    net.submit(0, partition, 0, &["INCR", "key"], &mut effects);
+    net.carry_from(0, 1, &mut effects);
+    net.mend(1, 2);
+
+    let mut moved = Arc::unwrap_or_clone(net.topology(0));
+    moved.epoch.counter += 1;
+    let assignment = &mut moved.partitions[partition.index()];
+    assignment.epoch = PartitionEpoch(moved.epoch.counter);
+    assignment.copies.swap(0, 1);
+    let commit = Message::Committed { topology: Arc::new(moved), handed_over: Vec::new() };
+    for (from, to) in [(1, 0), (0, 1), (1, 2)] {
+        effects.replies.extend(net.inject(from, to, commit.clone()).replies);
+    }
+
+    net.submit(0, partition, 1, &["INCR", "key"], &mut effects);
+    net.carry_from(0, 1, &mut effects);
+    assert_eq!(net.answers(effects.replies, 2, Duration::from_secs(5)), [Reply::Integer(1), Reply::Integer(2)]);
+}
+
 #[test]
 fn a_primary_that_moves_while_commands_are_on_their_way_is_not_felt() {
     for seed in 0..50_u64 {

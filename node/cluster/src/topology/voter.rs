@@ -117,3 +117,121 @@ impl Voter {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::LiveSettings;
+
+    const NOW: Millis = Millis(1000);
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    fn epoch(counter: u64, proposer: u64) -> Epoch {
+        Epoch { counter, proposer }
+    }
+
+    fn topology(epoch: Epoch) -> Arc<Topology> {
+        Arc::new(Topology {
+            cluster: ClusterId(1),
+            epoch,
+            hash_seed: 0,
+            live: LiveSettings::default(),
+            quorum: 2,
+            next_member: 1,
+            members: Vec::new(),
+            partitions: Vec::new(),
+            closed: false,
+        })
+    }
+
+    fn of_another_cluster(epoch: Epoch) -> Arc<Topology> {
+        Arc::new(Topology { cluster: ClusterId(2), ..Arc::unwrap_or_clone(topology(epoch)) })
+    }
+
+    fn member() -> Voter {
+        let mut voter = Voter::default();
+        assert!(voter.commit(&topology(epoch(1, 1))));
+        voter
+    }
+
+    #[test]
+    fn a_new_process_promises_nothing_until_it_has_accepted_a_topology() {
+        let mut voter = Voter::default();
+        assert_eq!(voter.promise(epoch(9, 1)), None);
+        assert_eq!(voter.accept(&topology(epoch(1, 1)), NOW, TIMEOUT), Acceptance::Accepted);
+        assert_eq!(voter.promise(epoch(2, 1)), Some(epoch(2, 1)));
+    }
+
+    #[test]
+    fn a_proposal_below_a_promise_is_refused() {
+        let mut voter = member();
+        let promised = epoch(3, 2);
+        voter.promise(promised);
+        for lower in [epoch(2, 9), epoch(3, 1)] {
+            assert_eq!(voter.promise(lower), Some(promised));
+            assert_eq!(voter.accept(&topology(lower), NOW, TIMEOUT), Acceptance::Refused(promised));
+            assert_eq!(voter.accepted_epoch(), epoch(1, 1));
+        }
+        assert_eq!(voter.accept(&topology(promised), NOW, TIMEOUT), Acceptance::Accepted);
+        assert_eq!(voter.accepted_epoch(), promised);
+    }
+
+    #[test]
+    fn accepting_or_committing_a_topology_promises_its_epoch() {
+        let mut voter = member();
+        voter.accept(&topology(epoch(3, 1)), NOW, TIMEOUT);
+        assert_eq!(voter.accept(&topology(epoch(2, 1)), NOW, TIMEOUT), Acceptance::Refused(epoch(3, 1)));
+        voter.commit(&topology(epoch(5, 1)));
+        assert_eq!(voter.accept(&topology(epoch(4, 1)), NOW, TIMEOUT), Acceptance::Refused(epoch(5, 1)));
+        assert_eq!(voter.accepted_epoch(), epoch(5, 1));
+    }
+
+    #[test]
+    fn a_late_or_repeated_commit_is_ignored() {
+        let mut voter = member();
+        let newest = topology(epoch(3, 1));
+        assert!(voter.commit(&newest));
+        assert!(!voter.commit(&topology(epoch(2, 1))));
+        assert!(!voter.commit(&newest));
+        assert_eq!(voter.committed(), Some(&newest));
+    }
+
+    #[test]
+    fn a_commit_keeps_a_higher_promise_and_a_higher_accepted_topology() {
+        let mut voter = member();
+        voter.accept(&topology(epoch(3, 1)), NOW, TIMEOUT);
+        voter.promise(epoch(4, 1));
+        assert!(voter.commit(&topology(epoch(2, 1))));
+        assert_eq!(voter.accepted_epoch(), epoch(3, 1));
+        assert_eq!(voter.promised(), epoch(4, 1));
+    }
+
+    #[test]
+    fn a_member_ignores_the_topologies_of_another_cluster() {
+        let mut voter = member();
+        let foreign = of_another_cluster(epoch(9, 1));
+        assert_eq!(voter.accept(&foreign, NOW, TIMEOUT), Acceptance::NotForMe);
+        assert!(!voter.commit(&foreign));
+        assert_eq!(voter.promised(), epoch(1, 1));
+    }
+
+    #[test]
+    fn a_founder_ignores_a_competing_cluster_until_the_first_proposal_has_timed_out() {
+        let mut voter = Voter::default();
+        voter.accept(&topology(epoch(5, 1)), NOW, TIMEOUT);
+        let competing = of_another_cluster(epoch(4, 2));
+        let end = NOW + TIMEOUT;
+        assert_eq!(voter.accept(&competing, Millis(end.0 - 1), TIMEOUT), Acceptance::NotForMe);
+        assert_eq!(voter.accept(&competing, end, TIMEOUT), Acceptance::Accepted);
+    }
+
+    #[test]
+    fn a_new_member_follows_another_proposer_that_has_asked_for_a_promise() {
+        let mut voter = Voter::default();
+        voter.accept(&topology(epoch(1, 1)), NOW, TIMEOUT);
+        let next = topology(epoch(2, 2));
+        assert_eq!(voter.accept(&next, NOW, TIMEOUT), Acceptance::NotForMe);
+        voter.promise(next.epoch);
+        assert_eq!(voter.accept(&next, NOW, TIMEOUT), Acceptance::Accepted);
+    }
+}

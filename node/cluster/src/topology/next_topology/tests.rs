@@ -259,3 +259,15 @@ fn no_primary_is_handed_to_a_start_that_does_not_consent_yet() {
     cluster.settle(&joiners);
     assert_eq!((cluster.led_by(id), cluster.roles_moved), (16 / 3, 16 / 3));
 }
+
+/// As a member that is down, the joiner would count toward the cluster's size (rule T6, generations).
+#[test]
+fn a_member_that_dies_while_it_joins_is_removed() {
+    let before = Cluster::new(2, 0, 4, 2).topology;
+    let joins = CoordinatorInput { joiners: [(name(2), joiner(2, ""))].into(), ..CoordinatorInput::default() };
+    let joining = next_topology(&before, &joins, 2, BaseState::Committed).expect("the joiner is admitted");
+    let dies = CoordinatorInput { down: [(name(2), Generation(2))].into(), ..CoordinatorInput::default() };
+    let after = next_topology(&joining, &dies, 3, BaseState::Committed).expect("the joiner's failure is recorded");
+    assert_eq!(after.members, before.members);
+    assert_eq!(after.quorum, before.quorum);
+}
