@@ -5,6 +5,7 @@ mod certificates;
 mod changed_minds;
 mod children;
 mod combined_changes;
+mod guards;
 mod in_place;
 mod loads;
 mod lost_nodes;

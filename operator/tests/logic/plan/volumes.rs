@@ -72,7 +72,7 @@ fn the_cache_cluster_owns_the_volumes_only_while_they_are_to_be_deleted_with_it(
     }
 }
 
-fn lose_volume(world: &mut World, ordinal: u32) {
+pub(super) fn lose_volume(world: &mut World, ordinal: u32) {
     world.kubernetes.lose_node(ordinal, world.now, &mut world.nodes);
     world.kubernetes.lost_volumes.insert(ordinal);
     world.kubernetes.give_up_node(ordinal);

@@ -45,6 +45,8 @@ use serde_json::{Value, json};
 pub const NAME: &str = "quickstart";
 pub const NAMESPACE: &str = "default";
 pub const START: i64 = 1_800_000_000;
+/// How long a test waits for a step, in simulated time.
+const STEP_TIMEOUT_SECONDS: i64 = 600;
 
 /// `spec.resources` with this memory limit.
 pub fn memory(limit: &str) -> Resources {
@@ -429,7 +431,9 @@ impl World {
 
     /// Runs until the operator has executed this step.
     pub fn run_until(&mut self, step: &str) {
+        let deadline = self.now + STEP_TIMEOUT_SECONDS;
         while !self.story.iter().any(|done| done == step) {
+            assert!(self.now < deadline, "no step '{step}': {:?}", self.story);
             self.run(1);
         }
     }
