@@ -1,5 +1,7 @@
 //! When a topology can be deferred, and which members count as running.
 
+mod guards;
+
 use mizuya_store::{clock::Millis, partition::Partition};
 use mizuya_wire::settings::Environment;
 

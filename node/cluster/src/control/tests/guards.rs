@@ -1,0 +1,216 @@
+//! The conditions under which members decide without others, one at a time. In a history, one of them hides another.
+
+use std::sync::Arc;
+
+use mizuya_store::clock::Clock;
+use mizuya_wire::{Reason, quorum::MemberQuorum};
+
+use super::*;
+use crate::{
+    Node,
+    control::{
+        Control,
+        absent::SILENCE_LIMIT,
+        bootstrap::{Bootstrap, mismatch},
+        change_requests::{OwnRequests, ReceivedRequests},
+        volume::Volume,
+    },
+    effects::Effects,
+    message::TopologyChange,
+    tests::config,
+};
+
+const START: Millis = Millis(100_000);
+
+fn name(number: usize) -> MemberName {
+    MemberName::from(format!("node-{number}").as_str())
+}
+
+fn after(millis: u64) -> Millis {
+    Millis(START.0 + millis)
+}
+
+fn lease() -> u64 {
+    Environment::Local.timing().longest_lease.as_millis() as u64
+}
+
+/// Returns the members that member 0 counts as exited at `now`, given this evidence.
+fn exited(now: Millis, evidence: impl FnOnce(&mut Control)) -> Vec<u32> {
+    let clock = Clock { now, wall: 0 };
+    let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
+    let mut control = Control::new(node.config(), START);
+    evidence(&mut control);
+    let replaced = control.liveness().replaced(&topology(), &node.call(clock, 1, &mut Effects::default()));
+    replaced.into_iter().map(|member| member.0).collect()
+}
+
+fn hear(control: &mut Control, number: usize, at: Millis) {
+    control.reachability.heartbeats.answer(&name(number), Generation(1), at, at, true);
+}
+
+/// Returns the hello of a restarted member 2 that has this topology on its volume.
+fn hello_with_saved(cluster: ClusterId, counter: u64) -> Hello {
+    let saved = Topology { cluster, epoch: Epoch { counter, proposer: 1 }, ..topology() };
+    Hello { saved: SavedState { topology: Some(Arc::new(saved)), ..SavedState::default() }, ..hello(&name(2), 2) }
+}
+
+#[test]
+fn reported_exits_count_once_their_leases_have_expired() {
+    let reports = |control: &mut Control| {
+        (0..3).for_each(|number| control.absences.report_ended(&name(number), Generation(1), START));
+    };
+    assert!(exited(after(lease() - 1), reports).is_empty());
+    assert_eq!(exited(after(lease()), reports), [1, 2]);
+}
+
+#[test]
+fn a_hello_proves_an_exit_only_after_a_lease_and_while_nothing_contradicts_it() {
+    let restarted = hello(&name(2), 2);
+    for (case, hello, millis, has_exited) in [
+        ("a restart", restarted.clone(), lease(), true),
+        ("a lease may be left", restarted.clone(), lease() - 1, false),
+        ("an old hello", restarted.clone(), 10_000, false),
+        ("the member's own hello", hello(&name(2), 1), lease(), false),
+        ("the sender is leaving", Hello { joining: false, ..restarted }, lease(), false),
+        ("the same topology is saved", hello_with_saved(ClusterId(1), 1), lease(), true),
+        ("a higher topology is saved", hello_with_saved(ClusterId(1), 2), lease(), false),
+        ("another cluster is saved", hello_with_saved(ClusterId(2), 2), lease(), true),
+    ] {
+        let exited = exited(after(millis), |control| control.handshakes.accept(&name(2), hello, START));
+        assert_eq!(exited == [2], has_exited, "{case}");
+    }
+}
+
+#[test]
+fn only_a_higher_topology_of_the_same_cluster_is_learned_from_a_volume() {
+    for (cluster, counter, millis, is_learned) in
+        [(1, 2, 0, true), (1, 1, 0, false), (2, 2, 0, false), (1, 2, 10_000, false)]
+    {
+        let mut handshakes = Handshakes::new(START);
+        handshakes.accept(&name(2), hello_with_saved(ClusterId(cluster), counter), START);
+        let learned = handshakes.remembered(&topology(), after(millis));
+        assert_eq!(learned.is_some(), is_learned, "cluster {cluster}, counter {counter}, after {millis} ms");
+    }
+}
+
+#[test]
+fn a_member_that_is_to_be_forgotten_counts_as_exited_only_after_a_silence() {
+    for (requested, now, has_exited) in [(4000, 5000, true), (4000, 4999, false), (0, 5000, false)] {
+        let exited = exited(after(now), |control| {
+            hear(control, 2, START);
+            control.received_requests.add(TopologyChange::Forget(name(2)), &topology(), after(requested));
+        });
+        assert_eq!(exited, if has_exited { vec![2] } else { vec![] }, "requested at {requested}, now {now}");
+    }
+}
+
+/// Member 1 has restarted, and member 2 is silent (rule V2, silent voters).
+#[test]
+fn a_silent_voter_is_given_up_only_after_the_whole_wait() {
+    let limit = SILENCE_LIMIT.as_millis() as u64;
+    for (heard, now, is_given_up) in [(None, limit, true), (None, limit - 1, false), (Some(after(1)), limit, false)] {
+        let exited = exited(after(now), |control| {
+            control.handshakes.accept(&name(1), hello(&name(1), 2), START);
+            control.absences.watch(&topology(), &control.handshakes, &control.reachability, START);
+            if let Some(at) = heard {
+                hear(control, 2, at);
+            }
+        });
+        assert_eq!(exited.contains(&2), is_given_up, "heard at {heard:?}, now {now}");
+    }
+}
+
+#[test]
+fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
+    for (configured, present, member_quorum, starts) in [
+        (3, 2, MemberQuorum::Auto, true),
+        (3, 1, MemberQuorum::Auto, false),
+        (3, 1, MemberQuorum::Fixed(1), true),
+        (3, 2, MemberQuorum::Fixed(3), false),
+        (4, 2, MemberQuorum::Fixed(2), false),
+        (5, 3, MemberQuorum::Fixed(2), true),
+    ] {
+        let now = START + SILENCE_LIMIT;
+        let mut handshakes = Handshakes::new(START);
+        (1..present).map(name).for_each(|name| handshakes.accept(&name, hello(&name, 1), now));
+        let bootstrap = Bootstrap {
+            own: &hello(&name(0), 1),
+            peers: &(1..configured).map(name).collect::<Vec<_>>(),
+            hellos: handshakes.hellos(),
+            started: START,
+            timeout: SILENCE_LIMIT,
+            now,
+            live: LiveSettings { member_quorum, ..LiveSettings::default() },
+            max_voters: MaxVoters::default(),
+        };
+        assert_eq!(bootstrap.founders().is_some(), starts, "{present} of {configured}, {member_quorum:?}");
+        assert!(Bootstrap { started: after(1), ..bootstrap }.founders().is_none(), "before the timeout");
+    }
+}
+
+#[test]
+fn each_setting_that_must_match_refuses_a_node_on_its_own() {
+    let own = hello(&name(0), 1);
+    let other = || hello(&name(1), 1);
+    for (other, reason) in [
+        (other(), None),
+        (Hello { cluster_name: "other".to_owned(), ..other() }, Some(Reason::ClusterNameMismatch)),
+        (Hello { default_map: "other".to_owned(), ..other() }, Some(Reason::DefaultMapMismatch)),
+        (Hello { client_port: 1, ..other() }, Some(Reason::PortMismatch)),
+        (Hello { peer_port: 1, ..other() }, Some(Reason::PortMismatch)),
+        (Hello { partitions: 2, ..other() }, Some(Reason::PartitionsMismatch)),
+        (Hello { factor: 3, ..other() }, Some(Reason::FactorMismatch)),
+        // A running cluster has its factor in the topology.
+        (Hello { factor: 3, topology: Some((ClusterId(1), Epoch::default())), ..other() }, None),
+    ] {
+        let code = mismatch(&own, &other).map(|refusal| refusal.code);
+        assert_eq!(code, reason.map(|reason| reason.to_string()), "{other:?}");
+    }
+}
+
+#[test]
+fn a_request_is_repeated_until_it_is_replaced_committed_or_old() {
+    let cordon = |number| TopologyChange::SetState(name(number), MemberState::Cordoned);
+    let settings = |generation| TopologyChange::Settings(LiveSettings { generation, ..LiveSettings::default() });
+    let uncordon = TopologyChange::SetState(name(1), MemberState::Active);
+    let mut requests = OwnRequests::new(START);
+    for change in [cordon(1), cordon(2), settings(8), settings(9), uncordon] {
+        requests.add(change, START);
+    }
+    for now in [START, after(1000)] {
+        assert!(requests.is_due(&topology(), now));
+        assert_eq!(requests.take(), [cordon(2), settings(9)]);
+        assert!(!requests.is_due(&topology(), now));
+    }
+    assert!(!requests.is_due(&topology(), after(10_000)));
+}
+
+#[test]
+fn the_coordinator_keeps_the_newest_settings_and_drops_requests_that_are_not_repeated() {
+    let topology = topology();
+    let mut requests = ReceivedRequests::default();
+    for generation in [7, 9, 8] {
+        requests.add(TopologyChange::Settings(LiveSettings { generation, ..topology.live }), &topology, START);
+    }
+    assert_eq!(requests.live.map(|live| live.generation), Some(9));
+    requests.add(TopologyChange::Forget(name(1)), &topology, START);
+    requests.add(TopologyChange::SetState(name(2), MemberState::Cordoned), &topology, START);
+    for (millis, kept) in [(1999, 2), (2000, 0)] {
+        requests.drop_old(after(millis));
+        assert_eq!(requests.forget.len() + requests.states.len(), kept);
+    }
+}
+
+#[test]
+fn a_volume_is_behind_until_its_newest_topology_is_written_and_stuck_after_three_seconds() {
+    let mut volume = Volume::new(true);
+    for counter in [1, 2] {
+        let topology = Arc::new(Topology { epoch: Epoch { counter, proposer: 1 }, ..topology() });
+        volume.write(&topology, START, &mut Effects::default());
+    }
+    volume.written(1);
+    assert!(volume.is_behind());
+    assert!(!volume.is_stuck(after(2999)) && volume.is_stuck(after(3000)));
+    volume.written(2);
+    assert!(!volume.is_behind() && !volume.is_stuck(after(3000)));
+}
