@@ -38,7 +38,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
             zone,
             protocols: ProtocolRange::SUPPORTED,
         },
-        hash_seed: if is_alone { rand::random() } else { hash_seed },
+        hash_seed: if is_alone && settings.hash_seed.is_none() { rand::random() } else { hash_seed },
         partitions: settings.partitions,
         live: LiveSettings {
             generation: settings.settings_generation,
