@@ -3,7 +3,7 @@
 //! apply one, and what follows from the loss of one member. Bytes are those of messages and of unencrypted datagrams;
 //! HTTP/2, TLS, TCP and UDP add to them.
 //!
-//!     cargo bench --profile ci --workspace --bench growth -- --nodes 3 --nodes 10 --nodes 30 --nodes 100
+//!     cargo bench --bench growth -- --nodes 3 --nodes 10 --nodes 30 --nodes 100
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

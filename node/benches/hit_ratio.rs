@@ -4,7 +4,7 @@
 //! Hash tags put many keys into one partition. The columns `20 tags` and `1 tag` show `auto` with the same traces:
 //! either all keys have one of 20 tags, or three quarters of the popular keys and all others have the same tag.
 //!
-//!     cargo bench --profile ci --workspace --bench hit_ratio -- 1000000 1 "Zipf 0.99"
+//!     cargo bench --bench hit_ratio -- 1000000 1 "Zipf 0.99"
 //!
 //! Arguments: the number of keys, of which a tenth fits; the number of runs to average; a part of a trace's name.
 

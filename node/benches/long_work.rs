@@ -2,17 +2,12 @@
 //! comparison with another node; and while it frees the longest values. One connection writes a thousand times a
 //! second, and latency counts from when a write was due, so a stall is not hidden.
 //!
-//!     cargo bench --profile ci --workspace --bench long_work -- --entries 5000000
+//!     cargo bench --bench long_work -- --entries 5000000
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::{
     net::SocketAddr,
-    path::Path,
-    process::{Child, Command},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -22,15 +17,8 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_testkit::{Answer, Client, Cluster};
 use mizuya_wire::settings::Settings;
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use support::{
-    Place,
-    client::{Answer, Client},
-};
 
 const PIPELINE: u64 = 256;
 const EVERY: Duration = Duration::from_millis(1);
@@ -50,17 +38,12 @@ struct Arguments {
 
 fn main() {
     let Arguments { entries, seconds, .. } = Arguments::parse();
-    let place = Place::new();
-    let folder = tempfile::tempdir().unwrap();
-    let address = place.address(1, 3320);
     let pause = || thread::sleep(Duration::from_secs(seconds));
-    let settings = Settings {
-        partitions: 256,
-        replica_count: 1,
-        max_memory: Some(entries * 400 + (64 << 20)),
-        ..place.settings(1, 1)
-    };
-    let mut node = start(&settings, folder.path());
+    let max_memory = Some(entries * 400 + (64 << 20));
+    let sized =
+        |members| Cluster::new(members).with(move |settings| Settings { partitions: 256, max_memory, ..settings });
+    let mut cluster = sized(1).started();
+    let address = cluster.client_address(1);
     fill(address, entries);
     println!("{entries} entries of 100 bytes; writes while");
     measure("nothing else happens", address, entries, pause);
@@ -68,66 +51,31 @@ fn main() {
     store_long_values(address);
     measure("UNLINK removes values of 64 MiB", address, entries, || {
         for number in 0..LONG_VALUES {
-            assert_eq!(Client::open(address).call(&[b"UNLINK", &long_key(number)]), Answer::Line(":1"));
+            assert_eq!(Client::connect(address).call(&[b"UNLINK", &long_key(number)]), Answer::Line(":1"));
             thread::sleep(Duration::from_millis(100));
         }
     });
     fill_with(address, entries / 4, &[b"DM.PUT", b"other"]);
     measure("FLUSHDB removes all entries but those of another map", address, entries, || {
-        Client::open(address).call(&[b"FLUSHDB"]);
+        Client::connect(address).call(&[b"FLUSHDB"]);
         thread::sleep(Duration::from_secs(2));
     });
-    stop(&mut node);
-    let data = folder.path().join("data").to_string_lossy().into_owned();
-    let settings = Settings { data_dir: Some(data), snapshot_interval: Duration::from_secs(1), ..settings };
-    let mut node = start(&settings, folder.path());
+    cluster.kill(1);
+    let with_snapshots = |settings| Settings { snapshot_interval: Duration::from_secs(1), ..settings };
+    let mut cluster = cluster.with_volumes().with(with_snapshots).started();
     fill(address, entries);
     measure("one snapshot after the other is written", address, entries, pause);
-    stop(&mut node);
-    compare_copies(&place, folder.path(), entries, pause);
+    cluster.kill(1);
+    compare_copies(sized(2).with_volumes().started(), entries, pause);
 }
 
 /// Restarts one of two nodes from its volume, so that its restored entries are compared with the other node's.
-fn compare_copies(place: &Place, folder: &Path, entries: u64, pause: impl FnOnce()) {
-    let settings = |member: u8| {
-        let data = folder.join(format!("member-{member}")).to_string_lossy().into_owned();
-        let max_memory = Some(entries * 400 + (64 << 20));
-        Settings { partitions: 256, max_memory, data_dir: Some(data), ..place.settings(member, 2) }
-    };
-    let first = Settings::to_yaml(&settings(1)).unwrap();
-    std::fs::write(folder.join("first.yaml"), first).unwrap();
-    let mut nodes = [spawn(&folder.join("first.yaml")), start(&settings(2), folder)];
-    let address = settings(1).bind_addr;
+fn compare_copies(mut cluster: Cluster, entries: u64, pause: impl FnOnce()) {
+    let address = cluster.client_address(1);
     fill(address, entries);
-    // The node hands over its primaries and writes a snapshot.
-    kill(Pid::from_raw(nodes[1].id() as i32), Signal::SIGTERM).unwrap();
-    nodes[1].wait().unwrap();
-    nodes[1] = spawn(&folder.join("settings.yaml"));
+    cluster.stop(2);
+    cluster.start(2);
     measure("a node returns from its volume and is compared", address, entries, pause);
-    nodes.iter_mut().for_each(stop);
-}
-
-fn start(settings: &Settings, folder: &Path) -> Child {
-    let file = folder.join("settings.yaml");
-    std::fs::write(&file, settings.to_yaml().unwrap()).unwrap();
-    let node = spawn(&file);
-    while std::net::TcpStream::connect(settings.bind_addr).is_err() {
-        thread::sleep(Duration::from_millis(50));
-    }
-    while Client::open(settings.bind_addr).call(&[b"SET", b"ready", b"1"]) != Answer::Line("+OK") {
-        thread::sleep(Duration::from_millis(50));
-    }
-    node
-}
-
-fn spawn(settings: &Path) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mizuya-node"));
-    command.arg("--config").arg(settings).args(["--log", "error"]).spawn().unwrap()
-}
-
-fn stop(node: &mut Child) {
-    node.kill().unwrap();
-    node.wait().unwrap();
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -139,7 +87,7 @@ fn fill(address: SocketAddr, entries: u64) {
 }
 
 fn fill_with(address: SocketAddr, entries: u64, command: &[&[u8]]) {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     for first in (0..entries).step_by(PIPELINE as usize) {
         let part = first..(first + PIPELINE).min(entries);
         part.clone().for_each(|number| client.add(&[command, &[&key(number), &[b'v'; 100]]].concat()));
@@ -153,7 +101,7 @@ fn long_key(number: usize) -> Vec<u8> {
 }
 
 fn store_long_values(address: SocketAddr) {
-    let (mut client, value) = (Client::open(address), vec![b'v'; 64 << 20]);
+    let (mut client, value) = (Client::connect(address), vec![b'v'; 64 << 20]);
     for number in 0..LONG_VALUES {
         assert_eq!(client.call(&[b"SET", &long_key(number), &value]), Answer::Line("+OK"));
     }
@@ -161,7 +109,7 @@ fn store_long_values(address: SocketAddr) {
 
 /// Nothing matches, so each step looks at as many entries as a node allows.
 fn scan(address: SocketAddr) {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let mut cursor = b"0".to_vec();
     loop {
         client.add(&[b"SCAN", &cursor, b"MATCH", b"nothing", b"COUNT", b"10000"]);
@@ -200,7 +148,7 @@ fn measure(what: &str, address: SocketAddr, entries: u64, work: impl FnOnce()) {
 }
 
 fn write_until(is_over: &AtomicBool, address: SocketAddr, entries: u64) -> Vec<Duration> {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let mut waits = Vec::new();
     let mut due = Instant::now();
     while !is_over.load(Ordering::Relaxed) {

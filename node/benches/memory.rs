@@ -3,12 +3,9 @@
 //! live, deletes and evictions. Fails if the entries exceed `maxMemory`, or the process its own limit: that of the
 //! container, or 100/70 of `maxMemory`.
 //!
-//!     cargo bench --profile ci --workspace --bench memory -- --minutes 10
+//!     cargo bench --bench memory -- --minutes 10
 
 #![allow(missing_docs, clippy::unwrap_used)]
-
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 use std::{
     fs,
@@ -24,13 +21,9 @@ use std::{
 
 use clap::Parser;
 use mizuya_node::memory::limit::process_limit;
+use mizuya_testkit::{Answer, Client, Cluster};
 use mizuya_wire::settings::{Settings, parse_bytes};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
-use support::{
-    Place,
-    client::{Answer, Client},
-    process::Process,
-};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Commands in a pipeline, and about how many bytes of values it has at most.
@@ -82,17 +75,14 @@ fn bytes(flag: &str, text: &str) -> u64 {
     parse_bytes(text).unwrap_or_else(|| panic!("--{flag} {text} is no size: write it like 64Mi or 1Gi"))
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let max = bytes("max-memory", &arguments.max_memory);
-    let place = Place::new();
-    let settings = Settings { max_memory: Some(max), partitions: 256, ..place.settings(1, 1) };
-    let _process = Process::start(&settings);
-    place.until(1, "ready", |status| status.ready).await;
-    let address = place.address(1, 3320);
+    let cluster =
+        Cluster::new(1).with(move |settings| Settings { max_memory: Some(max), partitions: 256, ..settings }).started();
+    let address = cluster.client_address(1);
     let limit = process_limit(max);
-    let usage = tokio::task::spawn_blocking(move || run(address, &arguments, max)).await.unwrap();
+    let usage = run(address, &arguments, max);
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     println!("entries: {:.1} MiB at most, maxMemory {:.1} MiB", mib(usage.accounted), mib(max));
     println!(
@@ -124,7 +114,7 @@ fn run(address: SocketAddr, arguments: &Arguments, max: u64) -> Usage {
     let written = Arc::default();
     let start_writer = |seed: u64| {
         let writer = Writer {
-            client: Client::open(address),
+            client: Client::connect(address),
             random: SmallRng::seed_from_u64(seed),
             rate: bytes("rate", &arguments.rate) / arguments.connections,
             commands: arguments.commands / arguments.connections,
@@ -136,7 +126,7 @@ fn run(address: SocketAddr, arguments: &Arguments, max: u64) -> Usage {
         thread::spawn(move || writer.run(&stop, &phase))
     };
     let writers: Vec<_> = (0..arguments.connections).map(start_writer).collect();
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let mut peak_usage = Usage { accounted: 0, resident: 0 };
     let began = Instant::now();
     let process = number(&mut client, "server", "process_id");

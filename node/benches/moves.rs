@@ -2,12 +2,9 @@
 //! latency of reads with that just before. Reads are sent at a fixed rate, and latency counts from when a read was due,
 //! so a stall is not hidden. After each run the fourth member is killed and removed.
 //!
-//!     cargo bench --profile ci --workspace --bench moves -- --size 1Gi --runs 7
+//!     cargo bench --bench moves -- --size 1Gi --runs 7
 
 #![allow(missing_docs, clippy::unwrap_used)]
-
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 use std::{
     collections::BTreeMap,
@@ -21,16 +18,11 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_testkit::{Answer, Client, Network, Process, block_on, is_settled, wait_within};
 use mizuya_wire::{
-    admin::{ForgetRequest, MemberState, StatusReply, StatusRequest},
-    settings::{Environment, Settings, parse_bytes},
+    admin::{ForgetRequest, MemberState, StatusReply},
+    settings::{Settings, parse_bytes},
 };
-use support::{
-    Place,
-    client::{Answer, Client},
-    process::Process,
-};
-use tokio::time::sleep;
 
 const MEMBERS: u8 = 3;
 const JOINER: u8 = MEMBERS + 1;
@@ -71,33 +63,31 @@ struct Arguments {
     bench: bool,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+fn main() {
     let arguments = Arguments::parse();
     let size = parse_bytes(&arguments.size)
         .unwrap_or_else(|| panic!("--size {} is no size: write it like 64Mi or 1Gi", arguments.size));
     let keys = (size / arguments.value).max(1);
-    let place = Place::new();
+    let network = Network::default();
     let settings = |member| Settings {
-        environment: Environment::Lan,
         partitions: PARTITIONS,
         // Enough for all copies on two members, including the overhead of each entry.
         max_memory: Some(keys * (arguments.value + 512) * FACTOR + (64 << 20)),
-        ..place.settings(member, MEMBERS)
+        ..network.settings(member, MEMBERS)
     };
     let _members: Vec<Process> = (1..=MEMBERS).map(|member| Process::start(&settings(member))).collect();
-    until(&place, "the cluster is ready", |status| is_healthy(status, MEMBERS)).await;
-    fill(&place, keys, arguments.value).await;
-    until(&place, "the cluster is healthy", |status| is_healthy(status, MEMBERS)).await;
+    until(&network, "the cluster is ready", |status| is_settled(status, MEMBERS.into()));
+    fill(&network, keys, arguments.value);
+    until(&network, "the cluster is healthy", |status| is_settled(status, MEMBERS.into()));
     println!("{keys} keys of {} bytes on {MEMBERS} members, {} reads per second", arguments.value, arguments.rate);
     let mut runs = Vec::new();
     for number in 1..=arguments.runs {
-        let before = moved(&place).await;
-        let run = one_run(&place, &arguments, keys, || Process::start(&settings(JOINER))).await;
-        let bytes = moved(&place).await.saturating_sub(before);
+        let before = moved(&network);
+        let run = one_run(&network, &arguments, keys, || Process::start(&settings(JOINER)));
+        let bytes = moved(&network).saturating_sub(before);
         println!("run {number}: {run}, {} MiB moved", bytes >> 20);
         runs.push(run);
-        until(&place, "the three members are healthy again", |status| is_healthy(status, MEMBERS)).await;
+        until(&network, "the three members are healthy again", |status| is_settled(status, MEMBERS.into()));
     }
     let micros = |time: Duration| time.as_secs_f64() * 1e6;
     let quiet = median(&runs, |run| micros(run.quiet));
@@ -134,26 +124,27 @@ impl std::fmt::Display for Run {
     }
 }
 
-async fn one_run(place: &Place, arguments: &Arguments, keys: u64, join: impl FnOnce() -> Process) -> Run {
-    let readers = Readers::start(place, arguments.rate, keys);
-    sleep(Duration::from_secs(1)).await;
+fn one_run(network: &Network, arguments: &Arguments, keys: u64, join: impl FnOnce() -> Process) -> Run {
+    let readers = Readers::start(network, arguments.rate, keys);
+    thread::sleep(Duration::from_secs(1));
     let quiet = Instant::now();
     let end = quiet + Duration::from_secs(arguments.quiet);
-    until(place, "the time before the join", |_| Instant::now() >= end).await;
+    until(network, "the time before the join", |_| Instant::now() >= end);
     let quiet = quiet..Instant::now();
     let mut joiner = join();
-    until(place, "partitions begin to move", |status| status.partitions_moving > 0 && listed(status, JOINER)).await;
+    until(network, "partitions begin to move", |status| status.partitions_moving > 0 && listed(status, JOINER));
     let began = Instant::now();
-    until(place, "all partitions have moved", |status| is_healthy(status, JOINER) && has_its_share(place, status))
-        .await;
+    until(network, "all partitions have moved", |status| {
+        is_settled(status, JOINER.into()) && has_its_share(network, status)
+    });
     let moving = began..Instant::now();
     let samples = readers.stop();
     joiner.kill();
-    let name = place.name(JOINER);
+    let name = network.name(JOINER);
     let is_down =
         |status: &StatusReply| status.members.iter().any(|m| m.name == name && m.state() == MemberState::Down);
-    until(place, "the fourth member is down", is_down).await;
-    place.admin(1).await.forget(ForgetRequest { member: name }).await.unwrap();
+    until(network, "the fourth member is down", is_down);
+    block_on(network.admin(1).forget(ForgetRequest { member: name })).unwrap();
     if arguments.timeline {
         print_timeline(&samples, &moving);
     }
@@ -191,13 +182,13 @@ struct Readers {
 }
 
 impl Readers {
-    fn start(place: &Place, rate: u64, keys: u64) -> Self {
+    fn start(network: &Network, rate: u64, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let began = Instant::now();
         let every = Duration::from_secs(1) * READERS as u32 / rate as u32;
         let thread = |number: u64| {
             let stop = stop.clone();
-            let address = place.address((number % u64::from(MEMBERS)) as u8 + 1, 3320);
+            let address = network.client_address((number % u64::from(MEMBERS)) as u8 + 1);
             let first = began + every * number as u32 / READERS as u32;
             thread::spawn(move || read_until(&stop, address, first, every, keys))
         };
@@ -212,7 +203,7 @@ impl Readers {
 }
 
 fn read_until(stop: &AtomicBool, address: SocketAddr, first: Instant, every: Duration, keys: u64) -> Vec<Sample> {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let mut samples = Vec::new();
     let mut due = first;
     while !stop.load(Ordering::Relaxed) {
@@ -228,11 +219,11 @@ fn key(number: u64) -> Vec<u8> {
     format!("key-{number}").into_bytes()
 }
 
-async fn fill(place: &Place, keys: u64, value: u64) {
+fn fill(network: &Network, keys: u64, value: u64) {
     let filler = |number: u64| {
-        let address = place.address((number % u64::from(MEMBERS)) as u8 + 1, 3320);
+        let address = network.client_address((number % u64::from(MEMBERS)) as u8 + 1);
         thread::spawn(move || {
-            let mut client = Client::open(address);
+            let mut client = Client::connect(address);
             let value = vec![b'v'; value as usize];
             let mine: Vec<u64> = (number..keys).step_by(FILLERS as usize).collect();
             for part in mine.chunks(PIPELINE as usize) {
@@ -247,25 +238,22 @@ async fn fill(place: &Place, keys: u64, value: u64) {
         })
     };
     let fillers: Vec<JoinHandle<()>> = (0..FILLERS).map(filler).collect();
-    let ended = tokio::task::spawn_blocking(|| fillers.into_iter().for_each(|filler| filler.join().unwrap()));
-    ended.await.unwrap();
-}
-
-async fn status(place: &Place) -> Option<StatusReply> {
-    place.try_admin(1).await.ok()?.status(StatusRequest {}).await.ok().map(tonic::Response::into_inner)
-}
-
-async fn until(place: &Place, what: &str, wanted: impl Fn(&StatusReply) -> bool) {
-    let began = Instant::now();
-    while !status(place).await.is_some_and(|status| wanted(&status)) {
-        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        sleep(STATUS_INTERVAL).await;
+    for filler in fillers {
+        filler.join().unwrap();
     }
 }
 
+fn until(network: &Network, what: &str, wanted: impl Fn(&StatusReply) -> bool) {
+    let observe = || {
+        thread::sleep(STATUS_INTERVAL);
+        network.try_status(1).ok()
+    };
+    wait_within(TIMEOUT, what, observe, |status| status.as_ref().is_some_and(&wanted));
+}
+
 /// Bytes that all members have sent to build copies.
-async fn moved(place: &Place) -> u64 {
-    let status = status(place).await.unwrap();
+fn moved(network: &Network) -> u64 {
+    let status = network.status(1);
     status.members.iter().filter_map(|member| member.totals).map(|totals| totals.moved_bytes).sum()
 }
 
@@ -273,17 +261,9 @@ fn listed(status: &StatusReply, members: u8) -> bool {
     status.members.len() == usize::from(members)
 }
 
-fn is_healthy(status: &StatusReply, members: u8) -> bool {
-    status.ready
-        && listed(status, members)
-        && status.members.iter().all(|member| member.reachable && member.state() == MemberState::Active)
-        && status.partitions_under_replicated == 0
-        && status.partitions_moving == 0
-}
-
-fn has_its_share(place: &Place, status: &StatusReply) -> bool {
+fn has_its_share(network: &Network, status: &StatusReply) -> bool {
     let share = u32::from(PARTITIONS) * FACTOR as u32 / u32::from(JOINER);
-    let name = place.name(JOINER);
+    let name = network.name(JOINER);
     status.members.iter().any(|member| member.name == name && member.primaries + member.replicas >= share)
 }
 

@@ -2,12 +2,9 @@
 //! each of three members, with keys by Zipf's law, and measures the CPU time of each member and the commands that reach
 //! its partitions. A cluster with a near cache is compared with one without.
 //!
-//!     cargo bench --profile ci --workspace --bench near_cache -- --rounds 7
+//!     cargo bench --bench near_cache -- --rounds 7
 
 #![allow(missing_docs, clippy::unwrap_used)]
-
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 use std::{
     net::SocketAddr,
@@ -18,14 +15,10 @@ use std::{
 
 use clap::Parser;
 use mizuya_store::{entries::mix, partition::partition_of};
+use mizuya_testkit::{Answer, Client, Network, Process, block_on};
 use mizuya_wire::{
-    admin::{MemberState, TopologyRequest},
-    settings::{Environment, MAX_NEAR_CACHE_TTL, Settings},
-};
-use support::{
-    Place,
-    client::{Answer, Client},
-    process::Process,
+    admin::TopologyRequest,
+    settings::{MAX_NEAR_CACHE_TTL, Settings},
 };
 
 const MEMBERS: u8 = 3;
@@ -63,38 +56,29 @@ struct Arguments {
 }
 
 struct Cluster {
-    place: Place,
     members: Vec<Process>,
+    network: Network,
 }
 
 impl Cluster {
-    async fn start(ttl: Duration, arguments: &Arguments) -> Self {
-        let place = Place::new();
+    fn start(ttl: Duration, arguments: &Arguments) -> Self {
+        let network = Network::default();
         let settings = |member| Settings {
-            environment: Environment::Lan,
             partitions: PARTITIONS,
             max_memory: Some(1 << 30),
             near_cache_ttl: ttl,
-            ..place.settings(member, MEMBERS)
+            ..network.settings(member, MEMBERS)
         };
         let members = (1..=MEMBERS).map(|member| Process::start(&settings(member))).collect();
-        let is_healthy = |status: &mizuya_wire::admin::StatusReply| {
-            status.ready
-                && status.members.len() == usize::from(MEMBERS)
-                && status.members.iter().all(|member| member.reachable && member.state() == MemberState::Active)
-                && status.partitions_under_replicated == 0
-        };
-        for member in 1..=MEMBERS {
-            place.until(member, "healthy", is_healthy).await;
-        }
-        fill(place.address(1, 3320), arguments);
-        Self { place, members }
+        network.until_settled(1..=MEMBERS);
+        fill(network.client_address(1), arguments);
+        Self { members, network }
     }
 
     /// Prints the share of all reads that each member gets without a near cache.
-    async fn print_shares(&self, zipf: &Zipf) {
-        let mut admin = self.place.admin(1).await;
-        let topology = admin.table(TopologyRequest::default()).await.unwrap().into_inner();
+    fn print_shares(&self, zipf: &Zipf) {
+        let mut admin = self.network.admin(1);
+        let topology = block_on(admin.table(TopologyRequest::default())).unwrap().into_inner();
         let mut primaries = vec![0; usize::from(PARTITIONS)];
         for owners in &topology.partitions {
             primaries[owners.partition as usize] = owners.in_sync[0] as usize;
@@ -109,13 +93,13 @@ impl Cluster {
         );
     }
 
-    async fn measure(&self, arguments: &Arguments, zipf: &Arc<Zipf>, seed: u64) -> Measurement {
-        let commands = self.commands().await;
+    fn measure(&self, arguments: &Arguments, zipf: &Arc<Zipf>, seed: u64) -> Measurement {
+        let commands = self.commands();
         let before: Vec<Duration> = self.members.iter().map(Process::cpu).collect();
         let began = Instant::now();
         let reader = |number: u32| {
             let member = (number / arguments.connections) as u8 + 1;
-            let address = self.place.address(member, 3320);
+            let address = self.network.client_address(member);
             let arguments = arguments.clone();
             let zipf = zipf.clone();
             thread::spawn(move || read(address, &arguments, &zipf, seed * 1_000 + u64::from(number)))
@@ -125,15 +109,15 @@ impl Cluster {
         let since = |(member, before): (&Process, Duration)| member.cpu().saturating_sub(before);
         let cpu = self.members.iter().zip(before).map(since).collect();
         let took = began.elapsed();
-        let commands = self.commands().await.into_iter().zip(commands).map(|(after, before)| after - before).collect();
+        let commands = self.commands().into_iter().zip(commands).map(|(after, before)| after - before).collect();
         Measurement { cpu, commands, reads, took }
     }
 
     /// Commands that each member has executed on its partitions.
-    async fn commands(&self) -> Vec<u64> {
+    fn commands(&self) -> Vec<u64> {
         let mut commands = Vec::new();
         for member in 1..=MEMBERS {
-            let status = self.place.until(member, "there", |_| true).await;
+            let status = self.network.status(member);
             commands.push(status.totals.map_or(0, |totals| totals.commands));
         }
         commands
@@ -215,20 +199,19 @@ impl Zipf {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+fn main() {
     let arguments = Arguments::parse();
     let zipf = Arc::new(Zipf::new(arguments.keys, arguments.exponent));
     let mut clusters = Vec::new();
     for (what, ttl) in [("no near cache", Duration::ZERO), ("near cache", MAX_NEAR_CACHE_TTL)] {
-        let cluster = Cluster::start(ttl, &arguments).await;
+        let cluster = Cluster::start(ttl, &arguments);
         print!("{what:16}");
-        cluster.print_shares(&zipf).await;
+        cluster.print_shares(&zipf);
         clusters.push((what, cluster, Vec::new()));
     }
     for round in 0..=arguments.rounds {
         for (what, cluster, measurements) in &mut clusters {
-            let measurement = cluster.measure(&arguments, &zipf, round).await;
+            let measurement = cluster.measure(&arguments, &zipf, round);
             // The first round only warms up.
             if round > 0 {
                 println!("round {round} {what:16}{measurement}");
@@ -261,7 +244,7 @@ fn name(key: u64) -> Vec<u8> {
 
 /// Reads at the connection's share of the rate, and catches up if it is late. Returns the number of reads.
 fn read(address: SocketAddr, arguments: &Arguments, zipf: &Zipf, seed: u64) -> u64 {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let every = Duration::from_secs(1) * arguments.connections / arguments.rate;
     let began = Instant::now();
     let mut reads = 0_u64;
@@ -281,7 +264,7 @@ fn read(address: SocketAddr, arguments: &Arguments, zipf: &Zipf, seed: u64) -> u
 
 fn fill(address: SocketAddr, arguments: &Arguments) {
     const PIPELINE: u64 = 256;
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     let value = vec![b'v'; arguments.value];
     let mut key = 0;
     while key < arguments.keys {

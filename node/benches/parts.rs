@@ -1,7 +1,7 @@
 //! Microbenchmarks of the parts that a command passes through, on one thread and without network. `store.rs` measures
 //! the store with millions of entries.
 //!
-//!     cargo bench --profile ci --workspace --bench parts
+//!     cargo bench --bench parts
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -1,31 +1,28 @@
 //! Compares the miss-ratio curve that four nodes estimate with real clusters of three and five nodes.
 //!
-//!     cargo bench --profile ci --workspace --bench sizing
-//!     cargo bench --profile ci --workspace --bench sizing -- --trace FILE --memory 2Mi
+//!     cargo bench --bench sizing
+//!     cargo bench --bench sizing -- --trace FILE --memory 2Mi
 //!
 //! A trace is a file of keys of four bytes each. The first third of the reads only warms the cache.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::{
     collections::BTreeMap,
     path::PathBuf,
+    thread,
     time::{Duration, Instant},
 };
 
 use clap::Parser;
-use mizuya_wire::{
-    admin::{SizingWindow, StatusRequest},
-    settings::{Settings, Sizing, parse_bytes},
-};
-use support::{
-    nodes::Nodes,
+use mizuya_testkit::{
+    Cluster,
     workload::{Keys, zipf},
 };
-use tokio::time::sleep_until;
+use mizuya_wire::{
+    admin::SizingWindow,
+    settings::{Settings, Sizing, parse_bytes},
+};
 
 const NODES: u8 = 4;
 const VALUES: Keys = Keys::new("key:", 500);
@@ -51,8 +48,7 @@ struct Arguments {
     bench: bool,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+fn main() {
     let arguments = Arguments::parse();
     let workloads: Vec<(&str, Keys, Vec<u64>)> = if let Some(path) = &arguments.trace {
         let file = std::fs::read(path).unwrap_or_else(|error| panic!("can't read {}: {error}", path.display()));
@@ -64,9 +60,9 @@ async fn main() {
     };
     println!("{:<12} {:>6} {:>10} {:>8} {:>7}", "misses in %", "nodes", "estimated", "real", "error");
     for (name, values, keys) in workloads {
-        let (_, curve) = run(&arguments, NODES, values, &keys).await;
+        let (_, curve) = run(&arguments, NODES, values, &keys);
         for nodes in [NODES - 1, NODES + 1] {
-            let real = 100.0 * run(&arguments, nodes, values, &keys).await.0;
+            let real = 100.0 * run(&arguments, nodes, values, &keys).0;
             let estimated = 100.0 * curve.miss_ratio(nodes.into()).unwrap();
             println!("{name:<12} {nodes:>6} {estimated:>10.1} {real:>8.1} {:>7.1}", (estimated - real).abs());
         }
@@ -74,27 +70,29 @@ async fn main() {
 }
 
 /// Returns the share of misses after the warm-up, and the curve that the nodes have estimated meanwhile.
-async fn run(arguments: &Arguments, members: u8, values: Keys, keys: &[u64]) -> (f64, SizingWindow) {
+fn run(arguments: &Arguments, members: u8, values: Keys, keys: &[u64]) -> (f64, SizingWindow) {
     let max_memory = Some(arguments.memory);
     let sizing = Sizing { window: Duration::from_secs(1), ..Sizing::default() };
     let change = move |settings| Settings { max_memory, partitions: 256, sizing, ..settings };
-    let nodes = Nodes::new(members).with(change).patient().started().await;
-    let mut client = nodes.client(1);
-    let mut admin = nodes.place.admin(1).await;
+    let cluster = Cluster::new(members).with(change).started();
+    let mut client = cluster.client(1);
     let started = Instant::now();
     let mut warm_since = None;
     let mut misses = Vec::new();
     // Deduplicated by content, because each window is reported many times.
     let mut windows = BTreeMap::new();
     for (step, part) in keys.chunks(STEP).enumerate() {
-        sleep_until((started + Duration::from_secs((step * STEP) as u64) / arguments.rate).into()).await;
+        thread::sleep(
+            (started + Duration::from_secs((step * STEP) as u64) / arguments.rate)
+                .saturating_duration_since(Instant::now()),
+        );
         let missed = values.cache_aside(&mut client, part.iter().copied());
         if step * STEP < keys.len() / 3 {
             continue;
         }
         misses.push(missed);
         let warm_for = warm_since.get_or_insert_with(Instant::now).elapsed().as_millis() as u64;
-        let reported = admin.status(StatusRequest {}).await.unwrap().into_inner().sizing_windows;
+        let reported = cluster.status(1).sizing_windows;
         for window in reported.into_iter().filter(|window| window.age_ms + window.duration_ms <= warm_for) {
             windows.insert((window.reads, window.sampled_reads, window.curve[0].misses), window);
         }

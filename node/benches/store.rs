@@ -1,8 +1,8 @@
 //! Memory per entry and time per operation of the store, with millions of entries: 256 partitions, keys of 16 bytes,
 //! values of 100 bytes, random order, one thread, no network. `expiring` gives every entry a time to live.
 //!
-//!     cargo bench --profile ci --workspace --bench store -- 5000000
-//!     cargo bench --profile ci --workspace --bench store -- 5000000 expiring
+//!     cargo bench --bench store -- 5000000
+//!     cargo bench --bench store -- 5000000 expiring
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

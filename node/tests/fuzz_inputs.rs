@@ -9,13 +9,12 @@ use std::{
     fs, panic,
     path::Path,
     sync::atomic::{AtomicUsize, Ordering},
-    time::{Duration, Instant},
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// Time per target. Together the targets take about a minute.
-const LASTS: Duration = Duration::from_secs(10);
+/// Mutations per target. `make fuzz` searches further.
+const MUTATIONS: usize = 5000;
 /// Counts panics, including those in a node's threads.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 const LONGEST: usize = 4 << 10;
@@ -74,23 +73,17 @@ fn no_input_of_a_stranger_panics() {
         PANICS.fetch_add(1, Ordering::Relaxed);
         report(info);
     }));
-    let seed = rand::random();
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(1);
     for (name, target) in targets::TARGETS {
         let kept = kept(name);
         assert!(!kept.is_empty(), "{name} has no inputs");
         for input in &kept {
             run(name, target, input);
         }
-        let begun = Instant::now();
-        let mut runs = 0;
-        while begun.elapsed() < LASTS {
-            runs += 1;
+        for _ in 0..MUTATIONS {
             let mut input = kept[random.random_range(0..kept.len())].clone();
             change(&mut input, &kept[random.random_range(0..kept.len())], &mut random);
             run(name, target, &input);
         }
-        println!("{name}: {runs} inputs");
     }
 }

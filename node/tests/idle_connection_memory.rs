@@ -3,26 +3,23 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-mod support;
+#[allow(dead_code, unreachable_pub)] // the tests in `server` use the rest
+#[path = "server/embedded.rs"]
+mod embedded;
 
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use mizuya_node::security::init_secrets;
-use mizuya_wire::settings::{Mode, Settings, Tls};
+use mizuya_testkit::{Network, TIMEOUT, frame, wait_until};
+use mizuya_wire::settings::{Settings, Tls};
 use peak_alloc::PeakAlloc;
-use support::{
-    LIMIT, Place,
-    client_port::{Port, frame},
-};
-use tokio::{
-    task::{spawn_blocking, yield_now},
-    time::sleep,
-};
+
+use crate::embedded::{Embedded, single};
 
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
@@ -34,11 +31,11 @@ const MOST: usize = 2 << 10;
 const TICKS: Duration = Duration::from_millis(200);
 
 /// Opens the connections. On each, sends all requests in order and reads replies of the given sizes.
-async fn connect(address: SocketAddr, requests: Vec<(Vec<u8>, usize)>) -> Vec<TcpStream> {
+fn connect(address: SocketAddr, requests: &[(Vec<u8>, usize)]) -> Vec<TcpStream> {
     let connected = move |_| {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(LIMIT)).unwrap();
-        for (request, reply) in &requests {
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        for (request, reply) in requests {
             // Writes and reads concurrently, because the replies may exceed the socket buffers.
             thread::scope(|scope| {
                 let mut writer = &stream;
@@ -48,65 +45,52 @@ async fn connect(address: SocketAddr, requests: Vec<(Vec<u8>, usize)>) -> Vec<Tc
         }
         stream
     };
-    spawn_blocking(move || (0..CONNECTIONS).map(connected).collect()).await.unwrap()
-}
-
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < LIMIT, "not: {what}");
-        yield_now().await;
-    }
+    (0..CONNECTIONS).map(connected).collect()
 }
 
 fn command(args: &[&[u8]]) -> Vec<u8> {
-    frame(&args.iter().map(|word| word.to_vec().into()).collect::<Vec<_>>())
+    frame(args)
 }
 
-/// Checks that connections use little memory after these requests were answered: less than `most` bytes each, beside
-/// the `earlier` connections that stay open.
+/// Checks that connections use little memory after these requests were answered: less than `most` bytes each.
 ///
 /// Shared memory, such as the buffers between two nodes, grows with the largest burst so far, and a busy machine has
 /// larger bursts. So the check repeats until no shared memory has grown meanwhile.
-async fn check(port: &Port, (earlier, most): (u64, usize), what: &str, requests: Vec<(Vec<u8>, usize)>) {
-    let connection_count = || port.engine().replies().connection_count();
-    let began = Instant::now();
-    loop {
-        until("the earlier ones are closed", || connection_count() == earlier).await;
+fn check(node: &Embedded, most: usize, what: &str, requests: &[(Vec<u8>, usize)]) {
+    let connection_count = || node.engine().replies().connection_count();
+    let measure = || {
+        wait_until("the earlier ones are closed", connection_count, |count| *count == 0);
         // The connections' tasks end a little later, and the node frees discarded entries in its next ticks.
-        sleep(TICKS).await;
+        thread::sleep(TICKS);
         let before = HEAP.current_usage();
-        let streams = connect(port.address, requests.clone()).await;
-        until("all are connected", || connection_count() == earlier + CONNECTIONS as u64).await;
-        sleep(TICKS).await;
+        let streams = connect(node.address, requests);
+        wait_until("all are connected", connection_count, |count| *count == CONNECTIONS as u64);
+        thread::sleep(TICKS);
         let each = HEAP.current_usage().saturating_sub(before) / CONNECTIONS;
         println!("a connection that has asked for {what} takes {each} bytes");
         drop(streams);
-        if each < most {
-            return;
-        }
-        assert!(began.elapsed() < LIMIT, "they take more each time");
-    }
+        each
+    };
+    wait_until("a connection takes little memory", measure, |each| *each < most);
 }
 
 /// Measures connections to a TLS port before their handshake is complete.
-async fn handshakes_take_little() {
+fn handshakes_take_little() {
     let dir = tempfile::tempdir().unwrap();
     init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
     let tls = Tls { dir: Some(dir.path().to_string_lossy().into_owned()), ..Tls::default() };
-    let port =
-        Port::with(Settings { mode: Mode::Single, max_memory: Some(64 << 20), tls, ..Settings::default() }).await;
+    let node = Embedded::with(Settings { tls, ..single() });
     let before = HEAP.current_usage();
-    let streams = connect(port.address, vec![(vec![0x16, 3, 1, 2, 0, 1], 0)]).await;
-    sleep(TICKS).await;
+    let streams = connect(node.address, &[(vec![0x16, 3, 1, 2, 0, 1], 0)]);
+    thread::sleep(TICKS);
     let each = HEAP.current_usage().saturating_sub(before) / CONNECTIONS;
     println!("a connection that begins a TLS handshake takes {each} bytes");
     drop(streams);
     assert!(each < 8 * MOST);
 }
 
-#[tokio::test]
-async fn an_idle_connection_takes_less_than_2_kib() {
+#[test]
+fn an_idle_connection_takes_less_than_2_kib() {
     let bulk = |length: usize| format!("${length}\r\n\r\n").len() + length;
     let get = command(&[b"GET", b"key"]);
     let much = vec![
@@ -117,19 +101,17 @@ async fn an_idle_connection_takes_less_than_2_kib() {
         (command(&[b"SET", b"long", &[b'v'; 200_000]]), "+OK\r\n".len()),
         (command(&[b"GET", b"long"]).repeat(9), bulk(200_000) * 9),
     ];
-    let port = Port::single().await;
-    check(&port, (0, MOST), "nothing", Vec::new()).await;
-    check(&port, (0, MOST), "little", much[..3].to_vec()).await;
+    let node = Embedded::single();
+    check(&node, MOST, "nothing", &[]);
+    check(&node, MOST, "little", &much[..3]);
     let torn = [&much[3..], &[(b"\r\n*3\r\n$3\r\nSET\r\n$9\r\nke".to_vec(), 0)]].concat();
-    check(&port, (0, 2 * MOST), "much and begins to ask for more", torn).await;
-    check(&port, (0, MOST), "much", much).await;
-    drop(port);
-    handshakes_take_little().await;
+    check(&node, 2 * MOST, "much and begins to ask for more", &torn);
+    check(&node, MOST, "much", &much);
+    drop(node);
+    handshakes_take_little();
 
-    let place = Place::new();
-    let members = place.cluster(2).await;
-    let port = Port::of(members[0].server()).await;
+    let network = Network::default();
+    let members = Embedded::cluster(&network, 2, Embedded::member);
     let keys: Vec<u8> = (0..900).flat_map(|key| command(&[b"GET", format!("none:{key}").as_bytes()])).collect();
-    // The member already has one connection, which has no socket.
-    check(&port, (1, MOST), "what another member has", vec![(keys, "$-1\r\n".len() * 900)]).await;
+    check(&members[0], MOST, "what another member has", &[(keys, "$-1\r\n".len() * 900)]);
 }

@@ -1,4 +1,4 @@
-//! Runs the demo. `make install` and `make test` use it to install the operator.
+//! Runs the demo. `make install` and `make test-e2e` use it to install the operator.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};

@@ -2,14 +2,11 @@
 //! namespace. Needs root.
 
 use anyhow::{Result, ensure};
-use mizuya_e2e::testbed::Wait;
-use mizuya_e2e::testbed::program::built_node;
+use mizuya_testkit::{Process, node_program, wait_until};
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-const LIMIT: Duration = Duration::from_mins(1);
 const NODES: [u8; 3] = [0, 1, 2];
 /// The health check ports of a node and of the change stream reader.
 const HEALTH_PORTS: [u16; 2] = [8080, 8099];
@@ -36,12 +33,13 @@ for node in 0 1 2; do
     ip netns exec $node $program --config $folder/$node.yaml &
 done
 ip netns exec 0 $program invalidate --config none --http-addr 0.0.0.0:8099 &
+echo namespaces exist
 wait
 ";
 
 /// Three nodes, which are stopped on drop.
 struct Network {
-    shell: Child,
+    shell: Process,
     prefix: &'static str,
 }
 
@@ -58,10 +56,10 @@ impl Network {
         }
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", SCRIPT]);
-        command.args([folder, &built_node()?]).args([prefix, length]);
-        // `MIZUYA_TEST_LOG=1` shows the programs' logs.
-        let output = if std::env::var_os("MIZUYA_TEST_LOG").is_some() { Stdio::inherit } else { Stdio::null };
-        let shell = command.stdin(Stdio::null()).stdout(output()).stderr(output()).spawn()?;
+        command.args([folder, &node_program()]).args([prefix, length]);
+        let shell = Process::spawn(&mut command);
+        // Until then, `run` would use the network of this machine.
+        wait_until("the namespaces exist", || shell.log(), |log| log.contains("namespaces exist"));
         Ok(Self { shell, prefix })
     }
 
@@ -81,39 +79,34 @@ impl Network {
     }
 }
 
-impl Drop for Network {
-    fn drop(&mut self) {
-        let _ = self.shell.kill();
-        let _ = self.shell.wait();
-    }
-}
+mod as_root {
+    use super::*;
 
-#[tokio::test]
-async fn nodes_form_a_cluster_and_serve_where_only_one_family_of_addresses_exists() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(());
+    #[test]
+    #[ignore = "needs root"]
+    fn nodes_form_a_cluster_and_serve_where_only_one_family_of_addresses_exists() -> Result<()> {
+        for (prefix, length) in [("fd00:77::", "64"), ("10.77.0.", "24")] {
+            let folder = tempfile::tempdir()?;
+            let network = Network::start(folder.path(), prefix, length)?;
+            for node in NODES {
+                let key = format!("key-{node}");
+                let write = || network.redis(node, &["SET", &key, "1"]);
+                wait_until("the node accepts writes", write, |reply| matches!(reply.as_deref(), Ok("OK")))?;
+            }
+            for node in NODES {
+                let found = network.redis(node, &["MGET", "key-0", "key-1", "key-2"])?;
+                ensure!(found == "1\n1\n1", "{prefix}: node {node} has {found}");
+                let clients = network.redis(node, &["CLIENT", "LIST"])?;
+                ensure!(!clients.contains("::ffff"), "addresses are not shown as they are: {clients}");
+            }
+            let address = network.address(0);
+            let host = if address.contains(':') { format!("[{address}]") } else { address };
+            for port in HEALTH_PORTS {
+                let page = format!("http://{host}:{port}/healthz");
+                let probe = || network.run(&["curl", "-s", &page]);
+                wait_until(&format!("{page} answers"), probe, |body| matches!(body.as_deref(), Ok("healthy")))?;
+            }
+        }
+        Ok(())
     }
-    for (prefix, length) in [("fd00:77::", "64"), ("10.77.0.", "24")] {
-        let folder = tempfile::tempdir()?;
-        let network = Network::start(folder.path(), prefix, length)?;
-        for node in NODES {
-            let key = format!("key-{node}");
-            let written = async || Ok((network.redis(node, &["SET", &key, "1"])? == "OK").then_some(()));
-            Wait::new("each node to accept writes", LIMIT).by_polling(written).await?;
-        }
-        for node in NODES {
-            let found = network.redis(node, &["MGET", "key-0", "key-1", "key-2"])?;
-            ensure!(found == "1\n1\n1", "{prefix}: node {node} has {found}");
-            let clients = network.redis(node, &["CLIENT", "LIST"])?;
-            ensure!(!clients.contains("::ffff"), "addresses are not shown as they are: {clients}");
-        }
-        let address = network.address(0);
-        let host = if address.contains(':') { format!("[{address}]") } else { address };
-        for port in HEALTH_PORTS {
-            let page = format!("http://{host}:{port}/healthz");
-            let healthy = async || Ok((network.run(&["curl", "-s", &page])? == "healthy").then_some(()));
-            Wait::new(&page, LIMIT).by_polling(healthy).await?;
-        }
-    }
-    Ok(())
 }

@@ -99,6 +99,7 @@ const HARMLESS: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 #[test]
+#[ignore = "needs promtool"]
 fn each_alert_fires_when_it_should_and_not_otherwise() -> Result<()> {
     let rules = fs::read_to_string(source_tree().join(RULES))?;
     let alerts: BTreeSet<&str> = rules.lines().filter_map(|line| Some(line.split_once("- alert: ")?.1)).collect();

@@ -1,24 +1,18 @@
 //! A node, the change stream of a real PostgreSQL, and clients that refill a key as soon as it is invalidated: the old
 //! row must never stay cached (rule R6, visible commits). Uses the programs in the target folder.
 
-use super::program::{Program, admin_client};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;
 use mizuya_e2e::load::connection::{Connection, Reply};
-use mizuya_e2e::testbed::program::built_node;
-use mizuya_e2e::testbed::{Postgres, Standby, Wait};
-use mizuya_wire::admin::{StatusReply, StatusRequest};
+use mizuya_e2e::testbed::{Postgres, Standby};
+use mizuya_testkit::{Cluster, Process, TIMEOUT, try_wait_until, wait_until_async};
+use mizuya_wire::settings::{Loads, Settings};
 use serde_json::{Value, json};
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::process::Command;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::time::timeout;
 use tokio_postgres::Client;
 
-const LIMIT: Duration = Duration::from_mins(1);
 /// Name of the slot, of the publication and of the stream.
 const NAME: &str = "mizuya_shop";
 const ROWS: i64 = 3000;
@@ -38,10 +32,9 @@ struct Shop {
     /// The application's database session.
     client: Client,
     cache: Connection,
-    address: IpAddr,
-    folder: TempDir,
-    /// The node and the change stream reader.
-    programs: Vec<Program>,
+    /// The change stream reader.
+    stream: Option<Process>,
+    cluster: Cluster,
     /// The node's `loads` setting, or null.
     loads: Value,
 }
@@ -60,28 +53,13 @@ impl Shop {
 
     /// Opens a shop whose change stream is not running yet.
     async fn with_loads(mut loads: Value) -> Result<Self> {
-        static NUMBER: AtomicU8 = AtomicU8::new(1);
-        let process = (std::process::id() % 250) as u8;
-        let address = IpAddr::from(Ipv4Addr::new(127, 90, process, NUMBER.fetch_add(1, Ordering::Relaxed)));
-        let name = address.to_string();
-        let folder = tempfile::tempdir()?;
-        let secrets = folder.path().to_str().context("a path in Unicode")?;
-        let created = Command::new(built_node()?).args(["init-secrets", "--name", &name, secrets]).output()?;
-        ensure!(created.status.success(), "can't create certificates");
+        let cluster = Cluster::new(1);
         if !loads.is_null() {
-            loads["database_dir"] = json!(secrets);
+            loads["database_dir"] = json!(cluster.folder());
         }
-        fs::write(folder.path().join("settings.yaml"), json!({ "loads": loads }).to_string())?;
-        let arguments = format!(
-            "--config {secrets}/settings.yaml --mode ha --name {name} --bind-addr {name}:3320 --http-addr {name}:8080 --peer {name}:3322 --replica-count 1 \
-             --bootstrap-timeout 100ms --max-memory 64Mi --security-dir {secrets}"
-        );
-        let node = Program::start(&arguments.split(' ').collect::<Vec<_>>())?;
-        let answers = async || {
-            let Ok(mut connection) = Connection::open(SocketAddr::new(address, 3320)).await else { return Ok(None) };
-            Ok(connection.call(&["SET", "ready", "1"]).await.is_ok().then_some(connection))
-        };
-        let cache = Wait::new("the node", LIMIT).by_polling(answers).await?;
+        let parsed: Option<Loads> = serde_json::from_value(loads.clone())?;
+        let cluster = cluster.with(move |settings| Settings { loads: parsed.clone(), ..settings }).started();
+        let cache = Connection::open(cluster.client_address(1)).await?;
         let database = Postgres::start().await?;
         let client = database.connect().await?;
         for setting in ["wal_level = logical", "max_slot_wal_keep_size = '1GB'", "max_prepared_transactions = 5"] {
@@ -97,11 +75,11 @@ impl Shop {
              CREATE PUBLICATION {NAME} FOR TABLE products WITH (publish_via_partition_root = true)"
         );
         client.batch_execute(&create).await?;
-        Ok(Self { database, client, cache, address, folder, programs: vec![node], loads })
+        Ok(Self { database, client, cache, stream: None, cluster, loads })
     }
 
     fn start_reader(&mut self) -> Result<()> {
-        let folder = self.folder.path();
+        let folder = self.cluster.folder();
         // The folder also has the nodes' `ca.crt`, which would make TLS the default.
         let uri = format!("postgresql://mizuya@127.0.0.1:{}/postgres?sslmode=disable", self.database.port);
         fs::write(folder.join("uri"), uri)?;
@@ -109,15 +87,11 @@ impl Shop {
         let loads: Vec<Value> = self.loads["rows"].as_array().into_iter().flatten().map(loaded).collect();
         // Every JSON is YAML.
         let settings = json!({
-            "version": 3, "nodes": self.address, "peer_port": 3322, "security_dir": folder, "database_dir": folder, "slot": NAME,
+            "version": 3, "nodes": self.cluster.ip(1), "peer_port": 3322, "security_dir": folder, "database_dir": folder, "slot": NAME,
             "tables": [{ "name": "public.products", "keys": ["product:{id}"] }],
             "loads": loads, "marks": !self.loads["max_age"].is_null(),
         });
-        let file = folder.join("invalidation.yaml");
-        fs::write(&file, settings.to_string())?;
-        let http = SocketAddr::new(self.address, 8081).to_string();
-        let file = file.to_str().context("a path in Unicode")?;
-        self.programs.push(Program::start(&["invalidate", "--config", file, "--http-addr", &http])?);
+        self.stream = Some(self.cluster.start_invalidation(&settings.to_string()));
         Ok(())
     }
 
@@ -132,25 +106,21 @@ impl Shop {
             "SELECT s.active_pid FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
              WHERE r.state = 'streaming' AND s.active_pid <> {former}"
         );
-        let reads = async || Ok(self.client.query_opt(&query, &[]).await?.map(|row| row.get(0)));
-        Wait::new("a reader of the changes", LIMIT).by_polling(reads).await
+        let senders = async || self.client.query(&query, &[]).await;
+        Ok(try_wait_until("the changes are read", senders, |rows| !rows.is_empty()).await?[0].get(0))
     }
 
     async fn set_standbys(&self, names: &str) -> Result<()> {
         self.client.batch_execute(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'")).await?;
         self.client.batch_execute("SELECT pg_reload_conf()").await?;
-        let client = &self.client;
-        let is_set = async || {
-            let row = client.query_one("SELECT current_setting('synchronous_standby_names')", &[]).await?;
-            Ok((row.get::<_, &str>(0) == names).then_some(()))
-        };
-        Wait::new("the names of the standbys", LIMIT).by_polling(is_set).await
+        let is_set = format!("SELECT count(*) WHERE current_setting('synchronous_standby_names') = '{names}'");
+        wait_for_count(&self.client, 1, &is_set).await
     }
 
     /// Waits until a client finds this product invalidated, and fills it again.
     async fn refill(&mut self, product: i64, reader: &Client) -> Result<i64> {
         let refill = refill(&mut self.cache, product, reader);
-        timeout(LIMIT, refill).await.with_context(|| format!("product {product} has not ended"))?
+        timeout(TIMEOUT, refill).await.with_context(|| format!("product {product} has not ended"))?
     }
 
     /// Changes these products one by one, while a client polls each until it is invalidated. Returns the products whose
@@ -166,7 +136,7 @@ impl Shop {
         for product in products.clone() {
             let changed = async { anyhow::Ok(client.execute(&update, &[&product]).await?) };
             let refilled = async {
-                let refilled = timeout(LIMIT, refill(cache, product, &reader)).await;
+                let refilled = timeout(TIMEOUT, refill(cache, product, &reader)).await;
                 refilled.with_context(|| format!("product {product} has not ended"))?
             };
             try_join(changed, refilled).await?;
@@ -184,11 +154,6 @@ impl Shop {
             }
         }
         Ok(stale)
-    }
-
-    async fn status(&self) -> Result<StatusReply> {
-        let mut node = admin_client(self.address, self.folder.path()).await?;
-        Ok(node.status(StatusRequest::default()).await?.into_inner())
     }
 }
 
@@ -217,7 +182,8 @@ async fn refill(cache: &mut Connection, product: i64, reader: &Client) -> Result
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn clients_that_ask_at_once_never_keep_an_old_row() -> Result<()> {
     let mut shop = Shop::open().await?;
     let alone = shop.change_and_refill(0..ROWS / 2).await?;
@@ -233,14 +199,15 @@ async fn clients_that_ask_at_once_never_keep_an_old_row() -> Result<()> {
 
 /// Waits until a counting query returns `expected`.
 async fn wait_for_count(client: &Client, expected: i64, query: &str) -> Result<()> {
-    let is_reached = async || Ok((client.query_one(query, &[]).await?.get::<_, i64>(0) == expected).then_some(()));
-    Wait::new(query, LIMIT).by_polling(is_reached).await
+    let count = async || Ok(client.query_one(query, &[]).await?.get::<_, i64>(0));
+    try_wait_until(&format!("{query} returns {expected}"), count, |count| *count == expected).await.map(drop)
 }
 
 const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'";
 const HELD_COMMITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_no_other() -> Result<()> {
     let mut shop = Shop::open().await?;
     let reader = shop.database.connect().await?;
@@ -294,7 +261,8 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
 
 /// When PostgreSQL creates a slot, it waits for some running transactions, but not for all. A transaction that commits
 /// at the end of the creation is neither in the slot nor visible yet.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Result<()> {
     let mut shop = Shop::without_reader().await?;
     let reader = shop.database.connect().await?;
@@ -331,7 +299,8 @@ async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Res
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so() -> Result<()> {
     let mut shop = Shop::open().await?;
     let reader = shop.database.connect().await?;
@@ -340,20 +309,15 @@ async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so()
     let Shop { client, cache, .. } = &mut shop;
     let changed = async {
         let change = client.batch_execute("UPDATE products SET version = 2 WHERE id = 1");
-        timeout(LIMIT, change).await.context("the commit hangs")??;
+        timeout(TIMEOUT, change).await.context("the commit hangs")??;
         anyhow::Ok(())
     };
     // This client reads the old row, because the commit waits until the nodes have received the invalidation. The key
     // is invalidated again once the commit is visible.
     try_join(changed, refill(cache, 1, &reader)).await?;
-    let has_ended = async || Ok((cache.get(&key(1)).await?.as_deref() != Some("1")).then_some(()));
-    Wait::new("the old row to end", LIMIT).by_polling(has_ended).await?;
-    let is_reported = async || {
-        let problems = shop.status().await?.problems;
-        Ok(problems.into_iter().find(|problem| problem.code == "CommitsWaitForCache"))
-    };
-    let problem = Wait::new("a problem in the status", LIMIT).by_polling(is_reported).await?;
-    ensure!(problem.message.contains("synchronous_standby_names"), "{problem:?}");
+    try_wait_until("the old row is gone", async || cache.get(&key(1)).await, |row| row.as_deref() != Some("1")).await?;
+    let message = shop.cluster.until_problem(1, "CommitsWaitForCache", "");
+    ensure!(message.contains("synchronous_standby_names"), "{message}");
     Ok(())
 }
 
@@ -391,31 +355,32 @@ fn loaded_rows(table: &str, column: &str) -> Value {
 }
 
 impl Shop {
-    async fn wait_for_refusal(&self, table: &str, words: &str) -> Result<()> {
+    fn wait_for_refusal(&self, table: &str, words: &str) {
         let subject = format!("{table}:{{id}}");
-        let is_refused = async || {
-            let mut problems = self.status().await?.problems.into_iter();
-            Ok(problems
-                .find(|it| it.code == "LoadRefused" && it.subject == subject && it.message.contains(words))
-                .map(drop))
-        };
-        Wait::new(&format!("{table} to be refused with '{words}'"), LIMIT).by_polling(is_refused).await
+        self.cluster.until(1, &format!("{table} is refused with '{words}'"), |status| {
+            status
+                .problems
+                .iter()
+                .any(|it| it.code == "LoadRefused" && it.subject == subject && it.message.contains(words))
+        });
     }
 
     async fn wait_for_name(&mut self, key: &str, name: &str) -> Result<()> {
         let expected = json!({ "name": name }).to_string();
-        let has_name = async || Ok(self.cache.get(key).await.ok().flatten().filter(|row| *row == expected).map(drop));
-        Wait::new(&format!("{key} to be {expected}"), LIMIT).by_polling(has_name).await
+        let has_name = |row: &Result<Option<String>>| matches!(row, Ok(Some(row)) if *row == expected);
+        wait_until_async(&format!("{key} is {expected}"), async || self.cache.get(key).await, has_name).await.map(drop)
     }
 
-    async fn wait_for_stream(&self, expected: StreamAge) -> Result<()> {
+    fn wait_for_stream(&self, expected: StreamAge) {
         let is_too_old = matches!(expected, StreamAge::TooOld);
-        let is_so = async || Ok(self.status().await?.loads.filter(|loads| loads.is_too_old == is_too_old).map(drop));
-        Wait::new(&format!("the stream to be {expected:?}"), LIMIT).by_polling(is_so).await
+        self.cluster.until(1, &format!("the stream is {expected:?}"), |status| {
+            status.loads.as_ref().is_some_and(|loads| loads.is_too_old == is_too_old)
+        });
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn loaded_tables_that_would_miss_changes_are_refused_and_the_others_stay_up_to_date() -> Result<()> {
     let tables = REFUSED_TABLES.iter().map(|(table, ..)| *table).chain(["Users"]);
     let rows: Vec<Value> = tables.map(|table| loaded_rows(table, "name")).collect();
@@ -433,7 +398,7 @@ async fn loaded_tables_that_would_miss_changes_are_refused_and_the_others_stay_u
     shop.client.batch_execute("RESET ROLE").await?;
     shop.read_changes().await?;
     for (table, _, words) in REFUSED_TABLES {
-        shop.wait_for_refusal(table, words).await?;
+        shop.wait_for_refusal(table, words);
     }
     // In a publication, these tables would refuse the application's updates.
     shop.client
@@ -455,34 +420,37 @@ async fn loaded_tables_that_would_miss_changes_are_refused_and_the_others_stay_u
     shop.wait_for_name("Users:1", "swapped").await?;
 
     shop.client.batch_execute(&format!("ALTER PUBLICATION {NAME} SET (publish = 'insert')")).await?;
-    shop.wait_for_refusal("Users", "is published only in part").await
+    shop.wait_for_refusal("Users", "is published only in part");
+    Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn marks_pass_a_commit_that_waits_for_a_standby_but_not_one_that_waits_for_the_cache() -> Result<()> {
     const MAX_AGE: Duration = Duration::from_secs(3);
     let rows = [loaded_rows("products", "version")];
     let mut shop =
         Shop::with_loads(json!({ "public": true, "max_age": format!("{}s", MAX_AGE.as_secs()), "rows": rows })).await?;
-    shop.wait_for_stream(StreamAge::TooOld).await?;
+    shop.wait_for_stream(StreamAge::TooOld);
     shop.read_changes().await?;
-    shop.wait_for_stream(StreamAge::Current).await?;
+    shop.wait_for_stream(StreamAge::Current);
 
     // No standby of this name exists, so a commit stays invisible once PostgreSQL has applied the setting.
     shop.set_standbys(Standby::NAME).await?;
-    let is_held = async || {
+    let held_commits = async || {
         let client = shop.database.connect().await?;
         tokio::spawn(
             async move { client.batch_execute("INSERT INTO products SELECT pg_backend_pid() + 10000, 1").await },
         );
-        Ok((shop.client.query_one(HELD_COMMITS, &[]).await?.get::<_, i64>(0) > 0).then_some(()))
+        anyhow::Ok(shop.client.query_one(HELD_COMMITS, &[]).await?.get::<_, i64>(0))
     };
-    Wait::new("a commit that waits", LIMIT).by_polling(is_held).await?;
+    try_wait_until("a commit waits", held_commits, |count| *count > 0).await?;
     tokio::time::sleep(MAX_AGE).await;
-    shop.wait_for_stream(StreamAge::Current).await?;
+    shop.wait_for_stream(StreamAge::Current);
 
     shop.set_standbys("*").await?;
-    shop.wait_for_stream(StreamAge::TooOld).await?;
+    shop.wait_for_stream(StreamAge::TooOld);
     shop.set_standbys("").await?;
-    shop.wait_for_stream(StreamAge::Current).await
+    shop.wait_for_stream(StreamAge::Current);
+    Ok(())
 }

@@ -5,4 +5,3 @@ mod alerts;
 mod database;
 mod load;
 mod loads;
-mod program;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_mins(6);
-/// The same node with another tag. `make test` builds both.
+/// The same node with another tag. `make test-e2e` builds both.
 const OTHER_IMAGE: &str = "localhost/mizuya/node:next";
 
 /// The placement allows one pod of the cache per Kubernetes node, and there are three nodes.

@@ -13,7 +13,7 @@ use serde_json::json;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(8);
-/// The same node with another tag. `make test` builds both.
+/// The same node with another tag. `make test-e2e` builds both.
 const OTHER_IMAGE: &str = "localhost/mizuya/node:next";
 
 #[test]

@@ -2,6 +2,8 @@
 
 use super::tree::Source;
 
+const TESTKIT: &str = "mizuya-testkit";
+
 /// Each package, with the workspace packages that it may depend on. Every existing package must be listed, but a listed
 /// package need not exist.
 const ALLOWED: &[(&str, &[&str])] = &[
@@ -10,6 +12,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node/store/Cargo.toml", &["mizuya-wire"]),
     ("node/script/Cargo.toml", &["mizuya-store"]),
     ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script"]),
+    ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
     ("node/postgres/Cargo.toml", &["mizuya-pki"]),
     ("node/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"]),
@@ -30,7 +33,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("node/cache/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-node"]),
-    ("node/fuzz/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node"]),
+    (
+        "node/fuzz/Cargo.toml",
+        &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],
+    ),
     ("operator/api/Cargo.toml", &["mizuya-wire"]),
     ("operator/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
     ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
@@ -48,7 +54,10 @@ fn faults_of(manifest: &Source) -> Vec<String> {
     let Some((_, allowed)) = ALLOWED.iter().find(|(path, _)| *path == manifest.path) else {
         return vec![format!("{}: add this package to the list of allowed dependencies", manifest.path)];
     };
-    let names = manifest.text.lines().filter(|line| line.starts_with("mizuya-"));
+    // Any package may use the test kit, but only in its tests.
+    let (shipped, of_tests) = manifest.text.split_once("[dev-dependencies]").unwrap_or((&manifest.text, ""));
+    let lines = shipped.lines().chain(of_tests.lines().filter(|line| !line.starts_with(TESTKIT)));
+    let names = lines.filter(|line| line.starts_with("mizuya-"));
     let depends = names.filter_map(|line| line.split(['.', ' ', '=']).next());
     depends.filter(|name| !allowed.contains(name)).map(|name| format!("{} depends on {name}", manifest.path)).collect()
 }

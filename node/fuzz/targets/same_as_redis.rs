@@ -10,13 +10,14 @@ use std::{
     sync::{LazyLock, Mutex},
 };
 
-use differential::{Connection, Generator, Redis, Suite, compare};
+use differential::{Generator, Suite, compare};
+use mizuya_testkit::{Client, Redis};
 
-static SERVERS: LazyLock<Mutex<(Connection, Connection, Redis)>> = LazyLock::new(|| {
-    let mut ours = Connection::open(("127.0.0.1", mizuya_fuzz::port_of_node()));
-    ours.ask(&[vec!["AUTH".into(), "one".into()]]);
-    let redis = Redis::start("redis-server");
-    Mutex::new((ours, redis.connect(), redis))
+static SERVERS: LazyLock<Mutex<(Client, Client, Redis)>> = LazyLock::new(|| {
+    let mut ours = Client::connect(("127.0.0.1", mizuya_fuzz::port_of_node()));
+    ours.pipeline(&[vec!["AUTH".into(), "one".into()]]);
+    let redis = Redis::start();
+    Mutex::new((ours, redis.client(), redis))
 });
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
@@ -24,8 +25,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let (ours, theirs, _) = &mut *SERVERS.lock().unwrap();
     let version = (2 + first % 2).to_string();
     let start = [vec!["HELLO".into(), version], vec!["FLUSHALL".into()], vec!["SELECT".into(), "0".into()]];
-    ours.ask(&start);
-    theirs.ask(&start);
+    ours.pipeline(&start);
+    theirs.pipeline(&start);
     let used = Cell::new(0);
     let choose = |below| usize::from(data.get(used.replace(used.get() + 1)).copied().unwrap_or(2)) % below;
     let mut generator = Generator::new(if *first < 250 { Suite::Small } else { Suite::Large }, choose);

@@ -3,22 +3,21 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::ErrorKind,
+    io::Write,
     path::Path,
+    process::Command,
+    thread,
     time::{Duration, Instant},
 };
 
 use mizuya_node::security::init_secrets;
-use mizuya_wire::settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Mode, Settings, Tls};
-use tokio::{io::AsyncWriteExt, process::Command};
+use mizuya_testkit::frame;
+use mizuya_wire::settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Settings, Tls};
 
-use crate::support::{
-    LIMIT,
-    client_port::{Client, Port, frame},
-};
+use crate::embedded::{Embedded, single};
 
 fn settings(auth: Auth, tls: Tls) -> Settings {
-    Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, tls, ..Settings::default() }
+    Settings { auth, tls, ..single() }
 }
 
 /// Creates the users, among them `default` with the password `one`, and `app`, which may use only the keys `app:…`. The
@@ -43,20 +42,8 @@ fn users(dir: &Path) -> Auth {
     }
 }
 
-async fn ask(client: &mut Client, command: &str) -> String {
-    String::from_utf8(client.ask(command).await).unwrap()
-}
-
-async fn until(client: &mut Client, command: &str, expected: &str) {
-    let began = Instant::now();
-    while ask(client, command).await != expected {
-        assert!(began.elapsed() < LIMIT, "{command} is never answered with {expected}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// The user `app` has the password `one` and these rules. `default` has the password `two`, and may do everything.
-async fn port_with_app_user(dir: &Path, rules: &str) -> Port {
+fn node_with_app_user(dir: &Path, rules: &str) -> Embedded {
     fs::write(dir.join("app"), "one").unwrap();
     fs::write(dir.join("default"), "two").unwrap();
     let permissions = [("app", rules), ("default", "~* +@all")];
@@ -65,14 +52,14 @@ async fn port_with_app_user(dir: &Path, rules: &str) -> Port {
         anonymous: false,
         permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
     };
-    Port::with(settings(auth, Tls::default())).await
+    Embedded::with(settings(auth, Tls::default()))
 }
 
-#[tokio::test]
-async fn a_script_may_do_what_its_user_may() {
+#[test]
+fn a_script_may_do_what_its_user_may() {
     let dir = tempfile::tempdir().unwrap();
-    let port = port_with_app_user(dir.path(), "~app:* +@read +eval +evalsha +script").await;
-    let mut client = port.client().await;
+    let node = node_with_app_user(dir.path(), "~app:* +@read +eval +evalsha +script");
+    let mut client = node.client();
     let no_key = "-NOPERM this user has no permissions to access one of the keys used as arguments";
     let no_command = "-NOPERM this user has no permissions to run the";
     for (command, reply) in [
@@ -93,17 +80,17 @@ async fn a_script_may_do_what_its_user_may() {
         ("AUTH two", "+OK"),
         ("EVAL \"return redis.call('DEL', '{1}b')\" 1 app:{1}a", ":1"),
     ] {
-        let answer = ask(&mut client, command).await;
+        let answer = client.ask(command);
         assert!(answer.starts_with(reply), "{command}: {answer}");
     }
 }
 
 /// From its second run on, a script of one partition takes a shorter path.
-#[tokio::test]
-async fn a_script_that_has_run_before_gets_the_rights_and_the_database_of_each_caller() {
+#[test]
+fn a_script_that_has_run_before_gets_the_rights_and_the_database_of_each_caller() {
     let dir = tempfile::tempdir().unwrap();
-    let port = port_with_app_user(dir.path(), "~app:* +@all").await;
-    let mut client = port.client().await;
+    let node = node_with_app_user(dir.path(), "~app:* +@all");
+    let mut client = node.client();
     let source = "return redis.call(ARGV[1], ARGV[2])";
     let sha = mizuya_script::sha(source.as_bytes());
     for (command, reply) in [
@@ -123,58 +110,58 @@ async fn a_script_that_has_run_before_gets_the_rights_and_the_database_of_each_c
         ("SCRIPT FLUSH".to_owned(), "+OK"),
         (format!("EVALSHA {sha} 1 app:{{1}} INCR {{1}}b"), "-NOSCRIPT"),
     ] {
-        let answer = ask(&mut client, &command).await;
+        let answer = client.ask(&command);
         assert!(answer.starts_with(reply), "{command}: {answer}");
     }
 }
 
 /// Redis lists all keys to such a user (redis/redis#8152, valkey-io/valkey#370).
-#[tokio::test]
-async fn commands_that_list_keys_hide_those_that_the_user_may_not_read() {
+#[test]
+fn commands_that_list_keys_hide_those_that_the_user_may_not_read() {
     let dir = tempfile::tempdir().unwrap();
-    let port = port_with_app_user(dir.path(), "~* resetkeys ~app:* %R~shared %W~inbox ~carts/app:* +@all").await;
-    let mut admin = port.client().await;
-    admin.expect(&[("AUTH two", "+OK"), ("SET inbox x", "+OK")]).await;
+    let node = node_with_app_user(dir.path(), "~* resetkeys ~app:* %R~shared %W~inbox ~carts/app:* +@all");
+    let mut admin = node.client();
+    admin.expect(&[("AUTH two", "+OK"), ("SET inbox x", "+OK")]);
     for number in 0..2000 {
-        admin.expect(&[(&format!("SET secret:{number} x"), "+OK")]).await;
+        admin.expect(&[(&format!("SET secret:{number} x"), "+OK")]);
     }
-    let mut app = port.client().await;
-    app.expect(&[("AUTH app one", "+OK"), ("RANDOMKEY", "$-1"), ("KEYS *", "*0")]).await;
+    let mut app = node.client();
+    app.expect(&[("AUTH app one", "+OK"), ("RANDOMKEY", "$-1"), ("KEYS *", "*0")]);
 
     let writes =
         ["MSET app:1 x app:2 x shared x", "DM.PUT carts app:7 x", "DM.PUT carts secret x", "DM.PUT orders app:8 x"];
-    admin.expect(&writes.map(|write| (write, "+OK"))).await;
+    admin.expect(&writes.map(|write| (write, "+OK")));
     let readable = BTreeSet::from(["app:1", "app:2", "shared"].map(str::to_owned));
-    assert_eq!(app.scan_all("SCAN", "").await, readable);
-    assert_eq!(app.scan_all("DM.SCAN 0 cc-relay", "").await, readable);
-    assert_eq!(app.scan_all("SCAN", "MATCH secret:*").await.len(), 0);
-    assert_eq!(app.scan_all("DM.SCAN 0 carts", "").await, ["app:7".to_owned()].into());
-    assert_eq!(app.scan_all("DM.SCAN 0 orders", "").await.len(), 0);
-    app.expect(&[("MULTI", "+OK"), ("KEYS *", "+QUEUED")]).await;
+    assert_eq!(app.scan_all("SCAN", ""), readable);
+    assert_eq!(app.scan_all("DM.SCAN 0 cc-relay", ""), readable);
+    assert_eq!(app.scan_all("SCAN", "MATCH secret:*").len(), 0);
+    assert_eq!(app.scan_all("DM.SCAN 0 carts", ""), ["app:7".to_owned()].into());
+    assert_eq!(app.scan_all("DM.SCAN 0 orders", "").len(), 0);
+    app.expect(&[("MULTI", "+OK"), ("KEYS *", "+QUEUED")]);
     for command in [
         "EXEC",
         "KEYS *",
         "EVAL \"return redis.call('KEYS', '*')\" 1 app:1",
         "EVAL \"return redis.call('SCAN', 0, 'COUNT', 10000)[2]\" 0",
     ] {
-        assert_eq!(BTreeSet::from_iter(app.ask_strings(command).await), readable, "{command}");
+        assert_eq!(BTreeSet::from_iter(app.ask_strings(command)), readable, "{command}");
     }
     for command in ["RANDOMKEY", "EVAL \"return redis.call('RANDOMKEY')\" 0"] {
         for _ in 0..10 {
-            let key = app.ask_strings(command).await.remove(0);
+            let key = app.ask_strings(command).remove(0);
             assert!(readable.contains(&key), "{command}: {key}");
         }
     }
-    app.expect(&[("STATS", "-NOPERM 'stats' shows key names"), ("ACL LOG", "-NOPERM 'acl' shows key names")]).await;
-    assert_eq!(admin.scan_all("SCAN", "COUNT 1000").await.len(), 2004);
+    app.expect(&[("STATS", "-NOPERM 'stats' shows key names"), ("ACL LOG", "-NOPERM 'acl' shows key names")]);
+    assert_eq!(admin.scan_all("SCAN", "COUNT 1000").len(), 2004);
 }
 
-#[tokio::test]
-async fn permissions_hold_for_olric_commands() {
+#[test]
+fn permissions_hold_for_olric_commands() {
     let dir = tempfile::tempdir().unwrap();
-    let port = port_with_app_user(dir.path(), "~app:* ~carts/* %R~prices/* %W~inbox/* +@all -dm.decr").await;
-    let mut client = port.client().await;
-    client.expect(&[("CLUSTER.MEMBERS", "-NOAUTH"), ("AUTH app one", "+OK"), ("CLUSTER.MEMBERS", "*1")]).await;
+    let node = node_with_app_user(dir.path(), "~app:* ~carts/* %R~prices/* %W~inbox/* +@all -dm.decr");
+    let mut client = node.client();
+    client.expect(&[("CLUSTER.MEMBERS", "-NOAUTH"), ("AUTH app one", "+OK"), ("CLUSTER.MEMBERS", "*1")]);
     for (command, maps_that_allow) in [
         ("DM.GET MAP k", "carts prices"),
         ("DM.PUT MAP k 1", "carts inbox"),
@@ -193,17 +180,17 @@ async fn permissions_hold_for_olric_commands() {
         ("DM.DECR MAP k 1", ""),
     ] {
         for map in ["carts", "prices", "inbox", "other", "cc-relay"] {
-            let reply = client.ask_text(&command.replace("MAP", map)).await;
+            let reply = client.ask_text(&command.replace("MAP", map));
             assert_eq!(!reply.starts_with("-NOPERM"), maps_that_allow.contains(map), "{command} in {map}: {reply}");
         }
     }
 }
 
-#[tokio::test]
-async fn a_user_reaches_only_its_databases() {
+#[test]
+fn a_user_reaches_only_its_databases() {
     let dir = tempfile::tempdir().unwrap();
-    let port = port_with_app_user(dir.path(), "~* db=0 +@all").await;
-    let mut client = port.client().await;
+    let node = node_with_app_user(dir.path(), "~* db=0 +@all");
+    let mut client = node.client();
     for (command, reply) in [
         ("AUTH two", "+OK"),
         ("SELECT 1", "+OK"),
@@ -232,16 +219,16 @@ async fn a_user_reaches_only_its_databases() {
         ("GET secret", "$1\r\nx"),
         ("HOTKEYS GET", "*1"),
     ] {
-        let answer = ask(&mut client, command).await;
+        let answer = client.ask(command);
         assert!(answer.starts_with(reply), "{command}: {answer}");
     }
 }
 
-#[tokio::test]
-async fn users_log_in_and_do_what_they_may_as_in_redis() {
+#[test]
+fn users_log_in_and_do_what_they_may_as_in_redis() {
     let dir = tempfile::tempdir().unwrap();
-    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
-    let mut client = port.client().await;
+    let node = Embedded::with(settings(users(dir.path()), Tls::default()));
+    let mut client = node.client();
     for (command, reply) in [
         ("PING", "-NOAUTH Authentication required.\r\n"),
         ("GET a", "-NOAUTH Authentication required.\r\n"),
@@ -275,104 +262,102 @@ async fn users_log_in_and_do_what_they_may_as_in_redis() {
         ("RESET", "+RESET\r\n"),
         ("PING", "-NOAUTH Authentication required.\r\n"),
     ] {
-        assert_eq!(ask(&mut client, command).await, reply, "{command}");
+        assert_eq!(client.ask(command), reply, "{command}");
     }
-    assert!(ask(&mut client, "HELLO 3").await.starts_with("-NOAUTH HELLO must be called with the client already"));
-    assert!(ask(&mut client, "HELLO 3 AUTH default one").await.starts_with('%'));
-    let log = ask(&mut client, "ACL LOG").await;
+    assert!(client.ask("HELLO 3").starts_with("-NOAUTH HELLO must be called with the client already"));
+    assert!(client.ask("HELLO 3 AUTH default one").starts_with('%'));
+    let log = client.ask("ACL LOG");
     for wanted in ["flushall", "client|list", "shared", "nobody", "username"] {
         assert!(log.contains(wanted), "{wanted} is not in {log}");
     }
     assert!(!log.contains("two"), "{log}");
-    let list = ask(&mut client, "ACL LIST").await;
+    let list = client.ask("ACL LIST");
     assert!(list.contains("user app on ~app:* %R~shared +@read +set +client|id"), "{list}");
 }
 
-#[tokio::test]
-async fn a_secret_with_one_login_has_one_user() {
+#[test]
+fn a_secret_with_one_login_has_one_user() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("username"), "shop").unwrap();
     fs::write(dir.path().join("password"), "two").unwrap();
     let auth = Auth { dir: Some(dir.path().to_string_lossy().into_owned()), ..Auth::default() };
-    let port = Port::with(settings(auth, Tls::default())).await;
-    let mut client = port.client().await;
+    let node = Embedded::with(settings(auth, Tls::default()));
+    let mut client = node.client();
     for (command, reply) in [
         ("AUTH username shop", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
         ("AUTH password two", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
         ("AUTH shop two", "+OK\r\n"),
         ("SET a 1", "+OK\r\n"),
     ] {
-        assert_eq!(ask(&mut client, command).await, reply, "{command}");
+        assert_eq!(client.ask(command), reply, "{command}");
     }
 }
 
-#[tokio::test]
-async fn a_stranger_can_send_only_short_requests() {
+#[test]
+fn a_stranger_can_send_only_short_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
-    let mut client = port.client().await;
+    let node = Embedded::with(settings(users(dir.path()), Tls::default()));
+    let mut client = node.client();
     let login_and_more = format!("AUTH one\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{}\r\n", "x".repeat(20_000));
-    client.stream.write_all(login_and_more.as_bytes()).await.unwrap();
-    assert_eq!(client.take(10).await, b"+OK\r\n+OK\r\n");
-    let mut stranger = port.client().await;
-    stranger.stream.write_all(b"*2\r\n$4\r\nAUTH\r\n$20000\r\n").await.unwrap();
-    assert!(stranger.rest().await.starts_with(b"-ERR Protocol error: invalid bulk length: 20000 bytes exceed the"));
+    client.write(login_and_more.as_bytes());
+    assert_eq!(client.take(10), b"+OK\r\n+OK\r\n");
+    let mut stranger = node.client();
+    stranger.write(b"*2\r\n$4\r\nAUTH\r\n$20000\r\n");
+    assert!(stranger.rest().starts_with(b"-ERR Protocol error: invalid bulk length: 20000 bytes exceed the"));
 }
 
-#[tokio::test]
-async fn a_stranger_that_reads_nothing_takes_little_memory() {
+#[test]
+fn a_stranger_that_reads_nothing_takes_little_memory() {
     let dir = tempfile::tempdir().unwrap();
-    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
-    let mut stranger = port.client().await;
-    let mut client = port.client().await;
-    assert_eq!(ask(&mut client, "AUTH one").await, "+OK\r\n");
-    let flood = tokio::spawn(async move { stranger.stream.write_all("PING\r\n".repeat(2 << 20).as_bytes()).await });
+    let node = Embedded::with(settings(users(dir.path()), Tls::default()));
+    let stranger = node.client();
+    let mut client = node.client();
+    assert_eq!(client.ask("AUTH one"), "+OK\r\n");
+    // The write blocks until the node ends.
+    thread::spawn(move || stranger.socket().write_all("PING\r\n".repeat(2 << 20).as_bytes()));
     let held = |line: &str| line.split_once("omem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
     let mut most = 0;
     for _ in 0..20 {
-        tokio::time::sleep(Duration::from_millis(25)).await;
-        let list = ask(&mut client, "CLIENT LIST").await;
+        thread::sleep(Duration::from_millis(25));
+        let list = client.ask("CLIENT LIST");
         most = list.lines().filter_map(held).max().max(Some(most)).unwrap();
     }
     assert!((1..64 << 10).contains(&most), "{most}");
-    flood.abort();
 }
 
-#[tokio::test]
-async fn passwords_and_users_change_while_clients_are_connected() {
+#[test]
+fn passwords_and_users_change_while_clients_are_connected() {
     let dir = tempfile::tempdir().unwrap();
-    let port = Port::with(settings(Auth { anonymous: true, ..users(dir.path()) }, Tls::default())).await;
-    let mut client = port.client().await;
-    let mut app = port.client().await;
-    assert_eq!(ask(&mut client, "ACL WHOAMI").await, "$7\r\ndefault\r\n");
-    assert_eq!(ask(&mut app, "AUTH app two").await, "+OK\r\n");
+    let node = Embedded::with(settings(Auth { anonymous: true, ..users(dir.path()) }, Tls::default()));
+    let mut client = node.client();
+    let mut app = node.client();
+    assert_eq!(client.ask("ACL WHOAMI"), "$7\r\ndefault\r\n");
+    assert_eq!(app.ask("AUTH app two"), "+OK\r\n");
     fs::write(dir.path().join("default"), "one\nnew\n").unwrap();
-    until(&mut client, "AUTH new", "+OK\r\n").await;
-    assert_eq!(ask(&mut client, "AUTH one").await, "+OK\r\n");
+    client.ask_until("AUTH new", |reply| reply == "+OK\r\n");
+    assert_eq!(client.ask("AUTH one"), "+OK\r\n");
     // An unusable change has no effect.
     fs::write(dir.path().join("default"), "\n").unwrap();
     fs::remove_file(dir.path().join("app")).unwrap();
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    assert_eq!(ask(&mut client, "AUTH new").await, "+OK\r\n");
-    assert_eq!(ask(&mut app, "GET app:1").await, "$-1\r\n");
+    thread::sleep(Duration::from_secs(6));
+    assert_eq!(client.ask("AUTH new"), "+OK\r\n");
+    assert_eq!(app.ask("GET app:1"), "$-1\r\n");
     fs::write(dir.path().join("default"), "new").unwrap();
-    until(&mut client, "AUTH one", "-WRONGPASS invalid username-password pair or user is disabled.\r\n").await;
+    client.ask_until("AUTH one", |reply| reply == "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
     // The user is gone, and so is its connection.
-    app.stream.write_all(b"PING\r\n").await.unwrap();
-    app.rest().await;
+    app.write(b"PING\r\n");
+    app.rest();
 }
 
-async fn redis_cli(port: &Port, args: &[&str]) -> String {
-    let address = port.address.port().to_string();
-    let output = Command::new("redis-cli").args(["-h", "127.0.0.1", "-p", &address]).args(args).output().await.unwrap();
+fn redis_cli(node: &Embedded, args: &[&str]) -> String {
+    let address = node.address.port().to_string();
+    let output = Command::new("redis-cli").args(["-h", "127.0.0.1", "-p", &address]).args(args).output().unwrap();
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_use_tls_and_may_need_a_certificate() {
-    if Command::new("redis-cli").arg("-v").output().await.is_err() {
-        return;
-    }
+#[test]
+#[ignore = "needs Redis"]
+fn clients_use_tls_and_may_need_a_certificate() {
     let dir = tempfile::tempdir().unwrap();
     init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
     let file = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -391,96 +376,94 @@ async fn clients_use_tls_and_may_need_a_certificate() {
         (tls(true, false), true, true, true),
         (tls(false, true), false, false, true),
     ] {
-        let port = Port::with(settings(Auth::default(), tls.clone())).await;
+        let node = Embedded::with(settings(Auth::default(), tls.clone()));
         for (options, expected) in [(&[][..], plain), (&secure[..], without), (&with_certificate[..], with)] {
-            let reply = redis_cli(&port, &[options, &["PING"]].concat()).await;
+            let reply = redis_cli(&node, &[options, &["PING"]].concat());
             assert_eq!(reply == "PONG\n", expected, "{tls:?} {options:?}: {reply}");
         }
         if !plain {
-            let reply = redis_cli(&port, &["PING"]).await;
+            let reply = redis_cli(&node, &["PING"]);
             assert!(reply.contains("accepts only TLS connections"), "{reply}");
         }
     }
 }
 
-#[tokio::test]
-async fn connections_are_limited_and_idle_ones_are_closed() {
+#[test]
+fn connections_are_limited_and_idle_ones_are_closed() {
     let clients = ClientLimits { max_connections: 2, idle_timeout: Duration::from_secs(3), ..ClientLimits::default() };
-    let port = Port::with(Settings { clients, ..settings(Auth::default(), Tls::default()) }).await;
-    let mut first = port.client().await;
-    let mut second = port.client().await;
+    let node = Embedded::with(Settings { clients, ..settings(Auth::default(), Tls::default()) });
+    let mut first = node.client();
+    let mut second = node.client();
     for client in [&mut first, &mut second] {
-        assert_eq!(ask(client, "PING").await, "+PONG\r\n");
+        assert_eq!(client.ask("PING"), "+PONG\r\n");
     }
-    assert_eq!(port.client().await.rest().await, b"-ERR max number of clients reached\r\n");
-    assert_eq!(ask(&mut first, "CONFIG GET timeout").await, "*2\r\n$7\r\ntimeout\r\n$1\r\n3\r\n");
-    assert!(first.rest().await.is_empty() && second.rest().await.is_empty());
+    assert_eq!(node.client().rest(), b"-ERR max number of clients reached\r\n");
+    assert_eq!(first.ask("CONFIG GET timeout"), "*2\r\n$7\r\ntimeout\r\n$1\r\n3\r\n");
+    assert!(first.rest().is_empty() && second.rest().is_empty());
 }
 
-#[tokio::test]
-async fn a_user_that_sends_more_commands_than_its_limit_waits_and_others_do_not() {
+#[test]
+fn a_user_that_sends_more_commands_than_its_limit_waits_and_others_do_not() {
     let dir = tempfile::tempdir().unwrap();
     let limits = [("app".to_owned(), 20)].into();
     let clients = ClientLimits { commands_per_second: limits, ..ClientLimits::default() };
-    let port = Port::with(Settings { clients, ..settings(users(dir.path()), Tls::default()) }).await;
-    let mut app = port.client().await;
-    let mut other = port.client().await;
-    assert_eq!(ask(&mut app, "AUTH app two").await, "+OK\r\n");
-    assert_eq!(ask(&mut other, "AUTH one").await, "+OK\r\n");
+    let node = Embedded::with(Settings { clients, ..settings(users(dir.path()), Tls::default()) });
+    let mut app = node.client();
+    let mut other = node.client();
+    assert_eq!(app.ask("AUTH app two"), "+OK\r\n");
+    assert_eq!(other.ask("AUTH one"), "+OK\r\n");
     // The user's limit for 15 seconds. These commands fit into one read.
-    app.stream.write_all("GET app:1\r\n".repeat(300).as_bytes()).await.unwrap();
-    assert_eq!(app.take(5 * 300).await, b"$-1\r\n".repeat(300));
-    app.stream.write_all(b"GET app:1\r\n").await.unwrap();
+    app.write("GET app:1\r\n".repeat(300).as_bytes());
+    assert_eq!(app.take(5 * 300), b"$-1\r\n".repeat(300));
+    app.write(b"GET app:1\r\n");
     for _ in 0..100 {
-        assert_eq!(ask(&mut other, "PING").await, "+PONG\r\n");
+        assert_eq!(other.ask("PING"), "+PONG\r\n");
     }
-    assert_eq!(app.stream.try_read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert!(app.is_idle());
 }
 
-#[tokio::test]
-async fn a_drill_delays_replies_and_loses_none_also_when_the_node_closes() {
+#[test]
+fn a_drill_delays_replies_and_loses_none_also_when_the_node_closes() {
     let delay = Duration::from_millis(200);
     let drill = Drill { percent: 100, until: u64::MAX, delay, ..Drill::default() };
     let rule = KeyRule { prefix: "slow:".to_owned(), drill: Some(drill), ..KeyRule::default() };
     let maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
-    let port = Port::with(Settings { maps, ..settings(Auth::default(), Tls::default()) }).await;
-    let mut client = port.client().await;
+    let node = Embedded::with(Settings { maps, ..settings(Auth::default(), Tls::default()) });
+    let mut client = node.client();
     for closes in [false, true] {
         let begin = Instant::now();
-        client.stream.write_all(&frame(&["GET".into(), "slow:1".into()])).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        client.stream.write_all("PING\r\n".repeat(100).as_bytes()).await.unwrap();
+        client.write(&frame(&["GET", "slow:1"]));
+        thread::sleep(Duration::from_millis(10));
+        client.write("PING\r\n".repeat(100).as_bytes());
         if closes {
-            port.close();
+            node.close();
         }
         let replies = ["$-1\r\n", &"+PONG\r\n".repeat(100)].concat();
-        assert_eq!(client.take(replies.len()).await, replies.as_bytes());
+        assert_eq!(client.take(replies.len()), replies.as_bytes());
         assert!(closes || begin.elapsed() >= delay);
     }
-    assert!(client.rest().await.is_empty());
+    assert!(client.rest().is_empty());
 }
 
 /// The values exceed the TLS and socket buffers, in both directions.
-#[tokio::test(flavor = "multi_thread")]
-async fn long_values_pass_through_tls() {
-    if Command::new("redis-cli").arg("-v").output().await.is_err() {
-        return;
-    }
+#[test]
+#[ignore = "needs Redis"]
+fn long_values_pass_through_tls() {
     let dir = tempfile::tempdir().unwrap();
     init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
     let tls = Tls { dir: Some(dir.path().to_string_lossy().into_owned()), ..Tls::default() };
-    let port = Port::with(settings(Auth::default(), tls)).await;
+    let node = Embedded::with(settings(Auth::default(), tls));
     let value = dir.path().join("value");
     let authority = dir.path().join("ca.crt");
     fs::write(&value, "0123456789abcdef".repeat(1 << 19)).unwrap();
     let script = format!(
         "cli='redis-cli -h 127.0.0.1 -p {} --tls --cacert {}'; $cli -x SET large < {value} && $cli GET large | head -c 8388608 \
          | cmp - {value} && for i in $(seq 9); do echo GET large; done | $cli | wc -c",
-        port.address.port(),
+        node.address.port(),
         authority.display(),
         value = value.display(),
     );
-    let output = Command::new("sh").args(["-c", &script]).output().await.unwrap();
+    let output = Command::new("sh").args(["-c", &script]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(text, format!("OK\n{}\n", 9 * ((8 << 20) + 1)), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -9,54 +9,52 @@ use std::{
     net::SocketAddr,
     sync::atomic::{AtomicBool, Ordering},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use mizuya_wire::settings::{Auth, MAX_NEAR_CACHE_TTL, Mode, Settings};
+use mizuya_testkit::{Client, Cluster, Reply, parse, wait_until};
+use mizuya_wire::settings::{Auth, MAX_NEAR_CACHE_TTL, Settings};
 
-use crate::{
-    differential::{Connection, Received, parse},
-    support::{LIMIT, client_port::Port, nodes::Nodes},
-};
+use crate::embedded::{Embedded, single};
 
 const EVERYTHING: &str = "*";
 
 /// A client that keeps what it reads until it is invalidated.
-struct Client {
-    connection: Connection,
+struct CachingClient {
+    connection: Client,
     cached: BTreeMap<String, String>,
     invalidated: Vec<String>,
 }
 
-impl Client {
-    fn new(nodes: &Nodes, member: u8, setup: &str) -> Self {
-        Self::at(nodes.place.address(member, 3320), setup)
+impl CachingClient {
+    fn new(cluster: &Cluster, member: u8, setup: &str) -> Self {
+        Self::at(cluster.client_address(member), setup)
     }
 
     fn at(address: SocketAddr, setup: &str) -> Self {
-        let connection = Connection::open(address);
+        let connection = Client::connect(address);
         let mut client = Self { connection, cached: BTreeMap::new(), invalidated: Vec::new() };
         client.run(setup);
         client
     }
 
-    fn tracking(nodes: &Nodes, member: u8, options: &str) -> Self {
-        Self::new(nodes, member, &format!("HELLO 3\nCLIENT TRACKING ON {options}"))
+    fn tracking(cluster: &Cluster, member: u8, options: &str) -> Self {
+        Self::new(cluster, member, &format!("HELLO 3\nCLIENT TRACKING ON {options}"))
     }
 
-    fn apply(&mut self, push: &Received) {
+    fn apply(&mut self, push: &Reply) {
         assert_eq!(push.items[0].string(), "invalidate");
         if push.items[1].text == "_" {
             self.cached.clear();
             self.invalidated.push(EVERYTHING.to_owned());
         }
-        for key in push.items[1].items.iter().map(Received::string) {
+        for key in push.items[1].items.iter().map(Reply::string) {
             self.cached.remove(key);
             self.invalidated.push(key.to_owned());
         }
     }
 
-    fn reply(&mut self) -> Received {
+    fn reply(&mut self) -> Reply {
         loop {
             let received = self.connection.receive();
             if !received.text.starts_with('>') {
@@ -67,9 +65,9 @@ impl Client {
     }
 
     /// Sends the lines as one pipeline, and returns the last reply.
-    fn ask(&mut self, lines: &str) -> Received {
+    fn ask(&mut self, lines: &str) -> Reply {
         let commands = parse(lines);
-        self.connection.send(&commands);
+        self.connection.send_all(&commands);
         commands.iter().map(|_| self.reply()).last().unwrap()
     }
 
@@ -94,7 +92,7 @@ impl Client {
         let read = |key: &String| {
             if is_plain(key) { format!("GET {key}\n") } else { format!("MULTI\nPTTL {key}\nGET {key}\nEXEC\n") }
         };
-        self.connection.send(&parse(&missing.iter().map(read).collect::<String>()));
+        self.connection.send_all(&parse(&missing.iter().map(read).collect::<String>()));
         for key in missing {
             let reply = (0..if is_plain(&key) { 1 } else { 4 }).map(|_| self.reply()).last().unwrap();
             let value = reply.items.last().unwrap_or(&reply);
@@ -106,27 +104,18 @@ impl Client {
 
     /// Waits until every cached value is the one that `plain` reads.
     fn wait_until_current(&mut self, plain: &mut Self, what: &str) {
-        let began = Instant::now();
-        loop {
+        let first_stale = || {
             self.run("PING");
-            let mut cached = self.cached.iter();
-            let Some(old) = cached.find(|(key, value)| plain.ask(&format!("GET {key}")).text != **value) else {
-                return;
-            };
-            assert!(began.elapsed() < LIMIT, "{what}: {old:?} is never invalidated");
-            thread::sleep(Duration::from_millis(10));
-        }
+            self.cached.clone().into_iter().find(|(key, value)| plain.ask(&format!("GET {key}")).text != *value)
+        };
+        wait_until(&format!("no stale value is cached after {what}"), first_stale, Option::is_none);
     }
 }
 
-async fn three_nodes() -> Nodes {
-    Nodes::new(3).patient().started().await
-}
-
-#[tokio::test]
-async fn each_tracking_mode_is_told_of_its_keys_and_of_no_others() {
-    let nodes = three_nodes().await;
-    let mut writer = Client::new(&nodes, 1, "PING");
+#[test]
+fn each_tracking_mode_is_told_of_its_keys_and_of_no_others() {
+    let cluster = Cluster::new(3).started();
+    let mut writer = CachingClient::new(&cluster, 1, "PING");
     let cases = [
         ("", "GET {t}a\nHLEN {t}b\nMGET {t}end other", vec!["{t}a", "{t}b"]),
         ("", "GET {t}end\nEVAL_RO 'return 1' 1 {t}c", vec!["{t}c"]),
@@ -144,7 +133,7 @@ async fn each_tracking_mode_is_told_of_its_keys_and_of_no_others() {
         for member in 1..=3 {
             let tag = format!("{{{number}.{member}}}");
             let tagged = |text: &str| text.replace("{t}", &tag);
-            let mut client = Client::tracking(&nodes, member, &tagged(options));
+            let mut client = CachingClient::tracking(&cluster, member, &tagged(options));
             client.run(&tagged(reads));
             writer.run(&tagged("SET {t}a 1\nSET {t}b 1\nSET {t}c 1\nSET {t}end 1"));
             let expected: Vec<_> = expected.iter().copied().chain(["{t}end"]).map(tagged).collect();
@@ -153,19 +142,19 @@ async fn each_tracking_mode_is_told_of_its_keys_and_of_no_others() {
     }
 }
 
-#[tokio::test]
-async fn noloop_does_not_hide_the_expiry_of_a_field() {
-    let nodes = Nodes::new(1).patient().started().await;
-    let mut client = Client::tracking(&nodes, 1, "BCAST NOLOOP");
+#[test]
+fn noloop_does_not_hide_the_expiry_of_a_field() {
+    let cluster = Cluster::new(1).started();
+    let mut client = CachingClient::tracking(&cluster, 1, "BCAST NOLOOP");
     client.run("HSET hash short 1 long 2\nHPEXPIRE hash 100 FIELDS 1 short");
     assert_eq!(client.invalidations_until("hash"), ["hash"]);
 }
 
-#[tokio::test]
-async fn every_way_in_which_a_value_ends_reaches_clients_of_all_nodes() {
-    let nodes = three_nodes().await;
-    let mut writer = Client::new(&nodes, 2, "PING");
-    let mut clients: Vec<_> = (1..=3).map(|member| Client::tracking(&nodes, member, "")).collect();
+#[test]
+fn every_way_in_which_a_value_ends_reaches_clients_of_all_nodes() {
+    let cluster = Cluster::new(3).started();
+    let mut writer = CachingClient::new(&cluster, 2, "PING");
+    let mut clients: Vec<_> = (1..=3).map(|member| CachingClient::tracking(&cluster, member, "")).collect();
     let script = r#"EVAL "redis.call('SET', 'elsewhere', 1) return redis.call('DEL', 'key')" 0"#;
     let ends = [
         "DEL key",
@@ -181,12 +170,13 @@ async fn every_way_in_which_a_value_ends_reaches_clients_of_all_nodes() {
     for end in ends {
         writer.run("SET key value TAGS tag");
         for client in &mut clients {
-            let began = Instant::now();
             // The invalidation for that `SET` may still be on its way.
-            while !client.cached.contains_key("key") && began.elapsed() < LIMIT {
+            let read = || {
                 client.read(&["key".to_owned()]);
                 client.run("PING");
-            }
+                client.cached.get("key").cloned()
+            };
+            wait_until("the value is cached", read, |value| value.as_deref() == Some(r"$5\r\nvalue"));
         }
         writer.run(end);
         thread::sleep(Duration::from_millis(2));
@@ -204,10 +194,10 @@ async fn every_way_in_which_a_value_ends_reaches_clients_of_all_nodes() {
     }
 }
 
-#[tokio::test]
-async fn a_client_is_told_of_its_own_write_before_the_reply() {
-    let nodes = three_nodes().await;
-    let mut client = Client::tracking(&nodes, 1, "");
+#[test]
+fn a_client_is_told_of_its_own_write_before_the_reply() {
+    let cluster = Cluster::new(3).started();
+    let mut client = CachingClient::tracking(&cluster, 1, "");
     for number in 0..100 {
         let key = [format!("key-{number}")];
         client.read(&key);
@@ -217,19 +207,22 @@ async fn a_client_is_told_of_its_own_write_before_the_reply() {
     }
 }
 
-#[tokio::test]
-async fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_crash() {
+#[test]
+fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_crash() {
     // On the second node, the tracking table holds fewer keys than the client reads.
     let small = |settings| Settings { max_memory: Some(8 << 20), near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings };
-    let mut nodes = Nodes::new(3).with(small).patient().started().await;
+    let mut cluster = Cluster::new(3).with(small).started();
     let keys: Vec<_> = (0..400).map(|number| format!("key-{number}")).collect();
-    let mut plain = Client::new(&nodes, 1, "HELLO 3");
-    let mut clients =
-        [Client::tracking(&nodes, 1, ""), Client::tracking(&nodes, 2, ""), Client::tracking(&nodes, 2, "BCAST")];
+    let mut plain = CachingClient::new(&cluster, 1, "HELLO 3");
+    let mut clients = [
+        CachingClient::tracking(&cluster, 1, ""),
+        CachingClient::tracking(&cluster, 2, ""),
+        CachingClient::tracking(&cluster, 2, "BCAST"),
+    ];
     let filler = "x".repeat(20_000);
     for round in 0..4 {
         let is_writing = AtomicBool::new(true);
-        let mut writers = [1, 2].map(|member| Client::new(&nodes, member, "PING"));
+        let mut writers = [1, 2].map(|member| CachingClient::new(&cluster, member, "PING"));
         thread::scope(|scope| {
             let writers = writers.iter_mut().enumerate().map(|(index, writer)| {
                 let filler = &filler;
@@ -258,7 +251,7 @@ async fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_c
                 });
             }
             if round == 3 {
-                nodes.kill(3);
+                cluster.kill(3);
             }
             let results: Vec<_> = writers.into_iter().map(thread::ScopedJoinHandle::join).collect();
             is_writing.store(false, Ordering::Relaxed);
@@ -274,8 +267,8 @@ async fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_c
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn broadcasts_name_only_keys_that_the_user_may_read() {
+#[test]
+fn broadcasts_name_only_keys_that_the_user_may_read() {
     let users = tempfile::tempdir().unwrap();
     fs::write(users.path().join("app"), "one").unwrap();
     fs::write(users.path().join("default"), "two").unwrap();
@@ -285,39 +278,38 @@ async fn broadcasts_name_only_keys_that_the_user_may_read() {
         anonymous: false,
         permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
     };
-    let port =
-        Port::with(Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, ..Settings::default() }).await;
-    let mut client = Client::at(port.address, "HELLO 3 AUTH app one\nCLIENT TRACKING ON BCAST");
+    let node = Embedded::with(Settings { auth, ..single() });
+    let mut client = CachingClient::at(node.address, "HELLO 3 AUTH app one\nCLIENT TRACKING ON BCAST");
     assert!(client.ask("MONITOR").text.starts_with("-NOPERM"));
-    Client::at(
-        port.address,
+    CachingClient::at(
+        node.address,
         "AUTH two\nSET {t}secret 1\nDM.PUT map {t}app:1 1\nSELECT 1\nSET {t}app:2 1\nSELECT 0\nSET {t}app:3 1",
     );
     assert_eq!(client.invalidations_until("{t}app:3"), ["{t}app:3"]);
 }
 
-#[tokio::test]
-async fn a_node_invalidates_everything_before_it_closes_a_connection() {
-    let port = Port::single().await;
-    let mut tracking = port.client().await;
-    tracking.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), ("GET a", "_")]).await;
-    let mut plain = port.client().await;
-    plain.expect(&[("HELLO 3", "%"), ("GET a", "_")]).await;
-    port.close();
-    assert_eq!(tracking.rest().await, b">2\r\n$10\r\ninvalidate\r\n_\r\n");
-    assert_eq!(plain.rest().await, b"");
+#[test]
+fn a_node_invalidates_everything_before_it_closes_a_connection() {
+    let node = Embedded::single();
+    let mut tracking = node.client();
+    tracking.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), ("GET a", "_")]);
+    let mut plain = node.client();
+    plain.expect(&[("HELLO 3", "%"), ("GET a", "_")]);
+    node.close();
+    assert_eq!(tracking.rest(), b">2\r\n$10\r\ninvalidate\r\n_\r\n");
+    assert_eq!(plain.rest(), b"");
 }
 
-#[tokio::test]
-async fn tracking_that_could_not_work_is_refused() {
-    let nodes = Nodes::new(1).started().await;
+#[test]
+fn tracking_that_could_not_work_is_refused() {
+    let cluster = Cluster::new(1).started();
     for (lines, error) in [
         ("CLIENT TRACKING ON", "HELLO 3"),
         ("HELLO 3\nCLIENT TRACKING ON REDIRECT 1", "REDIRECT isn"),
         ("HELLO 3\nMULTI\nCLIENT TRACKING ON", "inside MULTI"),
         ("HELLO 3\nCLIENT TRACKING ON\nHELLO 2", "CLIENT TRACKING OFF"),
     ] {
-        let reply = Client::new(&nodes, 1, "PING").ask(lines);
+        let reply = CachingClient::new(&cluster, 1, "PING").ask(lines);
         assert!(reply.text.starts_with("-ERR") && reply.text.contains(error), "{lines}: {reply:?}");
     }
 }

@@ -2,17 +2,8 @@
 
 use std::thread;
 
-use mizuya_wire::{
-    admin::StatusReply,
-    settings::{Environment, Settings},
-};
-
-use crate::support::{
-    Place,
-    cgroup::Cgroup,
-    client::{Answer, Client},
-    process::Process,
-};
+use mizuya_testkit::{Answer, Client, Network, Process, root::Cgroup};
+use mizuya_wire::admin::StatusReply;
 
 /// With this limit, a script that runs into its timeout holds its partition's lock for 500 ms.
 const MILLICORES: u64 = 200;
@@ -36,30 +27,29 @@ fn run_endless_scripts(mut client: Client, key: &str) {
     }
 }
 
-#[tokio::test]
-async fn endless_scripts_under_a_cpu_limit_cost_no_node_its_membership() {
-    let Some(cgroup) = Cgroup::with_cpu_limit(MILLICORES) else { return };
-    let place = Place::new();
-    let settings = |member| Settings { environment: Environment::Lan, ..place.settings(member, 3) };
-    let _processes =
-        [Process::start_in_cgroup(&settings(1), &cgroup), Process::start(&settings(2)), Process::start(&settings(3))];
-    let is_whole = |status: &StatusReply| {
-        status.ready
-            && generations(status).len() == 3
-            && status.partitions_under_replicated + status.partitions_unavailable + status.partitions_moving == 0
-    };
-    place.until(2, "whole", is_whole).await;
-    place.until(3, "whole", is_whole).await;
-    let before = place.until(1, "whole", is_whole).await;
+mod as_root {
+    use super::*;
 
-    thread::scope(|scope| {
-        for key in 0..CLIENTS {
-            let client = Client::open(place.address(1, 3320));
-            scope.spawn(move || run_endless_scripts(client, &key.to_string()));
-        }
-    });
+    #[test]
+    #[ignore = "needs root"]
+    fn endless_scripts_under_a_cpu_limit_cost_no_node_its_membership() {
+        let cgroup = Cgroup::with_cpu_limit(MILLICORES);
+        let network = Network::default();
+        let settings = |member| network.settings(member, 3);
+        let _processes = [cgroup.start(&settings(1)), Process::start(&settings(2)), Process::start(&settings(3))];
+        network.until_settled(1..=3);
+        let before = network.status(1);
 
-    let after = place.until(1, "whole again", is_whole).await;
-    assert_eq!(generations(&after), generations(&before));
-    assert_eq!(after.totals.unwrap().lost_partitions, 0);
+        thread::scope(|scope| {
+            for key in 0..CLIENTS {
+                let client = network.client(1);
+                scope.spawn(move || run_endless_scripts(client, &key.to_string()));
+            }
+        });
+
+        network.until_settled(1..=3);
+        let after = network.status(1);
+        assert_eq!(generations(&after), generations(&before));
+        assert_eq!(after.totals.unwrap().lost_partitions, 0);
+    }
 }

@@ -5,25 +5,26 @@
 
 use std::{
     io::{ErrorKind, Read, Write},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     time::Instant,
 };
 
+use mizuya_testkit::{TIMEOUT, frame, split};
 use tokio::task::yield_now;
 
-use crate::support::{LIMIT, client_port::Port};
+use crate::embedded::{serve_clients, single};
 
 /// A client that never blocks the thread.
-struct Client {
+struct Polled {
     stream: TcpStream,
     received: String,
     /// Reads that have returned something.
     reads: usize,
 }
 
-impl Client {
-    async fn connect(port: &Port, commands: &str, last_reply: &str) -> Self {
-        let stream = TcpStream::connect(port.address).unwrap();
+impl Polled {
+    async fn connect(address: SocketAddr, commands: &str, last_reply: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
         stream.set_nonblocking(true).unwrap();
         let mut client = Self { stream, received: String::new(), reads: 0 };
         client.send(commands).await;
@@ -56,23 +57,23 @@ impl Client {
 }
 
 async fn next_turn(began: Instant) {
-    assert!(began.elapsed() < 3 * LIMIT);
+    assert!(began.elapsed() < TIMEOUT);
     yield_now().await;
 }
 
 /// Checks that the pushes caused by `commands` reach 200 listeners: a few listeners per turn, with one write each.
 async fn check_fan_out(setup: &str, last_reply: &str, commands: &str, pushes: &str) {
-    let port = Port::single().await;
+    let (_node, address) = serve_clients(single()).await;
     let mut listeners = Vec::new();
     for _ in 0..200 {
-        listeners.push(Client::connect(&port, setup, last_reply).await);
+        listeners.push(Polled::connect(address, setup, last_reply).await);
     }
-    let mut writer = Client::connect(&port, "PING\r\n", "+PONG\r\n").await;
+    let mut writer = Polled::connect(address, "PING\r\n", "+PONG\r\n").await;
     writer.send(commands).await;
     let began = Instant::now();
     while listeners.iter().any(|listener| listener.received.len() < pushes.len()) {
         next_turn(began).await;
-        let served = listeners.iter_mut().map(Client::read).filter(|has_read| *has_read).count();
+        let served = listeners.iter_mut().map(Polled::read).filter(|has_read| *has_read).count();
         assert!(served <= 50, "another client waits for {served} writes");
     }
     for listener in &listeners {
@@ -100,11 +101,11 @@ async fn invalidations_reach_a_few_connections_in_each_turn() {
 #[tokio::test]
 async fn a_publisher_is_only_a_few_costly_messages_ahead_of_their_delivery() {
     const MESSAGES: usize = 300;
-    let port = Port::single().await;
+    let (_node, address) = serve_clients(single()).await;
     let patterns: Vec<_> = (0..1000).map(|number| format!("*[{}]{number}", "b".repeat(50))).collect();
-    let _hostile = Client::connect(&port, &format!("PSUBSCRIBE {}\r\n", patterns.join(" ")), ":1000\r\n").await;
-    let mut subscriber = Client::connect(&port, "PSUBSCRIBE channel*\r\n", ":1\r\n").await;
-    let mut publisher = Client::connect(&port, "PING\r\n", "+PONG\r\n").await;
+    let _hostile = Polled::connect(address, &format!("PSUBSCRIBE {}\r\n", patterns.join(" ")), ":1000\r\n").await;
+    let mut subscriber = Polled::connect(address, "PSUBSCRIBE channel*\r\n", ":1\r\n").await;
+    let mut publisher = Polled::connect(address, "PING\r\n", "+PONG\r\n").await;
     let commands: Vec<_> = (0..MESSAGES).map(|number| format!("PUBLISH channel{number} x\r\n")).collect();
     publisher.send(&commands.concat()).await;
     let began = Instant::now();
@@ -121,13 +122,14 @@ async fn a_publisher_is_only_a_few_costly_messages_ahead_of_their_delivery() {
 
 #[tokio::test]
 async fn invalidations_that_exceed_the_memory_for_replies_close_no_connection_that_reads() {
-    let port = Port::single().await;
+    let (_node, address) = serve_clients(single()).await;
     let mut listeners = Vec::new();
     for _ in 0..200 {
-        listeners.push(Client::connect(&port, "HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", "+OK\r\n").await);
+        listeners.push(Polled::connect(address, "HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", "+OK\r\n").await);
     }
     let pairs: Vec<_> = (0..128).map(|number| format!("{{tag}}{number:0800} 1")).collect();
-    assert_eq!(port.client().await.ask_text(&format!("MSET {}", pairs.join(" "))).await, "+OK");
+    let mset = frame(&split(&format!("MSET {}", pairs.join(" "))));
+    Polled::connect(address, str::from_utf8(&mset).unwrap(), "+OK\r\n").await;
     let began = Instant::now();
     while !listeners.is_empty() {
         next_turn(began).await;
@@ -137,9 +139,9 @@ async fn invalidations_that_exceed_the_memory_for_replies_close_no_connection_th
 
 #[tokio::test]
 async fn a_long_pattern_makes_no_large_push_of_short_messages() {
-    let port = Port::single().await;
-    let mut subscriber = Client::connect(&port, &format!("PSUBSCRIBE {}\r\n", "*".repeat(4000)), ":1\r\n").await;
-    let mut publisher = Client::connect(&port, "PING\r\n", "+PONG\r\n").await;
+    let (_node, address) = serve_clients(single()).await;
+    let mut subscriber = Polled::connect(address, &format!("PSUBSCRIBE {}\r\n", "*".repeat(4000)), ":1\r\n").await;
+    let mut publisher = Polled::connect(address, "PING\r\n", "+PONG\r\n").await;
     publisher.send(&("PUBLISH a x\r\n".repeat(100) + "PUBLISH a last\r\n")).await;
     let began = Instant::now();
     while !subscriber.received.ends_with("last\r\n") {

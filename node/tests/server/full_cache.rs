@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use mizuya_wire::{
-    admin::{DrainRequest, Intent, StatusReply, StatusRequest},
-    settings::{Eviction, Settings, Sizing},
-};
-
-use crate::support::{
-    nodes::Nodes,
+use mizuya_testkit::{
+    Cluster, block_on,
     workload::{Keys, zipf},
+};
+use mizuya_wire::{
+    admin::{DrainRequest, Intent, StatusReply},
+    settings::{Eviction, Settings, Sizing},
 };
 
 const SESSIONS: Keys = Keys::new("session:", 200);
@@ -18,7 +17,7 @@ const LARGE_PAGES: Keys = Keys { options: &["EX", "3600"], ..Keys::new("page:", 
 const LOCKS: Keys = Keys { options: &["NX", "PX", "600000"], ..Keys::new("lock:", 20) };
 const PROTECT_SESSIONS: &str = r#"[{"rules": [{"prefix": "session:*", "evict_last": true}, {"prefix": "cart:"}]}]"#;
 
-async fn start(members: u8, mebibytes: u64, eviction: Eviction, maps: &'static str) -> Nodes {
+fn start(members: u8, mebibytes: u64, eviction: Eviction, maps: &'static str) -> Cluster {
     let change = move |settings| Settings {
         max_memory: Some(mebibytes << 20),
         partitions: 256,
@@ -27,110 +26,96 @@ async fn start(members: u8, mebibytes: u64, eviction: Eviction, maps: &'static s
         sizing: Sizing { window: Duration::from_secs(1), ..Sizing::default() },
         ..settings
     };
-    Nodes::new(members).with(change).patient().started().await
+    Cluster::new(members).with(change).started()
 }
 
-async fn status(nodes: &Nodes, member: u8) -> StatusReply {
-    nodes.place.admin(member).await.status(StatusRequest {}).await.unwrap().into_inner()
-}
-
-#[tokio::test]
-async fn a_protected_entry_goes_only_when_its_node_has_no_other_and_a_problem_says_so() {
+#[test]
+fn a_protected_entry_goes_only_when_its_node_has_no_other_and_a_problem_says_so() {
     for (eviction, maps) in [(Eviction::Auto, PROTECT_SESSIONS), (Eviction::VolatileLru, "[]")] {
-        let nodes = start(1, 64, eviction, maps).await;
-        let client = &mut nodes.client(1);
+        let cluster = start(1, 64, eviction, maps);
+        let client = &mut cluster.client(1);
         SESSIONS.write(client, 0..33_000);
         LARGE_PAGES.write(client, 0..3000);
         assert_eq!(SESSIONS.missing(client, 0..33_000).len(), 0, "{eviction:?}");
-        let full = status(&nodes, 1).await;
+        let full = cluster.status(1);
         assert!(full.problems.is_empty() && full.totals.unwrap().evictions > 1500, "{full:?}");
 
         Keys::new("session:large:", 50_000).write(client, 0..1300);
         assert_eq!(LARGE_PAGES.missing(client, 0..3000).len(), 3000);
-        let overfull = status(&nodes, 1).await;
+        let overfull = cluster.status(1);
         let totals = overfull.totals.unwrap();
         assert!(totals.protected_evictions > 0 && totals.bytes < 67 << 20, "{totals:?}");
         assert_eq!(overfull.problems[0].code, "ProtectedEntriesEvicted");
     }
 }
 
-#[tokio::test]
-async fn no_new_lock_is_evicted_under_any_policy() {
+#[test]
+fn no_new_lock_is_evicted_under_any_policy() {
     for eviction in [Eviction::Auto, Eviction::Lfu, Eviction::Lru, Eviction::VolatileLru] {
-        let nodes = start(1, 16, eviction, "[]").await;
-        let client = &mut nodes.client(1);
+        let cluster = start(1, 16, eviction, "[]");
+        let client = &mut cluster.client(1);
         let pages = Keys { options: &["EX", "3600"], ..PAGES };
         pages.write(client, 0..20_000);
         pages.missing(client, 0..20_000);
         assert_eq!(LOCKS.write(client, 0..500), 500);
         pages.write(client, 20_000..20_600);
-        assert_eq!(LOCKS.write(&mut nodes.client(1), 0..500), 0, "{eviction:?}: a second client got locks");
+        assert_eq!(LOCKS.write(&mut cluster.client(1), 0..500), 0, "{eviction:?}: a second client got locks");
     }
 }
 
-#[tokio::test]
-async fn a_scale_down_evicts_pages_and_no_session_and_the_status_names_an_unused_rule() {
-    let nodes = start(3, 16, Eviction::Auto, PROTECT_SESSIONS).await;
-    let client = &mut nodes.client(1);
+#[test]
+fn a_scale_down_evicts_pages_and_no_session_and_the_status_names_an_unused_rule() {
+    let cluster = start(3, 16, Eviction::Auto, PROTECT_SESSIONS);
+    let client = &mut cluster.client(1);
     SESSIONS.write(client, 0..13_000);
     Keys::new("page:", 50_000).write(client, 0..600);
-    nodes.until(1, "the unused rule", |status| status.unmatched_prefixes == ["cart:"]).await;
-    let leaving = nodes.place.name(3);
-    let request = DrainRequest { member: leaving.clone(), intent: Intent::Depart.into() };
-    let mut admin = nodes.place.admin(1).await;
-    // On a busy machine the commit may take longer than one call waits. The operator repeats the call, too.
-    for attempt in 1.. {
-        let Err(error) = admin.drain(request.clone()).await else { break };
-        assert!(attempt < 10, "{error}");
-    }
-    nodes
-        .until(1, "drained", |status| status.members.iter().any(|member| member.name == leaving && member.drained))
-        .await;
-    nodes.until(1, "within the budget", |status| status.totals.unwrap().bytes <= 16 << 20).await;
+    cluster.until(1, "the unused rule", |status| status.unmatched_prefixes == ["cart:"]);
+    let request = DrainRequest { member: cluster.name(3), intent: Intent::Depart.into() };
+    block_on(cluster.admin(1).drain(request)).unwrap();
+    cluster.until_member(1, 3, |member| member.drained);
+    cluster.until(1, "within the budget", |status| status.totals.unwrap().bytes <= 16 << 20);
     assert_eq!(SESSIONS.missing(client, 0..13_000).len(), 0);
 }
 
-#[tokio::test]
-async fn a_rolling_restart_causes_no_more_misses() {
+#[test]
+fn a_rolling_restart_causes_no_more_misses() {
     const KEYS: u64 = 40_000;
-    let mut nodes = start(3, 6, Eviction::Auto, "[]").await;
-    PAGES.cache_aside(&mut nodes.client(1), zipf(KEYS, 1).take(200_000));
-    let before = PAGES.cache_aside(&mut nodes.client(1), zipf(KEYS, 2).take(100_000));
+    let mut cluster = start(3, 6, Eviction::Auto, "[]");
+    PAGES.cache_aside(&mut cluster.client(1), zipf(KEYS, 1).take(200_000));
+    let before = PAGES.cache_aside(&mut cluster.client(1), zipf(KEYS, 2).take(100_000));
     for member in [3, 2, 1] {
-        nodes.terminate(member);
-        nodes.restarted_by_itself(member).await;
-        nodes.whole(member, 3).await;
+        cluster.restart(member);
     }
     let is_balanced = |status: &StatusReply| status.members.iter().all(|member| member.primaries >= 256 / 3);
-    nodes.until(1, "balanced", |status| is_balanced(status) && status.partitions_moving == 0).await;
-    let after = PAGES.cache_aside(&mut nodes.client(1), zipf(KEYS, 3).take(40_000));
+    cluster.until(1, "balanced", |status| is_balanced(status) && status.partitions_moving == 0);
+    let after = PAGES.cache_aside(&mut cluster.client(1), zipf(KEYS, 3).take(40_000));
     println!("{:.1} % of the reads missed before the roll, and {:.1} % after it", 100.0 * before, 100.0 * after);
     // The two samples of reads alone differ by up to 2 %.
     assert!(after <= before * 1.03);
 }
 
-#[tokio::test]
-async fn on_a_loop_more_memory_hits_more_and_auto_hits_as_often_as_lfu() {
+#[test]
+fn on_a_loop_more_memory_hits_more_and_auto_hits_as_often_as_lfu() {
     const KEYS: u64 = 13_000;
     let mut misses = Vec::new();
     for (mebibytes, eviction) in [(8, Eviction::Auto), (10, Eviction::Auto), (10, Eviction::Lfu)] {
-        let nodes = start(1, mebibytes, eviction, "[]").await;
+        let cluster = start(1, mebibytes, eviction, "[]");
         let passes = |count| (0..KEYS).cycle().take(count * KEYS as usize);
-        PAGES.cache_aside(&mut nodes.client(1), passes(4));
-        misses.push(PAGES.cache_aside(&mut nodes.client(1), passes(3)));
+        PAGES.cache_aside(&mut cluster.client(1), passes(4));
+        misses.push(PAGES.cache_aside(&mut cluster.client(1), passes(3)));
     }
     println!("misses of auto with 8 and 10 MiB, and of lfu with 10 MiB: {misses:.3?}");
     // Two runs of one policy differ by up to 2 points. LRU would miss 30 points more.
     assert!(misses[1] < misses[0] && misses[1] < misses[2] + 0.06, "{misses:?}");
 }
 
-#[tokio::test]
-async fn any_node_reports_the_miss_ratio_curve_of_the_cluster() {
-    let nodes = start(3, 2, Eviction::Auto, "[]").await;
-    let client = &mut nodes.client(1);
+#[test]
+fn any_node_reports_the_miss_ratio_curve_of_the_cluster() {
+    let cluster = start(3, 2, Eviction::Auto, "[]");
+    let client = &mut cluster.client(1);
     for round in 0..1000 {
         PAGES.cache_aside(client, zipf(20_000, round).take(5000));
-        let windows = status(&nodes, 2).await.sizing_windows;
+        let windows = cluster.status(2).sizing_windows;
         if let Some(window) = windows.last().filter(|_| round >= 10 && windows.len() >= 2) {
             let ratios = [2, 3, 4, 6, 12].map(|nodes| window.miss_ratio(nodes).unwrap());
             assert!(ratios.is_sorted_by(|fewer, more| fewer > more), "{ratios:?}");

@@ -11,35 +11,30 @@ use std::{
     time::Duration,
 };
 
+use mizuya_testkit::{Client, Cluster, Redis, Reply};
 use mizuya_wire::settings::{Isolation, Settings};
 
-use crate::{
-    differential::{Connection, Received},
-    reference,
-    support::{http, nodes::Nodes},
-};
-
 /// Opens the connection of the client with this number.
-type Connect<'a> = &'a (dyn Fn(usize) -> Connection + Sync);
+type Connect<'a> = &'a (dyn Fn(usize) -> Client + Sync);
 
-fn call(connection: &mut Connection, words: &[&str]) -> Received {
-    connection.ask(&[words.iter().map(|word| (*word).to_owned()).collect()]).remove(0)
+fn call(connection: &mut Client, words: &[&str]) -> Reply {
+    connection.pipeline(&[words.iter().map(|word| (*word).to_owned()).collect()]).remove(0)
 }
 
 /// Sends commands as one pipeline, and returns the last reply.
-fn last(connection: &mut Connection, lines: &str) -> Received {
+fn last(connection: &mut Client, lines: &str) -> Reply {
     let commands: Vec<_> = lines.split("; ").map(|line| line.split(' ').map(str::to_owned).collect()).collect();
-    connection.ask(&commands).pop().unwrap()
+    connection.pipeline(&commands).pop().unwrap()
 }
 
 #[track_caller]
-fn number(reply: &Received) -> i64 {
+fn number(reply: &Reply) -> i64 {
     let text = reply.text.rsplit("\\n").next().unwrap().trim_start_matches(':');
     text.parse().unwrap_or_else(|_| panic!("no number: {reply:?}"))
 }
 
 /// Runs `client` on `clients` threads, each with its number and a connection, and returns the sum of the results.
-fn together(clients: usize, connect: Connect<'_>, client: impl Fn(usize, &mut Connection) -> i64 + Sync) -> i64 {
+fn together(clients: usize, connect: Connect<'_>, client: impl Fn(usize, &mut Client) -> i64 + Sync) -> i64 {
     let client = &client;
     scope(|threads| {
         let running: Vec<_> = (0..clients).map(|n| threads.spawn(move || client(n, &mut connect(n)))).collect();
@@ -47,23 +42,20 @@ fn together(clients: usize, connect: Connect<'_>, client: impl Fn(usize, &mut Co
     })
 }
 
-fn through(nodes: &Nodes) -> impl Fn(usize) -> Connection + Sync + use<> {
-    let addresses = [1, 2, 3].map(|member| nodes.place.address(member, 3320));
-    move |n| Connection::open(addresses[n % 3])
+fn through(cluster: &Cluster) -> impl Fn(usize) -> Client + Sync + use<> {
+    let addresses = [1, 2, 3].map(|member| cluster.client_address(member));
+    move |n| Client::connect(addresses[n % 3])
 }
 
 /// Runs `check` on Redis, and on three full nodes.
-async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
-    let redis = reference::redis();
-    check(&|_| redis.connect());
+fn on_redis_and_on_a_full_cache(redis: &Redis, check: impl Fn(Connect<'_>)) -> Cluster {
+    check(&|_| redis.client());
     // An evicted key of the check would look like a lost write, so the filler keys must be evicted first.
     let maps = serde_json::from_str(r#"[{"rules": [{"evict_last": true}, {"prefix": "filler"}]}]"#).unwrap();
-    let nodes = Nodes::new(3)
+    let cluster = Cluster::new(3)
         .with(move |settings| Settings { max_memory: Some(16 << 20), maps: Vec::clone(&maps), ..settings })
-        .patient()
-        .started()
-        .await;
-    let connect = through(&nodes);
+        .started();
+    let connect = through(&cluster);
     let value = "x".repeat(20_000);
     let is_over = AtomicBool::new(false);
     let mut filler = connect(0);
@@ -80,32 +72,21 @@ async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
         is_over.store(true, Ordering::Relaxed);
         checked.unwrap();
     });
-    assert!(metric(&nodes, "mizuya_evictions_total").await > 0);
-    nodes
+    assert!(cluster.total("mizuya_evictions_total") > 0);
+    cluster
 }
 
-/// Sums the samples that begin with `prefix` over all nodes.
-async fn metric(nodes: &Nodes, prefix: &str) -> u64 {
-    let mut sum = 0;
-    for member in 1..=3 {
-        let (_, text) = http(nodes.place.address(member, 8080), "/metrics").await;
-        let samples = text.lines().filter(|line| line.starts_with(prefix));
-        sum += samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>();
-    }
-    sum
-}
-
-#[tokio::test]
-async fn scripts_on_two_keys_count_lock_and_limit_as_in_redis() {
-    let nodes = on_redis_and_on_a_full_cache(|connect| {
+#[test]
+#[ignore = "needs Redis"]
+fn scripts_on_two_keys_count_lock_and_limit_as_in_redis() {
+    let cluster = on_redis_and_on_a_full_cache(&Redis::start(), |connect| {
         count_with_a_second_key(connect);
         lock_two_keys(connect);
         limit_a_user_and_a_team(connect);
-    })
-    .await;
-    assert!(metric(&nodes, r#"mizuya_cross_slot_total{kind="script",result="isolated"}"#).await > 2000);
-    assert!(metric(&nodes, "mizuya_cross_slot_retries_total").await > 0);
-    assert_eq!(metric(&nodes, "mizuya_problems").await, 0);
+    });
+    assert!(cluster.total(r#"mizuya_cross_slot_total{kind="script",result="isolated"}"#) > 2000);
+    assert!(cluster.total("mizuya_cross_slot_retries_total") > 0);
+    (1..=3).for_each(|member| assert_eq!(cluster.status(member).problems, []));
 }
 
 fn count_with_a_second_key(connect: Connect<'_>) {
@@ -147,24 +128,21 @@ fn limit_a_user_and_a_team(connect: Connect<'_>) {
     assert_eq!(together(20, connect, |_, client| number(&call(client, &["EVAL", script, "2", "user", "team"]))), 10);
 }
 
-#[tokio::test]
-async fn commands_and_transactions_on_several_keys_have_one_winner_and_keep_sums() {
-    on_redis_and_on_a_full_cache(|connect| {
+#[test]
+#[ignore = "needs Redis"]
+fn commands_and_transactions_on_several_keys_have_one_winner_and_keep_sums() {
+    on_redis_and_on_a_full_cache(&Redis::start(), |connect| {
         race(connect, |round, n| format!("RENAME source{round} target{round}:{n}"), "+OK");
         race(connect, |round, n| format!("SMOVE set{round} moved{round}:{n} member"), ":1");
         race(connect, |round, n| format!("MSETNX own{round}:{n} 1 shared{round} 1"), ":1");
-        race(connect, |round, n| format!("MSETEX 2 mine{round}:{n} 1 ours{round} 1 NX EX 100"), ":1");
         transfer_between_accounts(connect);
-    })
-    .await;
+    });
 }
 
 /// Three clients send their commands at the same moment, and only one may get the reply `won`.
 fn race(connect: Connect<'_>, command: impl Fn(usize, usize) -> String + Sync, won: &str) {
     const ROUNDS: usize = 100;
-    if last(&mut connect(0), &command(ROUNDS, 0)).text.starts_with("-ERR unknown command") {
-        return eprintln!("skipped, because it needs Redis 8: {}", command(0, 0));
-    }
+
     let mut client = connect(0);
     (0..ROUNDS).for_each(|round| drop(last(&mut client, &format!("SET source{round} 1; SADD set{round} member"))));
     let start = Barrier::new(3);
@@ -199,8 +177,9 @@ fn transfer_between_accounts(connect: Connect<'_>) {
 }
 
 /// Uses of scripts that were reported as failures on Redis Cluster.
-#[tokio::test]
-async fn scripts_that_fail_on_redis_cluster_give_the_replies_of_a_single_redis() {
+#[test]
+#[ignore = "needs Redis"]
+fn scripts_that_fail_on_redis_cluster_give_the_replies_of_a_single_redis() {
     let reports: [&[&str]; 6] = [
         &["HSET", "user:1", "team", "team:7"],
         // redis/redis#4560: a field among the keys.
@@ -227,32 +206,32 @@ async fn scripts_that_fail_on_redis_cluster_give_the_replies_of_a_single_redis()
             "signal{{map}:key}",
         ],
     ];
-    let redis = reference::redis();
-    let nodes = Nodes::new(3).patient().started().await;
+    let redis = Redis::start();
+    let cluster = Cluster::new(3).started();
     for (number, words) in reports.iter().cycle().take(3 * reports.len()).enumerate() {
-        let expected = call(&mut redis.connect(), words);
+        let expected = call(&mut redis.client(), words);
         assert!(!expected.text.starts_with('-'), "{expected:?}");
-        assert_eq!(call(&mut through(&nodes)(number / reports.len()), words).text, expected.text, "{words:?}");
+        assert_eq!(call(&mut through(&cluster)(number / reports.len()), words).text, expected.text, "{words:?}");
     }
 }
 
 /// The script has incremented its first key when it finds the second key's primary dead.
-#[tokio::test]
-async fn a_script_that_is_not_executed_has_written_nothing() {
-    let mut nodes = Nodes::new(3).started().await;
-    let mut client = through(&nodes)(0);
+#[test]
+fn a_script_that_is_not_executed_has_written_nothing() {
+    let mut cluster = Cluster::new(3).started();
+    let mut client = through(&cluster)(0);
     let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     call(&mut client, &["SCRIPT", "LOAD", script]);
-    nodes.freeze(3);
-    let replies = together(20, &|_| through(&nodes)(0), |n, client| {
+    cluster.pause(3);
+    let replies = together(20, &|_| through(&cluster)(0), |n, client| {
         let reply = call(client, &["EVAL", script, "2", &format!("first{n}"), &format!("second{n}")]);
         call(client, &["SET", &format!("{{result}}{n}"), &reply.text]);
         i64::from(reply.text.starts_with('-'))
     });
-    nodes.kill(3);
-    nodes.voted_out(3).await;
+    cluster.kill(3);
+    cluster.voted_out(3);
     eprintln!("{replies} of 20 scripts have failed");
-    let mut client = through(&nodes)(0);
+    let mut client = through(&cluster)(0);
     for n in 0..20 {
         let reply = last(&mut client, &format!("GET {{result}}{n}")).text;
         let written = number(&last(&mut client, &format!("EXISTS first{n} second{n}")));
@@ -269,28 +248,25 @@ async fn a_script_that_is_not_executed_has_written_nothing() {
 
 const MANY_KEYS: &str = "for i = 1, 2000 do redis.call('SET', 'many' .. i, i) end return 1";
 
-#[tokio::test]
-async fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {
-    let nodes = Nodes::new(3).patient().started().await;
-    let mut client = through(&nodes)(0);
+#[test]
+fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {
+    let cluster = Cluster::new(3).started();
+    let mut client = through(&cluster)(0);
     assert_eq!(number(&call(&mut client, &["EVAL", MANY_KEYS, "0"])), 1);
     assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
     let sha = mizuya_script::sha(MANY_KEYS.as_bytes());
-    nodes
-        .until(1, "the problem", |status| {
-            status.problems.iter().any(|p| p.code == "NotIsolated" && p.message.contains(&sha))
-        })
-        .await;
-    assert_eq!(metric(&nodes, r#"mizuya_cross_slot_total{kind="script",result="too_large"}"#).await, 1);
+    cluster.until(1, "the problem", |status| {
+        status.problems.iter().any(|p| p.code == "NotIsolated" && p.message.contains(&sha))
+    });
+    assert_eq!(cluster.total(r#"mizuya_cross_slot_total{kind="script",result="too_large"}"#), 1);
     assert!(last(&mut client, "WATCH a; MULTI; SET a 1; FLUSHDB; EXEC").text.starts_with("-CROSSSLOT not executed"));
     assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
 }
 
-#[tokio::test]
-async fn strict_isolation_covers_a_plain_multi_and_refuses_what_is_too_large() {
-    let nodes =
-        Nodes::new(3).with(|settings| Settings { isolation: Isolation::Strict, ..settings }).patient().started().await;
-    let connect = through(&nodes);
+#[test]
+fn strict_isolation_covers_a_plain_multi_and_refuses_what_is_too_large() {
+    let cluster = Cluster::new(3).with(|settings| Settings { isolation: Isolation::Strict, ..settings }).started();
+    let connect = through(&cluster);
     together(4, &connect, |_, client| {
         for _ in 0..200 {
             let counts = last(client, "MULTI; INCR a; INCR b; INCR c; EXEC").items;
@@ -302,11 +278,11 @@ async fn strict_isolation_covers_a_plain_multi_and_refuses_what_is_too_large() {
     assert_eq!(number(&last(&mut connect(0), "DBSIZE")), 3);
 }
 
-#[tokio::test]
-async fn slow_scripts_hold_up_no_others_and_can_be_killed_through_any_node() {
+#[test]
+fn slow_scripts_hold_up_no_others_and_can_be_killed_through_any_node() {
     const SLOW: usize = 6;
-    let nodes = Nodes::new(3).patient().started().await;
-    let connect = through(&nodes);
+    let cluster = Cluster::new(3).started();
+    let connect = through(&cluster);
     let ended = AtomicUsize::new(0);
     let killed = together(SLOW + 1, &|n| connect(usize::from(n == SLOW)), |n, client| {
         if n < SLOW {
@@ -327,11 +303,23 @@ async fn slow_scripts_hold_up_no_others_and_can_be_killed_through_any_node() {
 }
 
 /// Each call adds a new member to the sorted set only if `TIME` returns a new value.
-#[tokio::test]
-async fn a_sliding_window_limiter_admits_exactly_its_limit() {
-    let nodes = Nodes::new(3).patient().started().await;
+#[test]
+fn a_sliding_window_limiter_admits_exactly_its_limit() {
+    let cluster = Cluster::new(3).started();
     let script = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] \
         if redis.call('ZCARD', KEYS[1]) >= 100 then return 0 end redis.call('ZADD', KEYS[1], now, now) return 1";
     let calls = vec![["EVAL", script, "1", "window"].map(str::to_owned).to_vec(); 250];
-    assert_eq!(together(4, &through(&nodes), |_, client| client.ask(&calls).iter().map(number).sum()), 100);
+    assert_eq!(together(4, &through(&cluster), |_, client| client.pipeline(&calls).iter().map(number).sum()), 100);
+}
+
+mod with_redis_8 {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn a_conditional_msetex_has_one_winner() {
+        on_redis_and_on_a_full_cache(&Redis::version_8(), |connect| {
+            race(connect, |round, n| format!("MSETEX 2 mine{round}:{n} 1 ours{round} 1 NX EX 100"), ":1");
+        });
+    }
 }

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_wire::settings::{ClientLimits, Mode, Settings};
+use mizuya_testkit::{Client, Cluster, Redis, parse};
+use mizuya_wire::settings::{ClientLimits, Settings};
 
 use crate::{
-    differential::{Connection, compare, parse},
-    reference,
-    same_as_redis::connect,
-    support::{client_port::Port, nodes::Nodes},
+    differential::compare,
+    embedded::{Embedded, single},
 };
 
 /// `a` and `b` are in different partitions, unless they get a common hash tag.
@@ -29,12 +28,12 @@ PFADD a 1; PFMERGE b a
 MULTI; SET a 1; RPUSH b 1; EXEC; EVAL "redis.call('INCR', KEYS[1]) redis.call('DEL', KEYS[2])" 2 a b
 "#;
 
-fn ask(connection: &mut Connection, lines: &str) -> String {
-    format!("{:?}", connection.ask(&parse(lines)).pop().unwrap())
+fn ask(connection: &mut Client, lines: &str) -> String {
+    format!("{:?}", connection.pipeline(&parse(lines)).pop().unwrap())
 }
 
 /// Reads pattern messages until the payload `last` has arrived `keys` times. Returns the payloads of each channel.
-fn events_until(subscriber: &mut Connection, last: &str, keys: usize) -> BTreeMap<String, Vec<String>> {
+fn events_until(subscriber: &mut Client, last: &str, keys: usize) -> BTreeMap<String, Vec<String>> {
     let mut events = BTreeMap::<_, Vec<_>>::new();
     let mut finished = 0;
     while finished < keys {
@@ -46,70 +45,31 @@ fn events_until(subscriber: &mut Connection, last: &str, keys: usize) -> BTreeMa
     events
 }
 
-#[tokio::test]
-async fn commands_publish_the_same_keyspace_events_as_in_redis() {
-    let Some(redis) = reference::redis_8("commands_publish_the_same_keyspace_events_as_in_redis") else { return };
-    let nodes = Nodes::new(3).patient().started().await;
-    let mut ours = connect(&nodes, 1);
-    let mut theirs = redis.connect();
-    let setup = "CONFIG SET notify-keyspace-events KA\nCONFIG GET notify-keyspace-events\nCONFIG SET notify-keyspace-events KAn";
-    compare(&parse(setup), &mut ours, &mut theirs).unwrap();
-    let mut subscribers = [connect(&nodes, 2), redis.connect()];
-    for subscriber in &mut subscribers {
-        ask(subscriber, "PSUBSCRIBE __keyspace@*");
-    }
-    let mut different = Vec::new();
-    for (number, line) in COMMANDS.trim().lines().enumerate() {
-        for tag in ["", "{tag}"] {
-            // `move_to` marks the end, because no line of `COMMANDS` causes that event.
-            let lines = format!(
-                "{line}; DEL a b; ZADD a 0 x; ZADD b 0 x; SELECT 2; SET a 1; SET b 1; MOVE a 3; MOVE b 3; SELECT 0"
-            );
-            let mut commands = parse(&lines.replace("; ", "\n"));
-            for word in commands.iter_mut().flatten().filter(|word| *word == "a" || *word == "b") {
-                *word = format!("{tag}{word}{number}");
-            }
-            compare(&commands, &mut ours, &mut theirs).unwrap();
-            let moves = commands.iter().filter(|words| words[0] == "MOVE").count();
-            let [ours, theirs] = subscribers.each_mut().map(|subscriber| {
-                let mut events = events_until(subscriber, "move_to", moves);
-                events.retain(|channel, _| channel.ends_with(&number.to_string()) && !channel.contains("@2"));
-                events
-            });
-            different.extend((ours != theirs).then(|| format!("{line}\n  ours:   {ours:?}\n  theirs: {theirs:?}")));
-        }
-    }
-    assert!(different.is_empty(), "{}", different.join("\n"));
-}
-
-#[tokio::test]
-async fn config_set_holds_for_the_whole_cache_and_for_a_node_that_restarts() {
-    let mut nodes = Nodes::new(3).patient().started().await;
-    assert_eq!(ask(&mut connect(&nodes, 1), "CONFIG SET notify-keyspace-events Egx"), "+OK");
-    assert!(ask(&mut connect(&nodes, 3), "CONFIG GET notify-keyspace-events").ends_with("gxE"));
-    nodes.terminate(1);
-    nodes.restarted_by_itself(1).await;
-    nodes.whole(1, 3).await;
-    let mut subscriber = connect(&nodes, 1);
+#[test]
+fn config_set_holds_for_the_whole_cache_and_for_a_node_that_restarts() {
+    let mut cluster = Cluster::new(3).started();
+    assert_eq!(ask(&mut cluster.client(1), "CONFIG SET notify-keyspace-events Egx"), "+OK");
+    assert!(ask(&mut cluster.client(3), "CONFIG GET notify-keyspace-events").ends_with("gxE"));
+    cluster.restart(1);
+    let mut subscriber = cluster.client(1);
     ask(&mut subscriber, "SUBSCRIBE __keyevent@0__:expired");
     let keys: Vec<_> = (0..100).map(|number| format!("session:{number:02}")).collect();
     let writes: Vec<_> = keys.iter().map(|key| format!("SET {key} 1 PX 1")).collect();
-    ask(&mut connect(&nodes, 2), &writes.join("\n"));
+    ask(&mut cluster.client(2), &writes.join("\n"));
     let mut expired: Vec<_> = keys.iter().map(|_| subscriber.receive().items[2].string().to_owned()).collect();
     expired.sort();
     assert_eq!(expired, keys);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_settings_switch_on_events_for_evictions_and_config_set_cannot_switch_them_off() {
+#[test]
+fn the_settings_switch_on_events_for_evictions_and_config_set_cannot_switch_them_off() {
     let clients = ClientLimits { keyspace_events: "Ke".to_owned(), ..ClientLimits::default() };
-    let port =
-        Port::with(Settings { mode: Mode::Single, max_memory: Some(8 << 20), clients, ..Settings::default() }).await;
-    let mut client = Connection::open(port.address);
+    let node = Embedded::with(Settings { max_memory: Some(8 << 20), clients, ..single() });
+    let mut client = node.client();
     assert!(ask(&mut client, "CONFIG SET notify-keyspace-events Egx").contains("spec.keyspaceEvents"));
     assert!(ask(&mut client, "CONFIG SET notify-keyspace-events Kem").contains("supported"));
     assert!(ask(&mut client, "CONFIG SET maxmemory 1").contains("CacheCluster"));
-    let mut subscriber = Connection::open(port.address);
+    let mut subscriber = node.client();
     ask(&mut subscriber, "PSUBSCRIBE __keyspace@0__:*");
     let value = "x".repeat(20_000);
     for number in 0..1000 {
@@ -120,27 +80,66 @@ async fn the_settings_switch_on_events_for_evictions_and_config_set_cannot_switc
     }
 }
 
-/// The node has only the test's thread, so nothing is delivered until the `MSET` has made all its events.
-#[tokio::test]
-async fn a_write_with_more_events_than_a_queue_holds_closes_only_subscribers_of_keyspace_events() {
-    let port = Port::with(Settings { mode: Mode::Single, max_memory: Some(256 << 20), ..Settings::default() }).await;
+/// The node has only one thread, so nothing is delivered until the `MSET` has made all its events.
+#[test]
+fn a_write_with_more_events_than_a_queue_holds_closes_only_subscribers_of_keyspace_events() {
+    let node = Embedded::on_one_thread(Settings { max_memory: Some(256 << 20), ..single() });
     let key = |number: u32| format!("{{tag}}{number:08000}");
-    let mut tracker = port.client().await;
-    tracker.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), (&format!("GET {}", key(499)), "_")]).await;
-    let mut unrelated = port.client().await;
-    unrelated.ask("PSUBSCRIBE news*").await;
-    let mut of_keyspace = port.client().await;
-    of_keyspace.ask("SUBSCRIBE __keyevent@0__:set").await;
+    let mut tracker = node.client();
+    tracker.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), (&format!("GET {}", key(499)), "_")]);
+    let mut unrelated = node.client();
+    unrelated.ask("PSUBSCRIBE news*");
+    let mut of_keyspace = node.client();
+    of_keyspace.ask("SUBSCRIBE __keyevent@0__:set");
     let pairs: Vec<_> = (0..500).map(|number| format!("{} 1", key(number))).collect();
-    let mut writer = port.client().await;
-    writer
-        .expect(&[("CONFIG SET notify-keyspace-events E$", "+OK"), (&format!("MSET {}", pairs.join(" ")), "+OK")])
-        .await;
+    let mut writer = node.client();
+    writer.expect(&[("CONFIG SET notify-keyspace-events E$", "+OK"), (&format!("MSET {}", pairs.join(" ")), "+OK")]);
 
     let invalidation = format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$8005\r\n{}\r\n", key(499));
-    assert!(tracker.take(invalidation.len()).await == invalidation.as_bytes());
-    of_keyspace.rest().await;
-    let info = writer.ask_text("INFO stats").await;
+    assert!(tracker.take(invalidation.len()) == invalidation.as_bytes());
+    of_keyspace.rest();
+    let info = writer.ask_text("INFO stats");
     assert!(info.contains("limit_disconnections:0") && info.contains("mizuya_event_gaps:0"), "{info}");
-    assert_eq!(unrelated.ask_text("PING").await, "*2 $4 pong $0");
+    assert_eq!(unrelated.ask_text("PING"), "*2 $4 pong $0");
+}
+
+mod with_redis_8 {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn commands_publish_the_same_keyspace_events_as_in_redis() {
+        let redis = Redis::version_8();
+        let cluster = Cluster::new(3).started();
+        let mut ours = cluster.client(1);
+        let mut theirs = redis.client();
+        let setup = "CONFIG SET notify-keyspace-events KA\nCONFIG GET notify-keyspace-events\nCONFIG SET notify-keyspace-events KAn";
+        compare(&parse(setup), &mut ours, &mut theirs).unwrap();
+        let mut subscribers = [cluster.client(2), redis.client()];
+        for subscriber in &mut subscribers {
+            ask(subscriber, "PSUBSCRIBE __keyspace@*");
+        }
+        let mut different = Vec::new();
+        for (number, line) in COMMANDS.trim().lines().enumerate() {
+            for tag in ["", "{tag}"] {
+                // `move_to` marks the end, because no line of `COMMANDS` causes that event.
+                let lines = format!(
+                    "{line}; DEL a b; ZADD a 0 x; ZADD b 0 x; SELECT 2; SET a 1; SET b 1; MOVE a 3; MOVE b 3; SELECT 0"
+                );
+                let mut commands = parse(&lines.replace("; ", "\n"));
+                for word in commands.iter_mut().flatten().filter(|word| *word == "a" || *word == "b") {
+                    *word = format!("{tag}{word}{number}");
+                }
+                compare(&commands, &mut ours, &mut theirs).unwrap();
+                let moves = commands.iter().filter(|words| words[0] == "MOVE").count();
+                let [ours, theirs] = subscribers.each_mut().map(|subscriber| {
+                    let mut events = events_until(subscriber, "move_to", moves);
+                    events.retain(|channel, _| channel.ends_with(&number.to_string()) && !channel.contains("@2"));
+                    events
+                });
+                different.extend((ours != theirs).then(|| format!("{line}\n  ours:   {ours:?}\n  theirs: {theirs:?}")));
+            }
+        }
+        assert!(different.is_empty(), "{}", different.join("\n"));
+    }
 }

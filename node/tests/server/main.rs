@@ -1,7 +1,7 @@
 //! Tests of whole nodes on real sockets, in this process or in processes of their own.
 //!
-//! They are one program, so they compile and link once, and run in parallel. Each test gets its own loopback addresses
-//! from [`support::Place`]. A test that measures the whole process needs its own program, beside this folder.
+//! They are one program, so they compile and link once. A test that measures the whole process needs its own program,
+//! beside this folder.
 
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
@@ -14,6 +14,7 @@ mod connection_balance;
 mod cpu_limit;
 #[path = "../../fuzz/targets/differential/mod.rs"]
 mod differential;
+mod embedded;
 mod fan_out;
 mod full_cache;
 mod hostile_commands;
@@ -29,13 +30,10 @@ mod ordinary_clients;
 mod pubsub;
 mod recovery;
 mod redis_compatibility;
-mod reference;
 mod restart_from_volume;
 mod same_as_redis;
 mod standalone_program;
 mod status_page;
-#[path = "../support/mod.rs"]
-mod support;
 mod transactions;
 mod unreachable_peers;
 #[cfg(target_os = "linux")]

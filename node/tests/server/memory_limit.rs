@@ -1,39 +1,22 @@
 //! Nodes in real cgroups: the kernel kills a node that exceeds its memory limit.
 
-use std::{
-    ops::Range,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, thread};
 
-use mizuya_wire::settings::{Environment, KeyRule, MapSettings, Mode, Settings};
-
-use crate::support::{
-    Place,
-    cgroup::Cgroup,
-    client::{Answer, Client},
-    process::{Process, settings_file},
-};
+use mizuya_testkit::{Answer, Client, Network, Process, TIMEOUT, root::Cgroup, wait_until, wait_within};
+use mizuya_wire::settings::{KeyRule, MapSettings, Settings};
 
 const MIB: u64 = 1 << 20;
-const TIMEOUT: Duration = Duration::from_mins(2);
 const PIPELINE_BYTES: usize = 256 << 10;
 const PAGE_BYTES: usize = 20_000;
 
 /// Returns the settings of a single node that derives `max_memory` from its cgroup.
-fn single(place: &Place) -> Settings {
-    Settings {
-        mode: Mode::Single,
-        peers: Vec::new(),
-        max_memory: None,
-        environment: Environment::Wan,
-        ..place.settings(1, 1)
-    }
+fn single(network: &Network) -> Settings {
+    Settings { max_memory: None, ..network.single() }
 }
 
-async fn connect(place: &Place) -> Client {
-    place.until_within(TIMEOUT, 1, "ready", |status| status.ready && status.partitions_unavailable == 0).await;
-    Client::open(place.address(1, 3320))
+fn connect(network: &Network) -> Client {
+    network.until_settled([1]);
+    network.client(1)
 }
 
 /// Writes `command prefix:number arguments… value` for each number, in pipelines.
@@ -66,142 +49,137 @@ fn memory_info(client: &mut Client, name: &str) -> u64 {
 }
 
 fn until_memory_info(client: &mut Client, name: &str, wanted: impl Fn(u64) -> bool) {
-    let began = Instant::now();
-    loop {
-        let value = memory_info(client, name);
-        if wanted(value) {
-            return;
-        }
-        assert!(began.elapsed() < TIMEOUT, "{name} stays at {value}");
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(&format!("{name} is as expected"), || memory_info(client, name), |value| wanted(*value));
 }
 
-fn accepts_value(place: &Place, bytes: u64) -> bool {
-    let mut client = Client::open(place.address(1, 3320));
+fn accepts_value(network: &Network, bytes: u64) -> bool {
+    let mut client = network.client(1);
     client.call(&[b"SETRANGE", b"long", bytes.to_string().as_bytes(), b"v"]) == Answer::Line(&format!(":{}", bytes + 1))
 }
 
-#[tokio::test]
-async fn a_node_follows_the_limit_of_its_cgroup_down_and_up() {
-    for max_memory in [None, Some(180 * MIB)] {
-        let Some(cgroup) = Cgroup::with_memory_limit(256) else { return };
-        let place = Place::new();
-        let _process = Process::start_in_cgroup(&Settings { max_memory, ..single(&place) }, &cgroup);
-        let mut client = connect(&place).await;
-        let initial = memory_info(&mut client, "maxmemory");
-        assert_eq!(initial, max_memory.unwrap_or(160 * MIB));
-
-        cgroup.set_limit(128);
-        until_memory_info(&mut client, "maxmemory", |bytes| bytes < 80 * MIB);
-        write(&mut client, &["SET", "page"], 0..8000, PAGE_BYTES);
-        assert!(!accepts_value(&place, 12 * MIB), "the longest value is derived from the limit");
-
-        cgroup.set_limit(256);
-        // The budget also depends on the process's memory besides its entries.
-        until_memory_info(&mut client, "mizuya_memory_budget", |bytes| bytes > initial / 10 * 9);
-        write(&mut client, &["SET", "page"], 8000..14_000, PAGE_BYTES);
-        assert!(memory_info(&mut client, "used_memory") > 128 * MIB);
-        assert!(accepts_value(&place, 12 * MIB));
-    }
-}
-
-#[tokio::test]
-async fn a_running_node_follows_max_memory_in_its_settings_file() {
-    let place = Place::new();
-    let settings = |max_memory| Settings { max_memory: Some(max_memory), ..single(&place) };
-    let _process = Process::start(&settings(32 * MIB));
-    let mut client = connect(&place).await;
+#[test]
+fn a_running_node_follows_max_memory_in_its_settings_file() {
+    let network = Network::default();
+    let settings = |max_memory| Settings { max_memory: Some(max_memory), ..single(&network) };
+    let process = Process::start(&settings(32 * MIB));
+    let mut client = connect(&network);
     write(&mut client, &["SET", "page"], 0..2000, PAGE_BYTES);
-    settings_file(&settings(8 * MIB));
+    process.configure(&settings(8 * MIB));
     until_memory_info(&mut client, "used_memory", |bytes| bytes <= 8 * MIB);
     assert_eq!(memory_info(&mut client, "maxmemory"), 8 * MIB);
-    settings_file(&Settings { max_memory: None, memory_limit: Some(192 * MIB), ..single(&place) });
+    process.configure(&Settings { max_memory: None, memory_limit: Some(192 * MIB), ..single(&network) });
     until_memory_info(&mut client, "maxmemory", |bytes| bytes == 96 * MIB);
 }
 
-#[tokio::test]
-async fn a_node_that_restarts_with_half_the_memory_loads_what_fits_and_all_protected_entries() {
-    const SESSIONS: usize = 20_000;
-    let Some(cgroup) = Cgroup::with_memory_limit(192) else { return };
-    let place = Place::new();
-    // Not on a tmpfs, whose files would count for the cgroup.
-    let volume = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let rule = KeyRule { prefix: "session:".to_owned(), evict_last: true, ..KeyRule::default() };
-    let settings = Settings {
-        data_dir: Some(volume.path().to_string_lossy().into_owned()),
-        maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }],
-        ..single(&place)
-    };
-    let process = Process::start_in_cgroup(&settings, &cgroup);
-    let mut client = connect(&place).await;
-    write(&mut client, &["SET", "session"], 0..SESSIONS, 200);
-    write(&mut client, &["SET", "page"], 0..4500, PAGE_BYTES);
-    assert!(memory_info(&mut client, "used_memory") > 90 * MIB);
-    process.stop().await;
+mod as_root {
+    use super::*;
 
-    cgroup.set_limit(96);
-    let _process = Process::start_in_cgroup(&settings, &cgroup);
-    let mut client = connect(&place).await;
-    let loaded = memory_info(&mut client, "used_memory");
-    assert!((31 * MIB..=32 * MIB).contains(&loaded), "{loaded}");
-    let keys: Vec<String> = (0..SESSIONS).map(|number| format!("session:{number}")).collect();
-    for keys in keys.chunks(1000) {
-        let args: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(keys.iter().map(String::as_bytes)).collect();
-        assert_eq!(client.call(&args), Answer::Line(":1000"));
-    }
-}
+    #[test]
+    #[ignore = "needs root"]
+    fn a_node_follows_the_limit_of_its_cgroup_down_and_up() {
+        for max_memory in [None, Some(180 * MIB)] {
+            let cgroup = Cgroup::with_memory_limit(256);
+            let network = Network::default();
+            let _process = cgroup.start(&Settings { max_memory, ..single(&network) });
+            let mut client = connect(&network);
+            let initial = memory_info(&mut client, "maxmemory");
+            assert_eq!(initial, max_memory.unwrap_or(160 * MIB));
 
-#[tokio::test]
-async fn a_node_with_two_cpus_has_two_threads_and_keeps_its_limit_while_value_sizes_change() {
-    let Some(cgroup) = Cgroup::with_memory_limit(256) else { return };
-    let place = Place::new();
-    let process = Process::start_in_cgroup(&single(&place), &cgroup);
-    let mut clients = [connect(&place).await, connect(&place).await];
-    let has_two_cores = thread::available_parallelism().unwrap().get() >= 2;
-    assert_eq!(process.connection_threads(), if has_two_cores { 2 } else { 0 });
-    for value_bytes in [2000, 200_000, PAGE_BYTES] {
-        thread::scope(|scope| {
-            for (number, client) in clients.iter_mut().enumerate() {
-                let prefix = format!("{number}:{value_bytes}");
-                scope.spawn(move || write(client, &["SET", &prefix], 0..(100 << 20) / value_bytes, value_bytes));
-            }
-        });
-    }
-}
+            cgroup.set_limit(128);
+            until_memory_info(&mut client, "maxmemory", |bytes| bytes < 80 * MIB);
+            write(&mut client, &["SET", "page"], 0..8000, PAGE_BYTES);
+            assert!(!accepts_value(&network, 12 * MIB), "the longest value is derived from the limit");
 
-#[tokio::test]
-async fn entries_regain_their_memory_after_value_sizes_have_changed() {
-    const LIMIT_MIB: u64 = 256;
-    let Some(cgroup) = Cgroup::with_memory_limit(LIMIT_MIB) else { return };
-    let place = Place::new();
-    // Interleaved protected entries keep every allocator page of their size class in use, as popular entries do.
-    let rule = KeyRule { prefix: "kept:".to_owned(), evict_last: true, ..KeyRule::default() };
-    let settings =
-        Settings { maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }], ..single(&place) };
-    let _process = Process::start_in_cgroup(&settings, &cgroup);
-    let mut client = connect(&place).await;
-    for start in (0..300_000).step_by(200) {
-        write(&mut client, &["SET", "kept:string"], start..start + 10, 200);
-        write(&mut client, &["SET", "string"], start + 10..start + 200, 200);
-    }
-    for start in (0..80_000).step_by(40) {
-        write(&mut client, &["HSET", "kept:hash", "field"], start..start + 2, 900);
-        write(&mut client, &["HSET", "hash", "field"], start + 2..start + 40, 900);
-    }
-    let mut written = 10_000;
-    write(&mut client, &["SET", "page"], 0..written, PAGE_BYTES);
-    let began = Instant::now();
-    loop {
-        let percent = memory_info(&mut client, "used_memory") * 100 / (LIMIT_MIB * MIB);
-        if percent >= 55 {
-            break;
+            cgroup.set_limit(256);
+            // The budget also depends on the process's memory besides its entries.
+            until_memory_info(&mut client, "mizuya_memory_budget", |bytes| bytes > initial / 10 * 9);
+            write(&mut client, &["SET", "page"], 8000..14_000, PAGE_BYTES);
+            assert!(memory_info(&mut client, "used_memory") > 128 * MIB);
+            assert!(accepts_value(&network, 12 * MIB));
         }
-        assert!(began.elapsed() < TIMEOUT, "entries take {percent} % of the limit");
-        write(&mut client, &["SET", "page"], written..written + 100, PAGE_BYTES);
-        written += 100;
-        thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(client.call(&[b"GET", b"kept:string:0"]), Answer::Value(&[b'v'; 200]));
-    assert_eq!(client.call(&[b"HGET", b"kept:hash:0", b"field"]), Answer::Value(&[b'v'; 900]));
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_node_that_restarts_with_half_the_memory_loads_what_fits_and_all_protected_entries() {
+        const SESSIONS: usize = 20_000;
+        let cgroup = Cgroup::with_memory_limit(192);
+        let network = Network::default();
+        // Not on a tmpfs, whose files would count for the cgroup.
+        let volume = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let rule = KeyRule { prefix: "session:".to_owned(), evict_last: true, ..KeyRule::default() };
+        let settings = Settings {
+            data_dir: Some(volume.path().to_string_lossy().into_owned()),
+            maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }],
+            ..single(&network)
+        };
+        let mut process = cgroup.start(&settings);
+        let mut client = connect(&network);
+        write(&mut client, &["SET", "session"], 0..SESSIONS, 200);
+        write(&mut client, &["SET", "page"], 0..4500, PAGE_BYTES);
+        assert!(memory_info(&mut client, "used_memory") > 90 * MIB);
+        process.stop();
+
+        cgroup.set_limit(96);
+        let _process = cgroup.start(&settings);
+        let mut client = connect(&network);
+        let loaded = memory_info(&mut client, "used_memory");
+        assert!((31 * MIB..=32 * MIB).contains(&loaded), "{loaded}");
+        let keys: Vec<String> = (0..SESSIONS).map(|number| format!("session:{number}")).collect();
+        for keys in keys.chunks(1000) {
+            let args: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(keys.iter().map(String::as_bytes)).collect();
+            assert_eq!(client.call(&args), Answer::Line(":1000"));
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_node_with_two_cpus_has_two_threads_and_keeps_its_limit_while_value_sizes_change() {
+        let cgroup = Cgroup::with_memory_limit(256);
+        let network = Network::default();
+        let process = cgroup.start(&single(&network));
+        let mut clients = [connect(&network), connect(&network)];
+        let has_two_cores = thread::available_parallelism().unwrap().get() >= 2;
+        assert_eq!(process.connection_threads(), if has_two_cores { 2 } else { 0 });
+        for value_bytes in [2000, 200_000, PAGE_BYTES] {
+            thread::scope(|scope| {
+                for (number, client) in clients.iter_mut().enumerate() {
+                    let prefix = format!("{number}:{value_bytes}");
+                    scope.spawn(move || write(client, &["SET", &prefix], 0..(100 << 20) / value_bytes, value_bytes));
+                }
+            });
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn entries_regain_their_memory_after_value_sizes_have_changed() {
+        const LIMIT_MIB: u64 = 256;
+        let cgroup = Cgroup::with_memory_limit(LIMIT_MIB);
+        let network = Network::default();
+        // Interleaved protected entries keep every allocator page of their size class in use, as popular entries do.
+        let rule = KeyRule { prefix: "kept:".to_owned(), evict_last: true, ..KeyRule::default() };
+        let settings =
+            Settings { maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }], ..single(&network) };
+        let _process = cgroup.start(&settings);
+        let mut client = connect(&network);
+        for start in (0..300_000).step_by(200) {
+            write(&mut client, &["SET", "kept:string"], start..start + 10, 200);
+            write(&mut client, &["SET", "string"], start + 10..start + 200, 200);
+        }
+        for start in (0..80_000).step_by(40) {
+            write(&mut client, &["HSET", "kept:hash", "field"], start..start + 2, 900);
+            write(&mut client, &["HSET", "hash", "field"], start + 2..start + 40, 900);
+        }
+        let mut written = 10_000;
+        write(&mut client, &["SET", "page"], 0..written, PAGE_BYTES);
+        let write_more = || {
+            write(&mut client, &["SET", "page"], written..written + 100, PAGE_BYTES);
+            written += 100;
+            memory_info(&mut client, "used_memory") * 100 / (LIMIT_MIB * MIB)
+        };
+        wait_within(2 * TIMEOUT, "entries take 55 % of the limit", write_more, |percent| *percent >= 55);
+        assert_eq!(client.call(&[b"GET", b"kept:string:0"]), Answer::Value(&[b'v'; 200]));
+        assert_eq!(client.call(&[b"HGET", b"kept:hash:0", b"field"]), Answer::Value(&[b'v'; 900]));
+    }
 }

@@ -2,34 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::{Place, client_port::Port, http};
+use mizuya_testkit::{Cluster, Network};
 
 /// The samples of a node by their name with labels.
-async fn scrape(place: &Place, member: u8) -> BTreeMap<String, f64> {
-    let (_, text) = http(place.address(member, 8080), "/metrics").await;
+fn scrape(network: &Network, member: u8) -> BTreeMap<String, f64> {
+    let (_, text) = network.http(member, "/metrics");
     let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
     samples.map(|(name, value)| (name.to_owned(), value.parse().unwrap())).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn commands_errors_and_latencies_are_counted_where_the_client_is_connected() {
+#[test]
+fn commands_errors_and_latencies_are_counted_where_the_client_is_connected() {
     const KEYS: u32 = 1600;
-    let place = Place::new();
-    let members = place.cluster_with(3, |settings| settings).await;
-    let port = Port::of(members[0].server()).await;
-    let mut client = port.client().await;
+    let cluster = Cluster::new(3).started();
+    let mut client = cluster.client(1);
     for key in 0..KEYS {
-        client.ask(&format!("SET key-{key} text")).await;
-        client.ask(&format!("GET key-{key}")).await;
+        client.ask(&format!("SET key-{key} text"));
+        client.ask(&format!("GET key-{key}"));
     }
     for key in 0..30 {
-        assert!(client.ask(&format!("LPUSH key-{key} item")).await.starts_with(b"-WRONGTYPE"));
+        assert!(client.ask(&format!("LPUSH key-{key} item")).starts_with("-WRONGTYPE"));
     }
-    let mut named_by_a_script = port.client().await;
-    named_by_a_script.ask("EVAL return{err=KEYS[1]} 1 SECRETKEY").await;
-    client.ask("NOSUCHCOMMAND").await;
+    let mut named_by_a_script = cluster.client(1);
+    named_by_a_script.ask("EVAL return{err=KEYS[1]} 1 SECRETKEY");
+    client.ask("NOSUCHCOMMAND");
 
-    let metrics = scrape(&place, 1).await;
+    let metrics = scrape(&cluster, 1);
     let count = |name: &str| metrics.get(name).map(|value| *value as u32);
     assert_eq!(count(r#"mizuya_client_commands_total{command="get"}"#), Some(KEYS));
     assert_eq!(count(r#"mizuya_client_commands_total{command="lpush"}"#), Some(30));
@@ -46,6 +44,6 @@ async fn commands_errors_and_latencies_are_counted_where_the_client_is_connected
         let both = [timed("local").unwrap(), timed("forwarded").unwrap()];
         assert!((KEYS / 2..KEYS * 2).contains(&both.iter().sum()) && both[1] > 0, "{group}: {both:?}");
     }
-    let elsewhere = scrape(&place, 2).await;
+    let elsewhere = scrape(&cluster, 2);
     assert!(!elsewhere.contains_key(r#"mizuya_client_commands_total{command="get"}"#));
 }

@@ -6,19 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    differential::parse,
-    same_as_redis::connect,
-    support::{LIMIT, nodes::Nodes},
-};
+use mizuya_testkit::{Cluster, TIMEOUT, parse};
 
-#[tokio::test]
-async fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
-    let nodes = Nodes::new(3).patient().started().await;
-    let mut monitor = connect(&nodes, 1);
-    assert_eq!(monitor.ask(&parse("MONITOR"))[0].text, "+OK");
+#[test]
+fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
+    let cluster = Cluster::new(3).started();
+    let mut monitor = cluster.client(1);
+    assert_eq!(monitor.pipeline(&parse("MONITOR"))[0].text, "+OK");
     for member in 1..=3 {
-        connect(&nodes, member).ask(&parse("SELECT 2\nSET key secret\nAUTH user secret"));
+        cluster.client(member).pipeline(&parse("SELECT 2\nSET key secret\nAUTH user secret"));
         let lines = std::iter::repeat_with(|| monitor.receive().text.replace("\\\"", "'"));
         // Nodes check each other's client port with `PING`.
         let lines: Vec<_> = lines.filter(|line| !line.ends_with("'ping'")).take(3).collect();
@@ -27,14 +23,14 @@ async fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
     }
 
     let is_monitored = AtomicBool::new(true);
-    let mut client = connect(&nodes, 2);
+    let mut client = cluster.client(2);
     let load = parse(&"PING\n".repeat(1000));
     let mut shown = 0;
     let end = thread::scope(|scope| {
         scope.spawn(|| {
             let began = Instant::now();
-            while is_monitored.load(Ordering::Relaxed) && began.elapsed() < 3 * LIMIT {
-                client.ask(&load);
+            while is_monitored.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
+                client.pipeline(&load);
                 thread::sleep(Duration::from_millis(20));
             }
         });
@@ -45,5 +41,5 @@ async fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
         end.unwrap()
     });
     assert!(end.starts_with("-OVERLOADED") && shown >= 1000, "{end} after {shown} lines");
-    assert!(monitor.has_ended());
+    assert_eq!(monitor.rest(), b"");
 }

@@ -2,45 +2,36 @@
 
 use std::{
     collections::BTreeSet,
+    io::Write,
+    net::SocketAddr,
+    thread,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use futures::future::join_all;
-use mizuya_store::resp::Reply;
-use mizuya_wire::settings::{Mode, Settings};
+use bytes::{Bytes, BytesMut};
+use mizuya_store::resp::{Protocol, Reply};
+use mizuya_testkit::{Client, Cluster, Network, Process, frame, node_after};
+use mizuya_wire::settings::Settings;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    time::{sleep, timeout},
-};
 
-use crate::support::{
-    LIMIT, Place,
-    client_port::{Port, frame, resp2},
-    http,
-    process::Process,
-};
+use crate::embedded::{Embedded, single};
 
 const LONG_VALUE: usize = 50_000;
 
 /// JavaScript has only floating-point numbers.
-#[tokio::test]
-async fn a_scan_whose_client_counts_in_floating_point_finds_every_key() {
-    let port = Port::single().await;
-    let mut client = port.client().await;
+#[test]
+fn a_scan_whose_client_counts_in_floating_point_finds_every_key() {
+    let node = Embedded::single();
+    let mut client = node.client();
     for key in 0..5000 {
-        client.ask(&format!("SET {key} x")).await;
+        client.ask(&format!("SET {key} x"));
     }
     let mut keys = BTreeSet::new();
     let mut cursor = 0_f64;
     loop {
-        let reply = client.ask(&format!("SCAN {cursor} COUNT 10")).await;
-        let Ok(Reply::Array(mut items)) = Reply::from_resp3(&Bytes::from(reply)) else { panic!("a page") };
-        let (Some(Reply::Array(page)), Some(Reply::Bulk(next))) = (items.pop(), items.pop()) else { panic!("a page") };
-        keys.extend(page.into_iter().map(|key| if let Reply::Bulk(key) = key { key } else { panic!("a key") }));
-        cursor = std::str::from_utf8(&next).unwrap().parse().unwrap();
+        let mut page = client.ask_strings(&format!("SCAN {cursor} COUNT 10"));
+        cursor = page.remove(0).parse().unwrap();
+        keys.extend(page);
         if cursor == 0.0 {
             break;
         }
@@ -49,154 +40,144 @@ async fn a_scan_whose_client_counts_in_floating_point_finds_every_key() {
 }
 
 /// The replies to one read are written together, but a blocked command must not delay earlier ones (dragonfly#6738).
-#[tokio::test]
-async fn a_reply_is_sent_while_a_later_command_of_its_pipeline_waits() {
-    let port = Port::single().await;
-    let mut filler = port.client().await;
-    filler.ask("FETCH key LEASE 60000").await;
-    let mut client = port.client().await;
-    client.stream.write_all(b"SET before 1\r\nFETCH key WAIT 10000\r\n").await.unwrap();
-    assert_eq!(client.take(5).await, b"+OK\r\n");
+#[test]
+fn a_reply_is_sent_while_a_later_command_of_its_pipeline_waits() {
+    let node = Embedded::single();
+    let mut filler = node.client();
+    filler.ask("FETCH key LEASE 60000");
+    let mut client = node.client();
+    client.write(b"SET before 1\r\nFETCH key WAIT 10000\r\n");
+    assert_eq!(client.take(5), b"+OK\r\n");
     // Had the first reply waited for the second, the `FETCH` would have ended without this value.
-    filler.ask("SET key filled").await;
-    client.stream.write_all(b"QUIT\r\n").await.unwrap();
-    assert!(String::from_utf8_lossy(&client.rest().await).contains("filled"));
+    filler.ask("SET key filled");
+    client.write(b"QUIT\r\n");
+    assert!(String::from_utf8_lossy(&client.rest()).contains("filled"));
 }
 
 /// A container whose processes may open 400 files, and begin with 64.
-#[tokio::test]
-async fn more_clients_than_open_files_are_refused_and_the_node_stays_healthy() {
+#[test]
+fn more_clients_than_open_files_are_refused_and_the_node_stays_healthy() {
     const FILES: usize = 400;
-    let place = Place::new();
-    let address = place.address(1, 3320);
-    let health = place.address(1, 8080);
-    let _node = Process::with_open_files(address, health, FILES);
-    let began = Instant::now();
-    while TcpStream::connect(health).await.is_err() || http(health, "/readyz").await.0 != 200 {
-        assert!(began.elapsed() < LIMIT);
-        sleep(Duration::from_millis(50)).await;
-    }
+    let network = Network::default();
+    let _node =
+        Process::start_with(&mut node_after(&format!("ulimit -Sn 64 && ulimit -Hn {FILES}")), &network.single());
+    network.until_ready(1);
     let mut served = Vec::new();
     let mut refused = 0;
     for _ in 0..FILES + 50 {
-        let mut client = TcpStream::connect(address).await.unwrap();
-        client.write_all(b"PING\r\n").await.unwrap();
-        let mut first = [0];
-        timeout(LIMIT, client.read_exact(&mut first)).await.expect("an answer in time").unwrap();
-        match &first {
+        let mut client = network.client(1);
+        client.write(b"PING\r\n");
+        match &client.take(1)[..] {
             b"+" => served.push(client),
             b"-" => refused += 1,
             other => panic!("{other:?}"),
         }
     }
     assert_eq!((served.len(), refused), (FILES * 3 / 4, FILES / 4 + 50));
-    assert_eq!(http(health, "/healthz").await.0, 200);
+    assert_eq!(network.http(1, "/healthz").0, 200);
 }
 
-#[tokio::test]
-async fn requests_to_the_http_port_that_never_end_keep_no_health_check_out() {
-    let place = Place::new();
-    let member = place.start(place.settings(1, 1)).await;
-    let address = place.address(1, 8080);
-    let mut long = TcpStream::connect(address).await.unwrap();
-    let _ = long.write_all(&[b"GET / HTTP/1.1\r\nx: ", &vec![b'x'; 64 << 10][..]].concat()).await;
-    let mut answer = Vec::new();
-    let _ = timeout(LIMIT, long.read_to_end(&mut answer)).await.expect("long headers are refused");
+#[test]
+fn requests_to_the_http_port_that_never_end_keep_no_health_check_out() {
+    let cluster = Cluster::new(1).started();
+    let address = cluster.http_address(1);
+    let mut long = Client::connect(address);
+    let _ = long.socket().write_all(&[b"GET / HTTP/1.1\r\nx: ", &vec![b'x'; 64 << 10][..]].concat());
+    long.disconnected();
     let mut open = Vec::new();
     for _ in 0..300 {
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(b"GET / HTTP/1.1\r\nx: ").await.unwrap();
+        let stream = Client::connect(address);
+        stream.write(b"GET / HTTP/1.1\r\nx: ");
         open.push(stream);
     }
-    assert_eq!(http(address, "/healthz").await.0, 200);
-    let _ = timeout(LIMIT, open[0].read(&mut [0])).await.expect("the oldest connection ends");
-    drop(member);
+    assert_eq!(cluster.http(1, "/healthz").0, 200);
+    open[0].disconnected();
 }
 
 /// redis-py, go-redis, Jedis and phpredis send the whole pipeline before they read.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_may_send_a_long_pipeline_before_it_reads() {
+#[test]
+fn a_client_may_send_a_long_pipeline_before_it_reads() {
     const COMMANDS: usize = 150_000;
-    let port = Port::single().await;
-    let mut client = port.client().await;
+    let node = Embedded::single();
+    let mut client = node.client();
     let key = "k".repeat(40);
     let value = "v".repeat(1000);
-    client.ask(&format!("SET {key} {value}")).await;
-    let get = frame(&["GET".into(), key.into()]);
-    timeout(LIMIT, client.stream.write_all(&get.repeat(COMMANDS))).await.expect("the node takes all commands").unwrap();
+    client.ask(&format!("SET {key} {value}"));
+    let get = frame(&["GET", &key]);
+    client.write(&get.repeat(COMMANDS));
     let reply = format!("$1000\r\n{value}\r\n");
     for _ in 0..COMMANDS {
-        assert!(client.take(reply.len()).await == reply.as_bytes());
+        assert!(client.take(reply.len()) == reply.as_bytes());
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_read_nothing_do_not_stop_others() {
+#[test]
+fn clients_that_read_nothing_do_not_stop_others() {
     const COMMANDS: usize = 100_000;
-    let port = Port::single().await;
-    let mut client = port.client().await;
-    client.ask_words(&["SET".into(), "long".into(), vec![b'x'; 1 << 20].into()]).await;
+    let node = Embedded::single();
+    let mut client = node.client();
+    client.ask_bytes(&["SET", "long", &"x".repeat(1 << 20)]);
     let mut silent = Vec::new();
     for _ in 0..2 {
-        let mut other = port.client().await;
-        other.stream.write_all(&frame(&["GET".into(), "long".into()]).repeat(20)).await.unwrap();
+        let other = node.client();
+        other.write(&frame(&["GET", "long"]).repeat(20));
         silent.push(other);
     }
-    client.until("CLIENT LIST", |list| list.matches(" omem=0 ").count() == 1).await;
-    let sets: Vec<u8> =
-        (0..COMMANDS).flat_map(|key| frame(&["SET".into(), key.to_string().into(), "x".into()])).collect();
-    timeout(LIMIT, client.stream.write_all(&sets)).await.expect("the node takes all commands").unwrap();
-    assert!(client.take(COMMANDS * "+OK\r\n".len()).await == b"+OK\r\n".repeat(COMMANDS));
+    client.ask_until("CLIENT LIST", |list| list.matches(" omem=0 ").count() == 1);
+    let sets: Vec<u8> = (0..COMMANDS).flat_map(|key| frame(&["SET", &key.to_string(), "x"])).collect();
+    client.write(&sets);
+    assert!(client.take(COMMANDS * "+OK\r\n".len()) == b"+OK\r\n".repeat(COMMANDS));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_stop_in_a_long_value_do_not_stop_others() {
+#[test]
+fn clients_that_stop_in_a_long_value_do_not_stop_others() {
     const LONG: usize = 8 << 20;
-    let port = Port::single().await;
+    let node = Embedded::single();
     let mut stopped = Vec::new();
     for _ in 0..2 {
-        let mut other = port.client().await;
+        let other = node.client();
         let begin = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${LONG}\r\n");
-        other.stream.write_all(begin.as_bytes()).await.unwrap();
-        let _ = timeout(Duration::from_secs(1), other.stream.write_all(&vec![b'x'; LONG / 2])).await;
+        other.write(begin.as_bytes());
+        other.socket().set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+        let _ = other.socket().write_all(&vec![b'x'; LONG / 2]);
         stopped.push(other);
     }
-    let mut client = port.client().await;
+    let mut client = node.client();
     let began = Instant::now();
-    assert_eq!(client.ask_words(&["SET".into(), "b".into(), vec![b'x'; 100_000].into()]).await, b"+OK\r\n");
+    assert_eq!(client.ask_bytes(&["SET", "b", &"x".repeat(100_000)]), b"+OK\r\n");
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_and_lists_are_limited_in_bytes_alone() {
+#[test]
+fn transactions_and_lists_are_limited_in_bytes_alone() {
     const COMMANDS: usize = 100_000;
     const KEYS: usize = 1_100_000;
-    let port = Port::single().await;
-    let mut client = port.client().await;
-    let incr = frame(&["INCR".into(), "k".into()]);
+    let node = Embedded::single();
+    let mut client = node.client();
+    let incr = frame(&["INCR", "k"]);
     let transaction = [b"MULTI\r\n", &incr.repeat(COMMANDS)[..], b"EXEC\r\n"].concat();
-    timeout(LIMIT, client.stream.write_all(&transaction)).await.expect("the node takes all commands").unwrap();
+    client.write(&transaction);
     let numbers = (1..=COMMANDS).map(|number| format!(":{number}\r\n")).collect::<Vec<_>>().concat();
     let replies = format!("+OK\r\n{}*{COMMANDS}\r\n{numbers}", "+QUEUED\r\n".repeat(COMMANDS));
-    assert!(client.take(replies.len()).await == replies.as_bytes());
+    assert!(client.take(replies.len()) == replies.as_bytes());
     let keys = std::iter::repeat_n(Bytes::from_static(b"k"), KEYS);
     let mget: Vec<Bytes> = std::iter::once(Bytes::from_static(b"MGET")).chain(keys).collect();
-    client.stream.write_all(&frame(&mget)).await.unwrap();
+    client.write(&frame(&mget));
     let list = format!("*{KEYS}\r\n{}", format!("$6\r\n{COMMANDS}\r\n").repeat(KEYS));
-    assert!(client.take(list.len()).await == list.as_bytes());
+    assert!(client.take(list.len()) == list.as_bytes());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_sends_on_after_quit_gets_its_replies() {
+#[test]
+fn a_client_that_sends_on_after_quit_gets_its_replies() {
     const LONG: usize = 1 << 20;
-    let port = Port::single().await;
-    let mut client = port.client().await;
-    client.ask_words(&["SET".into(), "long".into(), vec![b'x'; LONG].into()]).await;
-    let gets = frame(&["GET".into(), "long".into()]).repeat(7);
+    let node = Embedded::single();
+    let mut client = node.client();
+    client.ask_bytes(&["SET", "long", &"x".repeat(LONG)]);
+    let gets = frame(&["GET", "long"]).repeat(7);
     let sent = [&gets[..], b"QUIT\r\n", &b"PING\r\n".repeat(5 << 20)].concat();
-    timeout(LIMIT, client.stream.write_all(&sent)).await.expect("the node drops what follows").unwrap();
+    client.write(&sent);
     let reply = [format!("${LONG}\r\n").as_bytes(), &vec![b'x'; LONG], b"\r\n"].concat();
-    assert!(client.rest().await == [reply.repeat(7), b"+OK\r\n".to_vec()].concat());
+    assert!(client.rest() == [reply.repeat(7), b"+OK\r\n".to_vec()].concat());
 }
 
 /// A command and its reply.
@@ -211,11 +192,13 @@ fn random_command(random: &mut StdRng) -> (Vec<u8>, Vec<u8>) {
         3 => (vec!["SET".into(), "other".into(), payload.slice(..length.min(1000))], Reply::OK),
         _ => (vec!["MGET".into(), "none".into(), "long".into()], Reply::Array(vec![Reply::Nil, Reply::Bulk(long)])),
     };
-    (frame(&command), resp2(&reply).into_bytes())
+    let mut encoded = BytesMut::new();
+    reply.encode(Protocol::Resp2, &mut encoded);
+    (frame(&command), encoded.into())
 }
 
 /// Alternates between sending and reading random amounts, never both at once.
-async fn random_client(port: &Port, seed: u64) {
+fn random_client(mut client: Client, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut requests = Vec::new();
     let mut replies = Vec::new();
@@ -226,45 +209,44 @@ async fn random_client(port: &Port, seed: u64) {
         replies.extend(reply);
         ends.push((requests.len(), replies.len()));
     }
-    let mut client = port.client().await;
     let mut sent = 0;
     let mut read = 0;
     while read < replies.len() {
         let more = random.random_range(0..=requests.len() - sent);
-        client.stream.write_all(&requests[sent..sent + more]).await.unwrap();
+        client.write(&requests[sent..sent + more]);
         sent += more;
         // The reply bytes owed for the commands sent so far.
         let owed = ends.iter().take_while(|(request, _)| *request <= sent).last().map_or(0, |(_, reply)| *reply);
         let more = random.random_range(0..=owed - read);
-        assert!(client.take(more).await == replies[read..read + more], "client {seed}");
+        assert!(client.take(more) == replies[read..read + more], "client {seed}");
         read += more;
     }
 }
 
 /// Clients of these nodes, which share their keys.
-async fn random_clients(ports: &[Port], first_seed: u64) {
-    ports[0].client().await.ask_words(&["SET".into(), "long".into(), vec![b'v'; LONG_VALUE].into()]).await;
-    let clients = ports.iter().cycle().take(12).zip(first_seed..).map(|(port, seed)| random_client(port, seed));
-    timeout(Duration::from_mins(2), join_all(clients)).await.expect("all clients finish");
+fn random_clients(addresses: &[SocketAddr], first_seed: u64) {
+    Client::connect(addresses[0]).ask_bytes(&["SET", "long", &"v".repeat(LONG_VALUE)]);
+    thread::scope(|scope| {
+        for (address, seed) in addresses.iter().cycle().take(12).zip(first_seed..) {
+            scope.spawn(move || random_client(Client::connect(address), seed));
+        }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_send_and_read_in_any_order_always_finish() {
+#[test]
+fn clients_that_send_and_read_in_any_order_always_finish() {
     for (round, memory) in [1, 8, 64].into_iter().enumerate() {
-        let settings = Settings { mode: Mode::Single, max_memory: Some(memory << 20), ..Settings::default() };
-        random_clients(&[Port::with(settings).await], 100 * round as u64).await;
+        let settings = Settings { max_memory: Some(memory << 20), ..single() };
+        let node = Embedded::with(settings);
+        random_clients(&[node.address], 100 * round as u64);
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_a_cluster_that_send_and_read_in_any_order_always_finish() {
+#[test]
+fn clients_of_a_cluster_that_send_and_read_in_any_order_always_finish() {
     for (round, memory) in [8, 64].into_iter().enumerate() {
-        let place = Place::new();
-        let members = place.cluster_with(3, |settings| Settings { max_memory: Some(memory << 20), ..settings }).await;
-        let mut ports = Vec::new();
-        for member in &members {
-            ports.push(Port::of(member.server()).await);
-        }
-        random_clients(&ports, 1000 + 100 * round as u64).await;
+        let cluster =
+            Cluster::new(3).with(move |settings| Settings { max_memory: Some(memory << 20), ..settings }).started();
+        random_clients(&[1, 2, 3].map(|member| cluster.client_address(member)), 1000 + 100 * round as u64);
     }
 }

@@ -2,24 +2,18 @@
 
 use std::{
     fs,
-    io::{Read, Write},
-    net::TcpStream,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
-use mizuya_wire::settings::{Auth, ClientLimits, Mode, Settings};
+use mizuya_testkit::{Client, Cluster, Redis, Reply, TIMEOUT, parse, wait_until};
+use mizuya_wire::settings::{Auth, ClientLimits, Environment, Settings};
 
-use crate::{
-    differential::{Connection, Received, parse},
-    reference,
-    same_as_redis::connect,
-    support::{LIMIT, client_port::Port, nodes::Nodes},
-};
+use crate::embedded::{Embedded, single};
 
 /// A reply's strings and numbers, without their types.
-fn words(reply: &Received) -> String {
+fn words(reply: &Reply) -> String {
     match reply.items[..] {
         [] if reply.text.starts_with(['$', '=']) => reply.string().to_owned(),
         [] => reply.text.clone(),
@@ -28,46 +22,24 @@ fn words(reply: &Received) -> String {
 }
 
 /// Returns the reply to the last line.
-fn ask(connection: &mut Connection, lines: &str) -> String {
-    words(&connection.ask(&parse(lines)).pop().unwrap())
+fn ask(connection: &mut Client, lines: &str) -> String {
+    words(&connection.pipeline(&parse(lines)).pop().unwrap())
 }
 
-fn next(connection: &mut Connection) -> String {
+fn next(connection: &mut Client) -> String {
     words(&connection.receive())
 }
 
-fn subscriber(nodes: &Nodes, member: u8, command: &str) -> Connection {
-    let mut connection = connect(nodes, member);
+fn subscriber(cluster: &Cluster, member: u8, command: &str) -> Client {
+    let mut connection = cluster.client(member);
     let reply = ask(&mut connection, command);
     assert!(reply.ends_with(" :1"), "{reply}");
     connection
 }
 
-/// A subscriber whose socket the test reads itself.
-fn raw_subscriber(nodes: &Nodes, member: u8, command: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(nodes.place.address(member, 3320)).unwrap();
-    stream.set_read_timeout(Some(3 * LIMIT)).unwrap();
-    stream.write_all(format!("{command}\r\n").as_bytes()).unwrap();
-    stream.read_exact(&mut [0]).unwrap();
-    stream
-}
-
-fn until_closed(mut stream: TcpStream) {
-    let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
-}
-
-/// Repeats a command until its reply contains `expected`. On a busy machine, a cluster-wide command may miss a node.
-fn until_reply(connection: &mut Connection, line: &str, expected: &str) -> String {
-    let began = Instant::now();
-    loop {
-        let reply = ask(connection, line);
-        if reply.contains(expected) {
-            return reply;
-        }
-        assert!(began.elapsed() < LIMIT, "{line} is answered with {reply} instead of {expected}");
-        thread::sleep(Duration::from_millis(20));
-    }
+/// Repeats a command until its reply contains `expected`.
+fn until_reply(connection: &mut Client, line: &str, expected: &str) -> String {
+    wait_until(&format!("{line} shows {expected}"), || ask(connection, line), |reply| reply.contains(expected))
 }
 
 /// `S` is the subscriber and `P` the publisher. The digit is the number of replies and messages that the subscriber
@@ -128,20 +100,21 @@ S1 SUBSCRIBE last
 S1 QUIT
 "#;
 
-#[tokio::test]
-async fn pubsub_commands_are_answered_as_redis_does() {
-    let nodes = Nodes::new(3).patient().started().await;
+#[test]
+#[ignore = "needs Redis"]
+fn pubsub_commands_are_answered_as_redis_does() {
+    let cluster = Cluster::new(3).started();
     for protocol in [2, 3] {
-        let redis = reference::redis();
-        ask(&mut connect(&nodes, 1), "FLUSHALL");
-        let mut pairs = [[connect(&nodes, 1), connect(&nodes, protocol)], [redis.connect(), redis.connect()]];
+        let redis = Redis::start();
+        ask(&mut cluster.client(1), "FLUSHALL");
+        let mut pairs = [[cluster.client(1), cluster.client(protocol)], [redis.client(), redis.client()]];
         for connection in pairs.iter_mut().flatten() {
             ask(connection, &format!("HELLO {protocol}"));
         }
         for line in CONVERSATION.trim().lines() {
             let [ours, theirs] = pairs.each_mut().map(|[subscriber, publisher]| {
                 let is_subscriber = line.starts_with('S');
-                let mut replies = if is_subscriber { &mut *subscriber } else { publisher }.ask(&parse(&line[3..]));
+                let mut replies = if is_subscriber { &mut *subscriber } else { publisher }.pipeline(&parse(&line[3..]));
                 let pushed = line[1..2].parse::<usize>().unwrap() - usize::from(is_subscriber);
                 replies.extend((0..pushed).map(|_| subscriber.receive()));
                 replies
@@ -152,16 +125,16 @@ async fn pubsub_commands_are_answered_as_redis_does() {
     }
 }
 
-#[tokio::test]
-async fn subscribers_of_all_nodes_are_counted_and_see_one_order() {
-    let nodes = Nodes::new(3).patient().started().await;
-    let mut subscribers = [1, 2, 3].map(|member| subscriber(&nodes, member, "SUBSCRIBE news"));
+#[test]
+fn subscribers_of_all_nodes_are_counted_and_see_one_order() {
+    let cluster = Cluster::new(3).started();
+    let mut subscribers = [1, 2, 3].map(|member| subscriber(&cluster, member, "SUBSCRIBE news"));
     thread::scope(|scope| {
         for member in 1..=3 {
-            let mut publisher = connect(&nodes, member);
+            let mut publisher = cluster.client(member);
             scope.spawn(move || {
                 let lines: Vec<_> = (0..300).map(|number| format!("PUBLISH news {member}-{number}")).collect();
-                assert!(publisher.ask(&parse(&lines.join("\n"))).iter().all(|reply| reply.text == ":3"));
+                assert!(publisher.pipeline(&parse(&lines.join("\n"))).iter().all(|reply| reply.text == ":3"));
             });
         }
     });
@@ -170,7 +143,7 @@ async fn subscribers_of_all_nodes_are_counted_and_see_one_order() {
     let of_one_publisher =
         first.iter().filter_map(|message| message.strip_prefix("message news 2-")?.parse::<usize>().ok());
     assert!(of_one_publisher.eq(0..300));
-    let mut admin = connect(&nodes, 1);
+    let mut admin = cluster.client(1);
     // Olric's client sends an empty pattern.
     assert_eq!(ask(&mut admin, "pubsub channels \"\""), "news");
     let list = until_reply(&mut admin, "CLIENT LIST TYPE pubsub", "id=");
@@ -184,17 +157,17 @@ async fn subscribers_of_all_nodes_are_counted_and_see_one_order() {
 
 /// Other servers have sent a message before the `SUBSCRIBE` reply, after the `UNSUBSCRIBE` reply, or inside the `EXEC`
 /// reply.
-#[tokio::test]
-async fn messages_never_get_between_the_replies_of_a_pipeline() {
-    let nodes = Nodes::new(3).patient().started().await;
+#[test]
+fn messages_never_get_between_the_replies_of_a_pipeline() {
+    let cluster = Cluster::new(3).started();
     let is_done = AtomicBool::new(false);
-    let _keeps_messages_coming = raw_subscriber(&nodes, 1, "SUBSCRIBE news");
-    let mut publisher = connect(&nodes, 2);
-    let mut client = connect(&nodes, 1);
+    let _keeps_messages_coming = subscriber(&cluster, 1, "SUBSCRIBE news");
+    let mut publisher = cluster.client(2);
+    let mut client = cluster.client(1);
     let began = Instant::now();
     thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) && began.elapsed() < LIMIT {
+            while !is_done.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
                 ask(&mut publisher, &"PUBLISH news x\n".repeat(5));
             }
         });
@@ -203,7 +176,7 @@ async fn messages_never_get_between_the_replies_of_a_pipeline() {
             "SET a 1\nGET a\nSUBSCRIBE news\nMULTI\nINCR a\nPING\nPUBLISH news x\nGET b\nEXEC\nUNSUBSCRIBE\nECHO end";
         for _ in 0..50 {
             let commands = parse(lines);
-            let mut replies: Vec<_> = client.ask(&commands).iter().map(words).collect();
+            let mut replies: Vec<_> = client.pipeline(&commands).iter().map(words).collect();
             while replies.last().unwrap() != "end" {
                 replies.push(next(&mut client));
             }
@@ -218,13 +191,13 @@ async fn messages_never_get_between_the_replies_of_a_pipeline() {
     assert!(ask(&mut client, "EXEC").starts_with("-EXECABORT"));
 }
 
-#[tokio::test]
-async fn a_subscriber_finds_the_write_before_a_message_in_a_full_cache() {
-    let nodes = Nodes::new(3).with(|settings| Settings { max_memory: Some(4 << 20), ..settings });
-    let nodes = nodes.patient().started().await;
-    let mut listener = subscriber(&nodes, 1, "PSUBSCRIBE changed:*");
-    let mut writer = connect(&nodes, 2);
-    let mut reader = connect(&nodes, 3);
+#[test]
+fn a_subscriber_finds_the_write_before_a_message_in_a_full_cache() {
+    let cluster = Cluster::new(3).with(|settings| Settings { max_memory: Some(4 << 20), ..settings });
+    let cluster = cluster.started();
+    let mut listener = subscriber(&cluster, 1, "PSUBSCRIBE changed:*");
+    let mut writer = cluster.client(2);
+    let mut reader = cluster.client(3);
     let padding = "x".repeat(20_000);
     for number in 0..600 {
         let write = format!("SET pad:{number} {padding}\nSET {number} new\nPUBLISH changed:{number} {number}");
@@ -238,56 +211,52 @@ async fn a_subscriber_finds_the_write_before_a_message_in_a_full_cache() {
     assert!(!until_reply(&mut reader, "INFO stats", "mizuya_unreachable_nodes:0").contains("evicted_keys:0"));
 }
 
-#[tokio::test]
-async fn a_fast_publisher_costs_only_the_subscriber_that_never_reads_its_connection() {
+#[test]
+fn a_fast_publisher_costs_only_the_subscriber_that_never_reads_its_connection() {
     const ROUNDS: usize = 40;
     const PIPELINE: usize = 500;
-    let nodes = Nodes::new(3).with(|settings| Settings { max_memory: Some(256 << 20), ..settings });
-    let nodes = nodes.patient().started().await;
-    let deaf = raw_subscriber(&nodes, 1, "SUBSCRIBE flood");
-    let mut quiet = subscriber(&nodes, 1, "SUBSCRIBE quiet");
-    let mut reader = subscriber(&nodes, 3, "SUBSCRIBE flood");
-    let mut publisher = connect(&nodes, 2);
+    let cluster = Cluster::new(3).with(|settings| Settings { max_memory: Some(256 << 20), ..settings });
+    let cluster = cluster.started();
+    let mut deaf = subscriber(&cluster, 1, "SUBSCRIBE flood");
+    let mut quiet = subscriber(&cluster, 1, "SUBSCRIBE quiet");
+    let mut reader = subscriber(&cluster, 3, "SUBSCRIBE flood");
+    let mut publisher = cluster.client(2);
     let pipeline = parse(&format!("PUBLISH flood {}\n", "x".repeat(1000)).repeat(PIPELINE));
     for _ in 0..ROUNDS {
-        assert!(publisher.ask(&pipeline).iter().all(|reply| reply.text.starts_with(':')));
+        assert!(publisher.pipeline(&pipeline).iter().all(|reply| reply.text.starts_with(':')));
         (0..PIPELINE).for_each(|_| assert_eq!(reader.receive().items.len(), 3));
     }
     until_reply(&mut publisher, "PUBSUB NUMSUB flood", "flood :1");
-    until_closed(deaf);
+    deaf.disconnected();
     assert_eq!(ask(&mut publisher, "PUBLISH quiet still-here"), ":1");
     assert_eq!(next(&mut quiet), "message quiet still-here");
     let info = until_reply(&mut publisher, "INFO stats", "mizuya_unreachable_nodes:0");
     assert!(info.contains("limit_disconnections:1") && info.contains("mizuya_event_gaps:0"), "{info}");
 }
 
-#[tokio::test]
-async fn publishers_are_refused_before_a_node_that_stands_still_loses_messages() {
-    let nodes = Nodes::new(3).patient().started().await;
-    let _subscriber = raw_subscriber(&nodes, 3, "PSUBSCRIBE *");
-    let mut publisher = connect(&nodes, 1);
+#[test]
+fn publishers_are_refused_before_a_node_that_stands_still_loses_messages() {
+    // With the timeouts of `wan`, the paused node stays a member during the test.
+    let cluster = Cluster::new(3).with(|settings| Settings { environment: Environment::Wan, ..settings }).started();
+    let _subscriber = subscriber(&cluster, 3, "PSUBSCRIBE *");
+    let mut publisher = cluster.client(1);
     let too_long = format!("PUBLISH a {}", "x".repeat((1 << 20) + 1));
     assert!(ask(&mut publisher, &too_long).starts_with("-ERR a message can have at most"));
-    let slots = publisher.ask(&parse("CLUSTER SLOTS")).remove(0);
-    let is_on_first = |range: &&Received| words(&range.items[2].items[0]) == nodes.place.ip(1).to_string();
-    let range = slots.items.iter().find(is_on_first).unwrap();
-    let [first, last] = [0, 1].map(|index| range.items[index].text[1..].parse().unwrap());
-    let mut slot = |name: &u32| ask(&mut publisher, &format!("CLUSTER KEYSLOT {name}"))[1..].parse::<u16>().unwrap();
-    let channel = (0..u32::MAX).find(|name| (first..=last).contains(&slot(name))).unwrap();
+    let channel = cluster.key_of(1);
     let pipeline = parse(&format!("PUBLISH {channel} {}\n", "x".repeat(1 << 20)).repeat(6));
-    nodes.freeze(3);
-    let replies = publisher.ask(&pipeline);
+    cluster.pause(3);
+    let replies = publisher.pipeline(&pipeline);
     assert_eq!(replies[0].text, ":1");
     assert!(replies[5].text.starts_with("-OVERLOADED not executed"), "{replies:?}");
 }
 
-#[tokio::test]
-async fn hostile_patterns_cost_only_their_own_connection() {
-    let nodes = Nodes::new(3).patient().started().await;
-    let mut innocent = subscriber(&nodes, 1, "PSUBSCRIBE *a");
+#[test]
+fn hostile_patterns_cost_only_their_own_connection() {
+    let cluster = Cluster::new(3).started();
+    let mut innocent = subscriber(&cluster, 1, "PSUBSCRIBE *a");
     let patterns: Vec<_> = (0..1000).map(|number| format!("*[{}]{number}", "b".repeat(50))).collect();
-    let hostile = raw_subscriber(&nodes, 1, &format!("PSUBSCRIBE {}", patterns.join(" ")));
-    let mut client = connect(&nodes, 1);
+    let mut hostile = subscriber(&cluster, 1, &format!("PSUBSCRIBE {}", patterns.join(" ")));
+    let mut client = cluster.client(1);
     let more: Vec<_> = (0..24).map(|number| format!("{number}*")).collect();
     assert!(ask(&mut client, &format!("PSUBSCRIBE {}", more.join(" "))).contains("the limit is 1024 per node"));
     assert!(ask(&mut client, &format!("SUBSCRIBE {}", "x".repeat(5000))).contains("at most 4096 bytes"));
@@ -295,43 +264,43 @@ async fn hostile_patterns_cost_only_their_own_connection() {
     let channel = "a".repeat(4000);
     ask(&mut client, &format!("PUBLISH {channel} first"));
     assert_eq!(next(&mut innocent), format!("pmessage *a {channel} first"));
-    until_closed(hostile);
+    hostile.disconnected();
     until_reply(&mut client, "INFO stats", "pubsub_patterns:1\\r");
     assert_eq!(ask(&mut client, "PUBLISH a second"), ":1");
     assert_eq!(next(&mut innocent), "pmessage *a a second");
 }
 
-#[tokio::test]
-async fn a_restart_keeps_the_subscribers_of_other_nodes_and_a_crash_closes_them() {
-    let mut nodes = Nodes::new(3).patient().started().await;
-    let mut listener = subscriber(&nodes, 1, "PSUBSCRIBE *");
-    let of_leaving_node = raw_subscriber(&nodes, 2, "SUBSCRIBE own");
-    let mut publisher = connect(&nodes, 3);
+#[test]
+fn a_restart_keeps_the_subscribers_of_other_nodes_and_a_crash_closes_them() {
+    let mut cluster = Cluster::new(3).started();
+    let mut listener = subscriber(&cluster, 1, "PSUBSCRIBE *");
+    let mut of_leaving_node = subscriber(&cluster, 2, "SUBSCRIBE own");
+    let mut publisher = cluster.client(3);
     let mut publish_in_many_partitions = || {
         for channel in 0..100 {
             assert_eq!(ask(&mut publisher, &format!("PUBLISH {channel} x")), ":1");
             assert_eq!(next(&mut listener), format!("pmessage * {channel} x"));
         }
     };
-    nodes.terminate(2);
+    cluster.terminate(2);
     publish_in_many_partitions();
-    until_closed(of_leaving_node);
-    nodes.ended(2).await;
-    nodes.start(2);
+    of_leaving_node.disconnected();
+    cluster.exited(2);
+    cluster.start(2);
     publish_in_many_partitions();
-    nodes.whole(1, 3).await;
+    cluster.settled();
     publish_in_many_partitions();
-    let warned = raw_subscriber(&nodes, 1, "SUBSCRIBE warned");
-    nodes.kill(2);
-    until_closed(warned);
-    nodes.voted_out(2).await;
-    let mut again = subscriber(&nodes, 1, "SUBSCRIBE again");
+    let mut warned = subscriber(&cluster, 1, "SUBSCRIBE warned");
+    cluster.kill(2);
+    warned.disconnected();
+    cluster.voted_out(2);
+    let mut again = subscriber(&cluster, 1, "SUBSCRIBE again");
     ask(&mut publisher, "PUBLISH again x");
     assert_eq!(next(&mut again), "message again x");
 }
 
-#[tokio::test]
-async fn users_publish_and_subscribe_only_on_their_channels() {
+#[test]
+fn users_publish_and_subscribe_only_on_their_channels() {
     let dir = tempfile::tempdir().unwrap();
     for user in ["app", "mute"] {
         fs::write(dir.path().join(user), "secret").unwrap();
@@ -342,10 +311,9 @@ async fn users_publish_and_subscribe_only_on_their_channels() {
         anonymous: false,
         permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
     };
-    let port =
-        Port::with(Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, ..Settings::default() }).await;
+    let node = Embedded::with(Settings { auth, ..single() });
     let refused = "-NOPERM this user has no permissions to access one of the channels";
-    let mut listener = port.client().await;
+    let mut listener = node.client();
     let exchanges = [
         ("SUBSCRIBE app:1", "-NOAUTH"),
         ("AUTH app secret", "+OK"),
@@ -359,7 +327,7 @@ async fn users_publish_and_subscribe_only_on_their_channels() {
         ("PSUBSCRIBE app:*", "*3 $10 psubscribe"),
         ("SUBSCRIBE app:1", "*3 $9 subscribe"),
     ];
-    listener.expect(&exchanges).await;
+    listener.expect(&exchanges);
     let exchanges = [
         ("AUTH mute secret", "+OK"),
         ("PUBLISH app:1 x", refused),
@@ -368,18 +336,17 @@ async fn users_publish_and_subscribe_only_on_their_channels() {
         ("PUBSUB CHANNELS", "*1"),
         ("PUBLISH app:1 x", ":2"),
     ];
-    port.client().await.expect(&exchanges).await;
+    node.client().expect(&exchanges);
 }
 
-#[tokio::test]
-async fn the_idle_timeout_spares_subscribers() {
+#[test]
+fn the_idle_timeout_spares_subscribers() {
     let clients = ClientLimits { idle_timeout: Duration::from_secs(1), ..ClientLimits::default() };
-    let port =
-        Port::with(Settings { mode: Mode::Single, max_memory: Some(64 << 20), clients, ..Settings::default() }).await;
-    let mut listener = port.client().await;
-    listener.ask("SUBSCRIBE news").await;
+    let node = Embedded::with(Settings { clients, ..single() });
+    let mut listener = node.client();
+    listener.ask("SUBSCRIBE news");
     for _ in 0..2 {
-        port.client().await.rest().await;
+        node.client().rest();
     }
-    assert_eq!(listener.ask_text("PING").await, "*2 $4 pong $0");
+    assert_eq!(listener.ask_text("PING"), "*2 $4 pong $0");
 }

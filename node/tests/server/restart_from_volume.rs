@@ -1,142 +1,87 @@
 //! Members with volumes have their data again after all of them stopped (rules S1 and S2, volumes).
 
-use std::{fs, ops::RangeInclusive, path::Path, time::Duration};
+use std::{fs, thread, time::Duration};
 
-use futures::future::join_all;
-use mizuya_node::process::shutdown;
-use mizuya_wire::{
-    admin::StatusReply,
-    settings::{Mode, Settings},
+use mizuya_testkit::{
+    Cluster,
+    workload::{count, fill},
 };
-use tempfile::TempDir;
+use mizuya_wire::settings::{Mode, Settings};
 
-use crate::support::{self, LIMIT, Member, Place};
+use crate::embedded::Embedded;
 
 const KEYS: usize = 300;
+const DELETED: usize = 100;
 
-fn on(settings: Settings, folder: &Path) -> Settings {
-    Settings { data_dir: Some(folder.to_string_lossy().into_owned()), ..settings }
+/// Returns three members with volumes that have written their keys and stopped together, and their cluster's ID.
+fn stopped_cluster() -> (Cluster, String) {
+    let mut cluster = Cluster::new(3).with_volumes().started();
+    fill(cluster.client(1), 0..KEYS);
+    let mut client = cluster.client(2);
+    (0..DELETED).for_each(|key| client.expect(&[(&format!("DEL key-{key}"), ":1")]));
+    let id = cluster.status(1).cluster_id;
+    (1..=3).for_each(|member| cluster.terminate(member));
+    (1..=3).for_each(|member| assert!(cluster.exited(member).success()));
+    (cluster, id)
 }
 
-async fn leave(members: Vec<Member>) {
-    leave_after(members, Duration::ZERO).await;
+fn assert_restored(cluster: &Cluster, id: &str) {
+    cluster.settled();
+    assert_eq!(cluster.status(1).cluster_id, id);
+    assert_eq!(count(cluster.client(3), 0..DELETED), 0);
+    assert_eq!(count(cluster.client(3), DELETED..KEYS), KEYS - DELETED);
+    assert_eq!(cluster.total("mizuya_lost_partitions_total"), 0);
 }
 
-/// Shuts the members down as pods do, which serve for `settle` after the signal.
-async fn leave_after(members: Vec<Member>, settle: Duration) {
-    join_all(members.into_iter().map(|mut member| shutdown::leave(member.server.take().unwrap(), settle))).await;
+fn single_with_volume() -> Cluster {
+    Cluster::new(1).with_volumes().with(|settings| Settings { mode: Mode::Single, ..settings })
 }
 
-/// Three members with volumes, which have written their keys and stopped.
-struct StoppedCluster {
-    place: Place,
-    volumes: TempDir,
-    id: String,
+#[test]
+fn three_members_that_all_stopped_have_their_data_again() {
+    let (cluster, id) = stopped_cluster();
+    assert_restored(&cluster.started(), &id);
 }
 
-impl StoppedCluster {
-    async fn new() -> Self {
-        support::log();
-        let cluster = Self { place: Place::new(), volumes: tempfile::tempdir().unwrap(), id: String::new() };
-        let members = cluster.start(1..=3).await;
-        wait_until_replicated(&members).await;
-        for key in 0..KEYS {
-            members[0].set(&format!("key-{key}"), &format!("value-{key}")).await;
-        }
-        for key in (0..KEYS).step_by(3) {
-            members[1].call(&["DEL", &format!("key-{key}")]).await;
-        }
-        let id = members[0].engine().status().cluster_id;
-        leave(members).await;
-        Self { id, ..cluster }
-    }
-
-    async fn start(&self, numbers: RangeInclusive<u8>) -> Vec<Member> {
-        let mut members = Vec::new();
-        for number in numbers {
-            let folder = self.volumes.path().join(number.to_string());
-            members.push(self.place.start(on(self.place.settings(number, 3), &folder)).await);
-        }
-        members
-    }
-
-    async fn assert_restored(&self, members: &[Member]) {
-        wait_until_replicated(members).await;
-        assert_eq!(members[0].engine().status().cluster_id, self.id);
-        for key in 0..KEYS {
-            let expected = (key % 3 != 0).then(|| format!("value-{key}"));
-            assert_eq!(members[2].get(&format!("key-{key}")).await, expected, "key-{key}");
-        }
-        assert_eq!(members[0].engine().status().totals.unwrap().lost_partitions, 0);
-    }
+#[test]
+fn members_that_are_terminated_before_the_cluster_has_formed_again_keep_their_data() {
+    let (mut cluster, id) = stopped_cluster();
+    let terminated = [2, 3].map(|member| Embedded::member(cluster.settings_of(member)));
+    let leaving = thread::spawn(|| Embedded::leave(terminated.into(), Duration::from_secs(2)));
+    cluster.start(1);
+    leaving.join().unwrap();
+    (2..=3).for_each(|member| cluster.start(member));
+    assert_restored(&cluster, &id);
 }
 
-async fn wait_until_replicated(members: &[Member]) {
-    let is_replicated = |status: &StatusReply| {
-        status.ready
-            && status.members.len() == 3
-            && status.partitions_under_replicated + status.partitions_unavailable == 0
-    };
-    for member in members {
-        member.until_within(LIMIT * 3, "fully replicated", is_replicated).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_that_all_stopped_have_their_data_again() {
-    let cluster = StoppedCluster::new().await;
-    cluster.assert_restored(&cluster.start(1..=3).await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_are_terminated_before_the_cluster_has_formed_again_keep_their_data() {
-    let cluster = StoppedCluster::new().await;
-    let terminated = cluster.start(2..=3).await;
-    let ((), mut members) = tokio::join!(leave_after(terminated, Duration::from_secs(2)), cluster.start(1..=1));
-    members.extend(cluster.start(2..=3).await);
-    cluster.assert_restored(&members).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_serves_without_a_working_volume_and_reports_it_until_it_works() {
-    let place = Place::new();
-    let volume = tempfile::tempdir().unwrap();
+#[test]
+fn a_node_serves_without_a_working_volume_and_reports_it_until_it_works() {
+    let cluster = single_with_volume();
     // A folder is in the way of the topology file.
-    fs::create_dir(volume.path().join("table.new")).unwrap();
-    let settings = Settings { mode: Mode::Single, peers: Vec::new(), ..place.settings(1, 1) };
-    let member = place.start(on(settings, volume.path())).await;
-    member.until("ready", |status| status.ready).await;
-    member.set("key", "value").await;
-    assert_eq!(member.get("key").await.as_deref(), Some("value"));
-    let message = member.until_problem("VolumeFailed", "").await;
+    let obstacle = cluster.volume(1).join("table.new");
+    fs::create_dir_all(&obstacle).unwrap();
+    let cluster = cluster.started();
+    cluster.client(1).expect(&[("SET key value", "+OK"), ("GET key", "$5 value")]);
+    let message = cluster.until_problem(1, "VolumeFailed", "");
     assert!(message.contains("Is a directory"), "{message}");
-    fs::remove_dir(volume.path().join("table.new")).unwrap();
-    member.until("free of problems", |status| status.problems.is_empty()).await;
-    assert!(volume.path().join("table").exists());
+    fs::remove_dir(obstacle).unwrap();
+    cluster.until(1, "no problem", |status| status.problems.is_empty());
+    assert!(cluster.volume(1).join("table").exists());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_is_renamed_and_the_node_starts_empty() {
-    let place = Place::new();
-    let volume = tempfile::tempdir().unwrap();
-    let settings = Settings { mode: Mode::Single, peers: Vec::new(), ..place.settings(1, 1) };
-    let settings = on(settings, volume.path());
-    let file = volume.path().join("partitions.snapshot");
-    for (damaged, expected) in [(false, Some("value".to_owned())), (true, None)] {
-        let member = place.start(settings.clone()).await;
-        member.until("ready", |status| status.ready).await;
-        member.set("key", "value").await;
-        leave(vec![member]).await;
-        if damaged {
-            let mut bytes = fs::read(&file).unwrap();
-            let middle = bytes.len() / 2;
-            bytes[middle] ^= 1;
-            fs::write(&file, bytes).unwrap();
-        }
-        let member = place.start(settings.clone()).await;
-        member.until("ready", |status| status.ready && status.partitions_unavailable == 0).await;
-        assert_eq!(member.get("key").await, expected);
-        leave(vec![member]).await;
-    }
-    assert!(volume.path().join("partitions.snapshot.unreadable").exists());
+#[test]
+fn a_damaged_snapshot_is_renamed_and_the_node_starts_empty() {
+    let mut cluster = single_with_volume().started();
+    cluster.client(1).expect(&[("SET key value", "+OK")]);
+    cluster.restart(1);
+    cluster.client(1).expect(&[("GET key", "$5 value")]);
+    cluster.stop(1);
+    let file = cluster.volume(1).join("partitions.snapshot");
+    let mut bytes = fs::read(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    let cluster = cluster.started();
+    cluster.client(1).expect(&[("GET key", "$-1")]);
+    assert!(cluster.volume(1).join("partitions.snapshot.unreadable").exists());
 }

@@ -8,35 +8,28 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_store::commands::command_table;
+use mizuya_testkit::{Client, Cluster, Redis, parse};
 use mizuya_wire::settings::Settings;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::{
-    differential::{Connection, Generator, Redis, Suite, compare, parse},
-    reference,
-    support::{client_port::Client, nodes::Nodes},
-};
+use crate::differential::{Generator, Suite, compare};
 
 fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-pub fn connect(nodes: &Nodes, member: u8) -> Connection {
-    Connection::open(nodes.place.address(member, 3320))
-}
-
-fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
+fn compare_random(suite: Suite, pipelines: u64, cluster: &Cluster, redis: &Redis) {
     let seed = number("SEED", 1);
     let mut rng = StdRng::seed_from_u64(seed);
     let mut generator = Generator::new(suite, |below| rng.random_range(0..below));
     let mut different = Vec::new();
     for round in 0..number("PIPELINES", pipelines) / 50 {
         // Connections are short-lived, because nodes close some to rebalance them towards a node that has just started.
-        let mut ours = connect(nodes, (round % 3) as u8 + 1);
-        let mut theirs = redis.connect();
+        let mut ours = cluster.client((round % 3) as u8 + 1);
+        let mut theirs = redis.client();
         let hello = parse(&format!("HELLO {}", 2 + round % 2));
-        ours.ask(&hello);
-        theirs.ask(&hello);
+        ours.pipeline(&hello);
+        theirs.pipeline(&hello);
         if let Err(difference) = (0..50).try_for_each(|_| compare(&generator.pipeline(), &mut ours, &mut theirs)) {
             different.push(difference);
             // A command with differing replies may have changed the keys differently.
@@ -47,22 +40,24 @@ fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
 }
 
 /// Compares the replies to `lines`, sent as one pipeline through each node.
-fn compare_written(lines: &str, nodes: &Nodes, redis: &Redis) {
+fn compare_written(lines: &str, cluster: &Cluster, redis: &Redis) {
     for member in 1..=3 {
         let commands = parse(&format!("FLUSHALL\n{lines}\nFLUSHALL"));
-        compare(&commands, &mut connect(nodes, member), &mut redis.connect())
+        compare(&commands, &mut cluster.client(member), &mut redis.client())
             .unwrap_or_else(|difference| panic!("{difference}"));
     }
 }
 
-#[tokio::test]
-async fn random_commands_are_answered_as_redis_does() {
-    compare_random(Suite::Small, 4000, &Nodes::new(3).started().await, &reference::redis());
+#[test]
+#[ignore = "needs Redis"]
+fn random_commands_are_answered_as_redis_does() {
+    compare_random(Suite::Small, 4000, &Cluster::new(3).started(), &Redis::start());
 }
 
-#[tokio::test]
-async fn large_collections_are_answered_as_redis_does() {
-    compare_random(Suite::Large, 1000, &Nodes::new(3).started().await, &reference::redis());
+#[test]
+#[ignore = "needs Redis"]
+fn large_collections_are_answered_as_redis_does() {
+    compare_random(Suite::Large, 1000, &Cluster::new(3).started(), &Redis::start());
 }
 
 const FIELD_DEADLINES: &str = "
@@ -82,14 +77,6 @@ HEXPIRE b 9223372036854775807 FIELDS 1 f
 HPEXPIREAT b 70368744177664 FIELDS 1 f
 HPEXPIREAT b 70368744177663 FIELDS 1 f
 ";
-
-#[tokio::test]
-async fn fields_expire_as_in_redis_8() {
-    let Some(redis) = reference::redis_8("fields_expire_as_in_redis_8") else { return };
-    let nodes = Nodes::new(3).started().await;
-    compare_written(FIELD_DEADLINES, &nodes, &redis);
-    compare_random(Suite::FieldExpiry, 2000, &nodes, &redis);
-}
 
 const OF_REDIS_8: &str = r##"
 EVAL "redis.call('SET', 'a', 0.1) return redis.call('GET', 'a')" 0
@@ -131,54 +118,46 @@ PERSIST long
 GET long
 "##;
 
-#[tokio::test]
-async fn scripts_and_newer_commands_are_answered_as_redis_8_does() {
-    let Some(redis) = reference::redis_8("scripts_and_newer_commands_are_answered_as_redis_8_does") else { return };
-    let nodes = Nodes::new(3).started().await;
-    compare_written(OF_REDIS_8, &nodes, &redis);
-    compare_random(Suite::Conditions, 2000, &nodes, &redis);
-    assert_eq!(connect(&nodes, 1).ask(&parse("SET a 1\nWAIT 1 0"))[1].text, ":1", "one replica of each key");
-}
-
 /// Wall time and the monotonic clock must begin each millisecond together.
-#[tokio::test]
-async fn a_ttl_that_is_given_as_a_unix_time_is_never_too_long() {
-    let nodes = Nodes::new(1).started().await;
-    let mut client = connect(&nodes, 1);
+#[test]
+fn a_ttl_that_is_given_as_a_unix_time_is_never_too_long() {
+    let cluster = Cluster::new(1).started();
+    let mut client = cluster.client(1);
     for _ in 0..2000 {
         let until = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() + 100_000;
-        // The comparison rounds the replies of `PTTL`, but not that of a script.
-        let replies = client.ask(&parse(&format!("SET a 1 PXAT {until}\nEVAL \"return redis.call('PTTL', 'a')\" 1 a")));
+        let replies =
+            client.pipeline(&parse(&format!("SET a 1 PXAT {until}\nEVAL \"return redis.call('PTTL', 'a')\" 1 a")));
         assert!(replies[1].text[1..].parse::<u64>().unwrap() <= 100_000, "{replies:?}");
     }
 }
 
-#[tokio::test]
-async fn reads_with_no_touch_keep_no_key_from_eviction() {
-    let nodes = Nodes::new(3).with(|settings| Settings { max_memory: Some(8 << 20), ..settings }).started().await;
-    let mut touching = connect(&nodes, 1);
-    let mut untouching = connect(&nodes, 1);
-    assert_eq!(untouching.ask(&parse("CLIENT NO-TOUCH on"))[0].text, "+OK");
+#[test]
+fn reads_with_no_touch_keep_no_key_from_eviction() {
+    let cluster = Cluster::new(3).with(|settings| Settings { max_memory: Some(8 << 20), ..settings }).started();
+    let mut touching = cluster.client(1);
+    let mut untouching = cluster.client(1);
+    assert_eq!(untouching.pipeline(&parse("CLIENT NO-TOUCH on"))[0].text, "+OK");
     let keys = |name: &str| (0..200).map(|number| format!("{name}{number}")).collect::<Vec<_>>();
     let value = "x".repeat(2000);
     let set =
         |name: &str| keys(name).into_iter().map(|key| vec!["SET".to_owned(), key, value.clone()]).collect::<Vec<_>>();
-    let found = |client: &mut Connection, name: &str| {
+    let found = |client: &mut Client, name: &str| {
         let reads: Vec<_> = keys(name).into_iter().map(|key| vec!["GET".to_owned(), key]).collect();
-        client.ask(&reads).iter().filter(|reply| reply.text.len() > 100).count()
+        client.pipeline(&reads).iter().filter(|reply| reply.text.len() > 100).count()
     };
-    touching.ask(&[set("touched"), set("untouched")].concat());
+    touching.pipeline(&[set("touched"), set("untouched")].concat());
     let mut left = (0, 0);
     for round in 0..100 {
-        touching.ask(&set(&format!("filler{round}:")));
+        touching.pipeline(&set(&format!("filler{round}:")));
         left = (found(&mut touching, "touched"), found(&mut untouching, "untouched"));
     }
     assert!(left.0 > 150 && left.1 < 100, "{left:?}");
 }
 
 /// From a few elements, which are stored in runs, to many.
-#[tokio::test]
-async fn hyperloglogs_count_as_in_redis() {
+#[test]
+#[ignore = "needs Redis"]
+fn hyperloglogs_count_as_in_redis() {
     let add = |key: &str, first: usize, count: usize| {
         let elements: Vec<_> = (first..first + count).map(|n| format!("user{n}")).collect();
         format!("PFADD {key} {}\nPFCOUNT {key}\n", elements.join(" "))
@@ -187,96 +166,63 @@ async fn hyperloglogs_count_as_in_redis() {
     let added: String = sizes.map(|(at, count)| add("a", at * 7, count) + &add("b", 15_000, count / 10 + 1)).collect();
     let rest = "PFADD e\nPFADD e\nPFCOUNT e none\nPFCOUNT a b\nEXPIRE b 1000\nPFMERGE b a e\nPFCOUNT b\nTTL b\nPFMERGE c\nPFCOUNT c\n\
         SET s text\nPFADD s 1\nPFCOUNT a s\nSADD set 1\nPFMERGE set a\nAPPEND e x\nPFADD a user1\nPFCOUNT e a";
-    compare_written(&(added + rest), &Nodes::new(3).started().await, &reference::redis());
+    compare_written(&(added + rest), &Cluster::new(3).started(), &Redis::start());
 }
 
-/// Cluster clients use `COMMAND` to find a command's keys.
-#[tokio::test]
-async fn commands_are_described_as_in_redis() {
-    let nodes = Nodes::new(1).started().await;
-    let Some(redis) = reference::redis_8("commands_are_described_as_in_redis") else { return };
-    // `EXEC` checks its own arguments, because too many discard the transaction.
-    let compared =
-        command_table::all().iter().filter(|command| command.subcommands.is_empty() && command.name != "exec");
-    let requests: Vec<_> = compared.flat_map(|command| parse(&format!("COMMAND INFO {}", command.name))).collect();
-    let mut different = Vec::new();
-    for (ours, theirs) in connect(&nodes, 1).ask(&requests).iter().zip(redis.connect().ask(&requests)) {
-        // Name, arity, flags, keys and categories; not the tips. Redis doesn't know all commands.
-        let ours = &ours.items[0].items[..7];
-        different.extend(
-            theirs.items[0]
-                .items
-                .get(..7)
-                .filter(|theirs| *theirs != ours)
-                .map(|theirs| format!("{ours:?}\n{theirs:?}")),
-        );
-    }
-    assert!(different.is_empty(), "{}", different.join("\n"));
-}
-
-#[tokio::test]
-async fn a_script_that_was_loaded_through_one_node_runs_through_all() {
-    let nodes = Nodes::new(3).started().await;
-    let mut clients = Vec::new();
-    for member in 1..=3 {
-        clients.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
-    }
-    let words = |words: &[&str]| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect::<Vec<_>>();
+#[test]
+fn a_script_that_was_loaded_through_one_node_runs_through_all() {
+    let cluster = Cluster::new(3).started();
+    let mut clients = [1, 2, 3].map(|member| cluster.client(member));
     // Longer than a reply that another node sends in one message.
     let script = &format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(100_000));
-    let name = clients[0].ask_words(&words(&["SCRIPT", "LOAD", script])).await;
+    let name = clients[0].ask_bytes(&["SCRIPT", "LOAD", script]);
     let name = String::from_utf8(name).unwrap().lines().nth(1).unwrap().to_owned();
     for key in 0..30 {
         for (at, client) in clients.iter_mut().enumerate() {
-            let reply = client.ask_words(&words(&["EVALSHA", &name, "1", &format!("counter {key}")])).await;
+            let reply = client.ask_bytes(&["EVALSHA", &name, "1", &format!("counter {key}")]);
             assert_eq!(reply, format!(":{}\r\n", at + 1).into_bytes(), "through node {}", at + 1);
         }
     }
     // `FLUSHALL` keeps scripts, and `SCRIPT FLUSH` keeps everything else.
-    assert_eq!(clients[0].ask("FLUSHALL").await, b"+OK\r\n");
-    let call = |key: &str| words(&["EVALSHA", &name, "1", key]);
-    let mut others = Vec::new();
-    for member in 1..=3 {
-        others.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
-    }
-    assert_eq!(others[1].ask_words(&call("counter 1")).await, b":1\r\n");
+    assert_eq!(clients[0].ask("FLUSHALL"), "+OK\r\n");
+    let call = |key: &str| ["EVALSHA", &name, "1", key].map(str::to_owned);
+    assert_eq!(cluster.client(2).ask_bytes(&call("counter 1")), b":1\r\n");
     let unknown = "0".repeat(40);
     for client in &mut clients {
-        let known = client.ask_words(&words(&["SCRIPT", "EXISTS", &name, &unknown])).await;
+        let known = client.ask_bytes(&["SCRIPT", "EXISTS", &name, &unknown]);
         assert_eq!(known, b"*2\r\n:1\r\n:0\r\n");
-        assert!(client.ask_words(&words(&["EVALSHA", &unknown, "0"])).await.starts_with(b"-NOSCRIPT "));
+        assert!(client.ask_bytes(&["EVALSHA", &unknown, "0"]).starts_with(b"-NOSCRIPT "));
     }
     for key in 2..50 {
-        clients[0].ask_words(&call(&format!("counter {key}"))).await;
+        clients[0].ask_bytes(&call(&format!("counter {key}")));
     }
-    assert_eq!(clients[0].ask("SCRIPT FLUSH").await, b"+OK\r\n");
-    assert_eq!(clients[0].ask("DBSIZE").await, b":49\r\n");
+    assert_eq!(clients[0].ask("SCRIPT FLUSH"), "+OK\r\n");
+    assert_eq!(clients[0].ask("DBSIZE"), ":49\r\n");
 }
 
-#[tokio::test]
-async fn a_loaded_script_is_known_after_all_nodes_were_replaced() {
-    let mut nodes = Nodes::new(3).started().await;
-    let loaded = connect(&nodes, 1).ask(&parse("SCRIPT LOAD \"return 7\""));
+#[test]
+fn a_loaded_script_is_known_after_all_nodes_were_replaced() {
+    let mut cluster = Cluster::new(3).started();
+    let loaded = cluster.client(1).pipeline(&parse("SCRIPT LOAD \"return 7\""));
     let name = loaded[0].text.rsplit("\\n").next().unwrap();
     for member in 1..=3 {
-        nodes.terminate(member);
-        nodes.restarted_by_itself(member).await;
-        nodes.whole(member, 3).await;
+        cluster.restart(member);
     }
     for member in 1..=3 {
-        assert_eq!(connect(&nodes, member).ask(&parse(&format!("EVALSHA {name} 1 key")))[0].text, ":7");
+        assert_eq!(cluster.client(member).pipeline(&parse(&format!("EVALSHA {name} 1 key")))[0].text, ":7");
     }
 }
 
-#[tokio::test]
-async fn what_a_cache_leaves_out_is_refused_with_advice() {
-    let nodes = Nodes::new(1).started().await;
+#[test]
+#[ignore = "needs Redis"]
+fn what_a_cache_leaves_out_is_refused_with_advice() {
+    let cluster = Cluster::new(1).started();
     for (line, advice) in [("XADD s * f v", "use a queue"), ("BLPOP l 0", "use a queue"), ("FUNCTION LIST", "use EVAL")]
     {
-        let reply = connect(&nodes, 1).ask(&parse(line)).remove(0);
+        let reply = cluster.client(1).pipeline(&parse(line)).remove(0);
         assert!(reply.text.starts_with("-ERR unknown command") && reply.text.contains(advice), "{reply:?}");
     }
-    let names = reference::redis().connect().ask(&parse("COMMAND LIST")).remove(0).items;
+    let names = Redis::start().client().pipeline(&parse("COMMAND LIST")).remove(0).items;
     let mut unexplained = Vec::new();
     for name in &names {
         let words: Vec<String> =
@@ -359,31 +305,33 @@ ZREVRANGE z 0 -1 WITHSCORES WITHSCORES
 COPY z b REPLACE REPLACE
 ";
 
-#[tokio::test]
-async fn sequences_of_commands_are_answered_as_redis_does() {
-    compare_written(SEQUENCES, &Nodes::new(3).started().await, &reference::redis());
+#[test]
+#[ignore = "needs Redis"]
+fn sequences_of_commands_are_answered_as_redis_does() {
+    compare_written(SEQUENCES, &Cluster::new(3).started(), &Redis::start());
 }
 
 /// Each script finishes after the long reply to the following `GET` has been announced.
-#[tokio::test]
-async fn long_replies_follow_pipelined_scripts() {
+#[test]
+#[ignore = "needs Redis"]
+fn long_replies_follow_pipelined_scripts() {
     let pair = |key: usize| format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 n{key}\nGET long{key}\n");
     let fill: String = (0..10).map(|key| ["SETRANGE long", &key.to_string(), " 100000 x\n"].concat()).collect();
     let lines = fill + &(0..10).chain(0..10).map(pair).collect::<String>();
-    compare_written(&lines, &Nodes::new(3).started().await, &reference::redis());
+    compare_written(&lines, &Cluster::new(3).started(), &Redis::start());
 }
 
 /// Between partitions, a value travels as one message.
-#[tokio::test]
-async fn a_long_value_can_be_renamed() {
-    let nodes = Nodes::new(3).started().await;
-    let mut client = Client::connect(nodes.place.address(1, 3320)).await.unwrap();
+#[test]
+fn a_long_value_can_be_renamed() {
+    let cluster = Cluster::new(3).started();
+    let mut client = cluster.client(1);
     let value = Bytes::from(vec![b'x'; 8 << 20]);
     let set = [Bytes::from_static(b"SET"), Bytes::from_static(b"long"), value];
-    assert_eq!(client.ask_words(&set).await, b"+OK\r\n");
+    assert_eq!(client.ask_bytes(&set), b"+OK\r\n");
     for (from, to) in [("long", "a"), ("a", "b"), ("b", "c")] {
-        assert_eq!(client.ask(&format!("RENAME {from} {to}")).await.escape_ascii().to_string(), "+OK\\r\\n");
-        assert_eq!(client.ask(&format!("STRLEN {to}")).await, format!(":{}\r\n", 8 << 20).as_bytes());
+        assert_eq!(client.ask(&format!("RENAME {from} {to}")), "+OK\r\n");
+        assert_eq!(client.ask(&format!("STRLEN {to}")), format!(":{}\r\n", 8 << 20));
     }
 }
 
@@ -440,13 +388,14 @@ const WATCHES: &str = "
 1 EXEC
 ";
 
-#[tokio::test]
-async fn watched_keys_decide_on_a_transaction_as_in_redis() {
-    let nodes = Nodes::new(3).started().await;
-    let redis = reference::redis();
+#[test]
+#[ignore = "needs Redis"]
+fn watched_keys_decide_on_a_transaction_as_in_redis() {
+    let cluster = Cluster::new(3).started();
+    let redis = Redis::start();
     for member in 1..=3 {
-        let mut ours = [connect(&nodes, member), connect(&nodes, member % 3 + 1)];
-        let mut theirs = [redis.connect(), redis.connect()];
+        let mut ours = [cluster.client(member), cluster.client(member % 3 + 1)];
+        let mut theirs = [redis.client(), redis.client()];
         for line in WATCHES.lines().filter(|line| !line.is_empty()).chain(["1 FLUSHALL"]) {
             let client = usize::from(line.starts_with('2'));
             compare(&parse(&line[2..]), &mut ours[client], &mut theirs[client]).unwrap();
@@ -455,11 +404,60 @@ async fn watched_keys_decide_on_a_transaction_as_in_redis() {
 }
 
 /// As plugins of `WordPress` flush the keys of one site.
-#[tokio::test]
-async fn a_script_without_keys_scans_all_partitions() {
+#[test]
+#[ignore = "needs Redis"]
+fn a_script_without_keys_scans_all_partitions() {
     let script = "local at, gone = '0', 0 repeat local page = redis.call('SCAN', at, 'MATCH', 'site:1*') at = page[1] \
         for _, key in ipairs(page[2]) do gone = gone + redis.call('DEL', key) end until at == '0' return gone";
     let keys = (0..2000).map(|number| format!("site:{number} x")).collect::<Vec<_>>().join(" ");
     let lines = format!("MSET {keys}\nEVAL \"{script}\" 0\nDBSIZE");
-    compare_written(&lines, &Nodes::new(3).started().await, &reference::redis());
+    compare_written(&lines, &Cluster::new(3).started(), &Redis::start());
+}
+
+mod with_redis_8 {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn fields_expire_as_in_redis_8() {
+        let redis = Redis::version_8();
+        let cluster = Cluster::new(3).started();
+        compare_written(FIELD_DEADLINES, &cluster, &redis);
+        compare_random(Suite::FieldExpiry, 2000, &cluster, &redis);
+    }
+
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn scripts_and_newer_commands_are_answered_as_redis_8_does() {
+        let redis = Redis::version_8();
+        let cluster = Cluster::new(3).started();
+        compare_written(OF_REDIS_8, &cluster, &redis);
+        compare_random(Suite::Conditions, 2000, &cluster, &redis);
+        assert_eq!(cluster.client(1).pipeline(&parse("SET a 1\nWAIT 1 0"))[1].text, ":1", "one replica of each key");
+    }
+
+    /// Cluster clients use `COMMAND` to find a command's keys.
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn commands_are_described_as_in_redis() {
+        let cluster = Cluster::new(1).started();
+        let redis = Redis::version_8();
+        // `EXEC` checks its own arguments, because too many discard the transaction.
+        let compared =
+            command_table::all().iter().filter(|command| command.subcommands.is_empty() && command.name != "exec");
+        let requests: Vec<_> = compared.flat_map(|command| parse(&format!("COMMAND INFO {}", command.name))).collect();
+        let mut different = Vec::new();
+        for (ours, theirs) in cluster.client(1).pipeline(&requests).iter().zip(redis.client().pipeline(&requests)) {
+            // Name, arity, flags, keys and categories; not the tips. Redis doesn't know all commands.
+            let ours = &ours.items[0].items[..7];
+            different.extend(
+                theirs.items[0]
+                    .items
+                    .get(..7)
+                    .filter(|theirs| *theirs != ours)
+                    .map(|theirs| format!("{ours:?}\n{theirs:?}")),
+            );
+        }
+        assert!(different.is_empty(), "{}", different.join("\n"));
+    }
 }

@@ -1,20 +1,12 @@
 //! The program runs with the files in `manifests/standalone` as they are, except that names become loopback addresses.
 
-use std::{
-    fs,
-    path::PathBuf,
-    process::{Child, Command, ExitStatus, Stdio},
-    time::{Duration, Instant},
-};
+use std::{fs, net::TcpStream, process::Command};
 
+use mizuya_testkit::{
+    Network, Process, node_program, wait_until,
+    workload::{count, count_after_recovery, fill},
+};
 use mizuya_wire::admin::StatusReply;
-use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-    time::{sleep, timeout},
-};
-
-use crate::support::{LIMIT, Place, http};
 
 fn shipped(file: &str) -> String {
     format!("{}/../manifests/standalone/{file}.yaml", env!("CARGO_MANIFEST_DIR"))
@@ -24,234 +16,121 @@ fn cc_relay_file(name: &str) -> String {
     fs::read_to_string(shipped(&format!("cc-relay/{name}"))).unwrap()
 }
 
-/// One process.
-struct Node {
-    child: Child,
-    log: PathBuf,
-    member: u8,
+/// Returns a network whose secrets the program has created, as in the instructions.
+fn network_with_secrets() -> Network {
+    let network = Network::default();
+    let names = (1..=3).map(|member| format!("--name={}", network.name(member)));
+    let output = Command::new(node_program()).arg("init-secrets").args(names).arg(network.folder()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    network
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+/// Starts the program with a settings file in which names become addresses.
+fn start_node(network: &Network, text: &str, member: u8) -> Process {
+    let mut text = text.replace("0.0.0.0", &network.name(member));
+    for other in 1..=3 {
+        text = text.replace(&format!("cc-relay-{other}"), &network.name(other));
     }
+    let mut command = Command::new(node_program());
+    command.arg("--security-dir").arg(network.folder());
+    command.args(["--http-addr", &network.http_address(member).to_string(), "--max-memory", "64Mi"]);
+    Process::start_with_file(&mut command, &text)
 }
 
-impl Node {
-    /// Starts the program with one of the files, in which names become addresses.
-    fn start(place: &Place, layout: &str, member: u8) -> Self {
-        Self::with_settings(
-            place,
-            &fs::read_to_string(shipped(&format!("{layout}/cc-relay-{member}"))).unwrap(),
-            member,
-        )
-    }
-
-    /// Starts the program with a file in cc-relay's layout, which names neither the member nor, in every mode, its
-    /// address.
-    fn with_cc_relay_file(place: &Place, text: &str, member: u8) -> Self {
-        let address = if text.contains("bind_addr") { "" } else { "bind_addr: 0.0.0.0:3320\n" };
-        Self::with_settings(place, &format!("{text}{address}name: cc-relay-{member}\n"), member)
-    }
-
-    fn with_settings(place: &Place, text: &str, member: u8) -> Self {
-        let mut text = text.replace("0.0.0.0", &place.name(member));
-        for other in 1..=3 {
-            text = text.replace(&format!("cc-relay-{other}"), &place.name(other));
-        }
-        let dir = place.secrets.path();
-        let file = dir.join(format!("node-{member}.yaml"));
-        let log = dir.join(format!("node-{member}.log"));
-        fs::write(&file, text).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_mizuya-node"))
-            .arg("--config")
-            .arg(file)
-            .arg("--security-dir")
-            .arg(dir)
-            .args(["--http-addr", &place.address(member, 8080).to_string(), "--max-memory", "64Mi"])
-            .env_remove("KUBERNETES_SERVICE_HOST")
-            .stdout(Stdio::null())
-            .stderr(fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
-        Self { child, log, member }
-    }
-
-    async fn ready(&self, place: &Place) {
-        let start = Instant::now();
-        let address = place.address(self.member, 8080);
-        while TcpStream::connect(address).await.is_err() || http(address, "/readyz").await.0 != 200 {
-            assert!(start.elapsed() < LIMIT, "node {} is not ready: {}", self.member, self.log());
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
-    fn signal(&self, name: &str) {
-        let sent = Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status().unwrap();
-        assert!(sent.success());
-    }
-
-    async fn ended(&mut self) -> ExitStatus {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(start.elapsed() < LIMIT, "node {} does not end: {}", self.member, self.log());
-            sleep(Duration::from_millis(10)).await;
-        }
-    }
+/// Starts the program with a file in cc-relay's layout, which names neither the member nor, in every mode, its address.
+fn start_with_cc_relay_file(network: &Network, text: &str, member: u8) -> Process {
+    let address = if text.contains("bind_addr") { "" } else { "bind_addr: 0.0.0.0:3320\n" };
+    start_node(network, &format!("{text}{address}name: cc-relay-{member}\n"), member)
 }
 
-impl Node {
-    /// Writes this setting to its file, instead of the one with the same name.
-    fn set(&self, name: &str, value: &str) {
-        let file = self.log.with_extension("yaml");
-        let text = fs::read_to_string(&file).unwrap();
-        let others = text.lines().filter(|line| !line.starts_with(&format!("{name}:")));
-        let lines: Vec<String> = others.map(str::to_owned).chain([format!("{name}: {value}\n")]).collect();
-        // Kubernetes also replaces the file as a whole.
-        let new = file.with_extension("new");
-        fs::write(&new, lines.join("\n")).unwrap();
-        fs::rename(new, file).unwrap();
-    }
-
-    /// Repeats `cause` until a new log line contains `text`.
-    async fn logs(&self, text: &str, cause: impl AsyncFn()) {
-        let start = Instant::now();
-        let before = self.log().len();
-        while !self.log()[before..].contains(text) {
-            assert!(start.elapsed() < LIMIT, "no '{text}' in {}", &self.log()[before..]);
-            cause().await;
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-}
-
-/// A client that speaks just enough RESP.
-struct Client(BufReader<TcpStream>);
-
-impl Client {
-    async fn new(place: &Place, member: u8) -> Self {
-        Self(BufReader::new(TcpStream::connect(place.address(member, 3320)).await.unwrap()))
-    }
-
-    /// The reply's first line, or for a value the value.
-    async fn call(&mut self, args: &str) -> String {
-        self.0.get_mut().write_all(format!("{args}\r\n").as_bytes()).await.unwrap();
-        let first = self.line().await;
-        if first.starts_with('$') && first != "$-1" { self.line().await } else { first }
-    }
-
-    async fn line(&mut self) -> String {
-        let mut line = String::new();
-        timeout(LIMIT, self.0.read_line(&mut line)).await.expect("an answer in time").unwrap();
-        line.trim_end().to_owned()
-    }
-}
-
-async fn start(place: &Place, layout: &str, members: u8) -> Vec<Node> {
-    let nodes: Vec<Node> = (1..=members).map(|member| Node::start(place, layout, member)).collect();
-    for node in &nodes {
-        node.ready(place).await;
-    }
+fn start(network: &Network, layout: &str, members: u8) -> Vec<Process> {
+    let text = |member| fs::read_to_string(shipped(&format!("{layout}/cc-relay-{member}"))).unwrap();
+    let nodes = (1..=members).map(|member| start_node(network, &text(member), member)).collect();
+    (1..=members).for_each(|member| network.until_ready(member));
     nodes
 }
 
-#[tokio::test]
-async fn the_two_node_files_share_keys_and_warn_that_they_survive_no_failure() {
-    let place = Place::new();
-    let mut nodes = start(&place, "two-nodes", 2).await;
-    let mut first = Client::new(&place, 1).await;
-    let mut second = Client::new(&place, 2).await;
-    assert_eq!(first.call("SET greeting hello").await, "+OK");
-    assert_eq!(second.call("GET greeting").await, "hello");
+/// Changes `log` in the settings file, and waits until the node logs `reaction`.
+fn set_log_filter(node: &Process, filter: &str, reaction: &str) {
+    let text = fs::read_to_string(node.settings_file()).unwrap();
+    let others: Vec<_> = text.lines().filter(|line| !line.starts_with("log:")).collect();
+    until_logged(node, reaction, || node.replace_settings_file(&format!("{}\nlog: {filter}\n", others.join("\n"))));
+}
+
+/// Waits until a log line after `cause` contains `text`.
+fn until_logged(node: &Process, text: &str, cause: impl Fn()) {
+    let before = node.log().len();
+    cause();
+    wait_until(&format!("the log has '{text}'"), || node.log().split_off(before), |log| log.contains(text));
+}
+
+#[test]
+fn the_two_node_files_share_keys_and_warn_that_they_survive_no_failure() {
+    let network = network_with_secrets();
+    let mut nodes = start(&network, "two-nodes", 2);
+    let mut first = network.client(1);
+    let mut second = network.client(2);
+    assert_eq!(first.ask_text("SET greeting hello"), "+OK");
+    assert_eq!(second.ask_text("GET greeting"), "$5 hello");
     assert!(nodes[0].log().contains("survive no failure"), "{}", nodes[0].log());
 
     // As the warning says, the remaining node refuses commands, with `CLUSTERQUORUM`.
-    nodes[1].child.kill().unwrap();
-    let start = Instant::now();
-    loop {
-        let answer = first.call("SET greeting again").await;
-        if answer.starts_with("-CLUSTERQUORUM") {
-            break;
-        }
-        assert!(start.elapsed() < LIMIT, "{answer}");
-    }
+    nodes[1].kill();
+    first.ask_until("SET greeting again", |reply| reply.starts_with("-CLUSTERQUORUM"));
 }
 
-#[tokio::test]
-async fn the_three_node_files_survive_the_failure_of_one() {
-    let place = Place::new();
-    let mut nodes = start(&place, "three-nodes", 3).await;
+#[test]
+fn the_three_node_files_survive_the_failure_of_one() {
+    let network = network_with_secrets();
+    let mut nodes = start(&network, "three-nodes", 3);
     assert!(!nodes[0].log().contains("survive no failure"));
-    let mut first = Client::new(&place, 1).await;
-    for key in 0..100 {
-        assert_eq!(first.call(&format!("SET key-{key} {key}")).await, "+OK");
-    }
-    nodes[2].child.kill().unwrap();
-    let mut second = Client::new(&place, 2).await;
-    for key in 0..100 {
-        let start = Instant::now();
-        while second.call(&format!("GET key-{key}")).await != key.to_string() {
-            assert!(start.elapsed() < LIMIT, "key-{key} is lost");
-        }
-    }
+    fill(network.client(1), 0..100);
+    nodes[2].kill();
+    assert_eq!(count_after_recovery(&network, 2, 0..100), 100);
 }
 
-#[tokio::test]
-async fn on_sigterm_a_node_hands_over_closes_connections_between_commands_and_exits_with_0() {
-    let place = Place::new();
-    let mut nodes = start(&place, "three-nodes", 3).await;
-    let mut third = Client::new(&place, 3).await;
-    for key in 0..100 {
-        assert_eq!(third.call(&format!("SET key-{key} {key}")).await, "+OK");
-    }
-    nodes[2].signal("TERM");
-    assert!(nodes[2].ended().await.success(), "{}", nodes[2].log());
+#[test]
+fn on_sigterm_a_node_hands_over_closes_connections_between_commands_and_exits_with_0() {
+    let network = network_with_secrets();
+    let mut nodes = start(&network, "three-nodes", 3);
+    let mut third = network.client(3);
+    third.expect(&[("PING", "+PONG")]);
+    fill(network.client(3), 0..100);
+    nodes[2].stop();
     assert!(!nodes[2].log().contains("raise leave_timeout"), "{}", nodes[2].log());
-    assert_eq!(third.line().await, "", "the connection is closed, not reset in the middle of a reply");
-    let mut first = Client::new(&place, 1).await;
-    for key in 0..100 {
-        assert_eq!(first.call(&format!("GET key-{key}")).await, key.to_string());
-    }
+    assert_eq!(third.rest(), b"", "the connection is closed, not reset in the middle of a reply");
+    assert_eq!(count(network.client(1), 0..100), 100);
 }
 
-#[tokio::test]
-async fn a_member_that_will_not_return_is_removed_with_one_command() {
-    let place = Place::new();
-    let mut nodes = start(&place, "three-nodes", 3).await;
-    let dir = place.secrets.path();
+#[test]
+fn a_member_that_will_not_return_is_removed_with_one_command() {
+    let network = network_with_secrets();
+    let mut nodes = start(&network, "three-nodes", 3);
+    let dir = network.folder();
+    fs::copy(nodes[0].settings_file(), dir.join("node-1.yaml")).unwrap();
     let forget = |name: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mizuya-node"));
+        let mut command = Command::new(node_program());
         command.args(["forget", name, "--security-dir"]).arg(dir).env("MIZUYA_CONFIG", dir.join("node-1.yaml"));
         let output = command.output().unwrap();
         let said = if output.status.success() { output.stdout } else { output.stderr };
         (output.status.success(), String::from_utf8(said).unwrap())
     };
-    let known = place.name(1);
-    let lost = place.name(3);
+    let known = network.name(1);
+    let lost = network.name(3);
     let (done, said) = forget("cc-relay-9");
     assert!(!done && said.contains(&format!("'cc-relay-9' is not a member; members are {known}")), "{said}");
     let (done, said) = forget(&lost);
     assert!(!done && said.contains("stop it first"), "{said}");
 
-    nodes[2].child.kill().unwrap();
-    let is_silent = |status: &StatusReply| status.members.iter().any(|member| member.name == lost && !member.reachable);
-    place.until(1, "missing a member", is_silent).await;
+    nodes[2].kill();
+    network.until_member(1, 3, |member| !member.reachable);
     let (done, said) = forget(&lost);
     assert!(done && said.contains(&format!("{lost} is no longer a member. The others are {known}")), "{said}");
-    let mut first = Client::new(&place, 1).await;
-    assert_eq!(first.call("SET greeting hello").await, "+OK");
+    let mut first = network.client(1);
+    assert_eq!(first.ask_text("SET greeting hello"), "+OK");
 
     // The command falls back to the other nodes if the node in the settings file is not running.
-    nodes[0].signal("TERM");
-    nodes[0].ended().await;
+    nodes[0].stop();
     let (done, said) = forget(&known);
     assert!(done, "{said}");
     drop(nodes);
@@ -259,37 +138,32 @@ async fn a_member_that_will_not_return_is_removed_with_one_command() {
     assert!(!done && said.contains("no member of the cluster answers; start a member"), "{said}");
 }
 
-#[tokio::test]
-async fn the_log_level_changes_while_the_node_runs() {
+#[test]
+fn the_log_level_changes_while_the_node_runs() {
     const DETAIL: &str = "a connection to the peer port failed";
-    let place = Place::new();
-    let node = &start(&place, "three-nodes", 3).await[0];
-    let hang_up = async || drop(TcpStream::connect(place.address(1, 3322)).await.unwrap());
-    let nothing = async || ();
+    let network = network_with_secrets();
+    let node = &start(&network, "three-nodes", 3)[0];
+    let hang_up = || drop(TcpStream::connect(network.peer_address(1)).unwrap());
 
-    node.set("log", "info,mizuya=debug");
-    hang_up().await;
-    node.logs("changed the log filter", nothing).await;
+    hang_up();
+    set_log_filter(node, "info,mizuya=debug", "changed the log filter");
     assert!(!node.log().contains(DETAIL), "{}", node.log());
-    node.logs(DETAIL, hang_up).await;
+    until_logged(node, DETAIL, hang_up);
 
-    node.set("log", "mizuya=loud");
-    node.logs("not a valid filter; keeping the previous filter", nothing).await;
-    node.logs(DETAIL, hang_up).await;
+    set_log_filter(node, "mizuya=loud", "not a valid filter; keeping the previous filter");
+    until_logged(node, DETAIL, hang_up);
 
-    node.set("log", "info");
-    node.logs("changed the log filter", nothing).await;
+    set_log_filter(node, "info", "changed the log filter");
     let before = node.log().matches(DETAIL).count();
-    hang_up().await;
+    hang_up();
     // This is logged later than the connection's end would be.
-    node.set("log", "mizuya=loud");
-    node.logs("not a valid filter; keeping the previous filter", nothing).await;
+    set_log_filter(node, "mizuya=loud", "not a valid filter; keeping the previous filter");
     assert_eq!(node.log().matches(DETAIL).count(), before, "{}", node.log());
 }
 
 #[test]
 fn without_secrets_the_program_says_how_to_create_them() {
-    let output = Command::new(env!("CARGO_BIN_EXE_mizuya-node")).env_remove("MIZUYA_CONFIG").output().unwrap();
+    let output = Command::new(node_program()).env_remove("MIZUYA_CONFIG").output().unwrap();
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("mizuya-node init-secrets DIR"), "{said}");
@@ -299,7 +173,7 @@ fn without_secrets_the_program_says_how_to_create_them() {
 fn check_config_accepts_every_shipped_file() {
     for file in ["two-nodes/cc-relay-1", "two-nodes/cc-relay-2", "three-nodes/cc-relay-1", "three-nodes/cc-relay-3"] {
         let file = shipped(file);
-        let output = Command::new(env!("CARGO_BIN_EXE_mizuya-node")).arg("check-config").arg(&file).output().unwrap();
+        let output = Command::new(node_program()).arg("check-config").arg(&file).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success() && said.contains("is valid"), "{file}: {said}");
         assert_eq!(said.contains("survive no failure"), file.contains("two-nodes"), "{said}");
@@ -317,68 +191,63 @@ fn check_config_accepts_the_files_of_cc_relay_except_the_clients() {
         ("three-nodes-1", "3 members, 2 copies, member quorum 2"),
         ("client", "addresses is only for programs that embed the cache"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mizuya-node"));
+        let mut command = Command::new(node_program());
         let output = command.arg("check-config").arg(shipped(&format!("cc-relay/{file}"))).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(said.contains(expected) && output.status.success() == (file != "client"), "{file}: {said}");
     }
 }
 
-#[tokio::test]
-async fn the_two_node_files_of_cc_relay_form_a_cluster_and_log_at_their_level() {
-    let place = Place::new();
+#[test]
+fn the_two_node_files_of_cc_relay_form_a_cluster_and_log_at_their_level() {
+    let network = network_with_secrets();
     let text = |member| cc_relay_file(&format!("two-nodes-{member}")) + "logging:\n  level: debug\n";
-    let nodes = [1, 2].map(|member| Node::with_cc_relay_file(&place, &text(member), member));
-    for node in &nodes {
-        node.ready(&place).await;
-    }
-    assert_eq!(Client::new(&place, 1).await.call("SET greeting hello").await, "+OK");
-    assert_eq!(Client::new(&place, 2).await.call("GET greeting").await, "hello");
-    let hang_up = async || drop(TcpStream::connect(place.address(1, 3322)).await.unwrap());
-    nodes[0].logs("DEBUG", hang_up).await;
+    let nodes = [1, 2].map(|member| start_with_cc_relay_file(&network, &text(member), member));
+    (1..=2).for_each(|member| network.until_ready(member));
+    assert_eq!(network.client(1).ask_text("SET greeting hello"), "+OK");
+    assert_eq!(network.client(2).ask_text("GET greeting"), "$5 hello");
+    let hang_up = || drop(TcpStream::connect(network.peer_address(1)).unwrap());
+    until_logged(&nodes[0], "DEBUG", hang_up);
 }
 
-#[tokio::test]
-async fn a_single_node_stays_within_max_cost_and_counts_larger_values_for_doctor() {
-    let place = Place::new();
-    let node = Node::with_cc_relay_file(&place, &cc_relay_file("single").replace("104857600", "50000"), 1);
-    node.ready(&place).await;
-    let mut client = Client::new(&place, 1).await;
+#[test]
+fn a_single_node_stays_within_max_cost_and_counts_larger_values_for_doctor() {
+    let network = network_with_secrets();
+    let node = start_with_cc_relay_file(&network, &cc_relay_file("single").replace("104857600", "50000"), 1);
+    network.until_ready(1);
+    let mut client = network.client(1);
     let value = "x".repeat(50_001);
     for write in ["SET large", "DM.PUT cc-relay large"] {
-        assert!(client.call(&format!("{write} {value}")).await.starts_with("-OOM"), "{write}");
+        assert!(client.ask_text(&format!("{write} {value}")).starts_with("-OOM"), "{write}");
     }
-    assert_eq!(client.call("GET large").await, "$-1");
+    assert_eq!(client.ask_text("GET large"), "$-1");
     for key in 0..100 {
-        assert_eq!(client.call(&format!("SET key-{key} {}", &value[..1000])).await, "+OK");
+        assert_eq!(client.ask_text(&format!("SET key-{key} {}", &value[..1000])), "+OK");
     }
     let is_reported = |status: &StatusReply| {
         let mut totals = status.members.iter().filter_map(|member| member.totals);
         totals.any(|totals| totals.oversized_values == 2 && totals.evictions > 0 && totals.bytes <= 50_000)
     };
-    place.until(1, "within max_cost", is_reported).await;
+    network.until(1, "within max_cost", is_reported);
 
     // The file is read again, and the warnings are not repeated.
-    node.set("log", "info,mizuya=debug");
-    node.logs("changed the log filter", async || ()).await;
+    set_log_filter(&node, "info,mizuya=debug", "changed the log filter");
     let counts =
         ["num_counters", "buffer_items"].map(|name| node.log().matches(&format!("{name} has no effect")).count());
     assert_eq!(counts, [1, 1], "{}", node.log());
 }
 
-#[tokio::test]
-async fn a_disabled_node_counts_its_misses() {
-    let place = Place::new();
-    let node = Node::with_cc_relay_file(&place, &cc_relay_file("disabled"), 1);
-    node.ready(&place).await;
-    let mut client = Client::new(&place, 1).await;
+#[test]
+fn a_disabled_node_counts_its_misses() {
+    let network = network_with_secrets();
+    let _node = start_with_cc_relay_file(&network, &cc_relay_file("disabled"), 1);
+    network.until_ready(1);
+    let mut client = network.client(1);
     for (command, reply) in
-        [("SET a 1", "+OK"), ("GET a", "$-1"), ("MULTI", "+OK"), ("GET a", "+QUEUED"), ("EXEC", "*1")]
+        [("SET a 1", "+OK"), ("GET a", "$-1"), ("MULTI", "+OK"), ("GET a", "+QUEUED"), ("EXEC", "*1 $-1")]
     {
-        assert_eq!(client.call(command).await, reply);
+        assert_eq!(client.ask_text(command), reply);
     }
-    assert_eq!(Client::new(&place, 1).await.call("MGET a b").await, "*2");
-    let (_, metrics) = http(place.address(1, 8080), "/metrics").await;
-    let misses = metrics.lines().find(|line| line.starts_with("mizuya_misses_total"));
-    assert!(misses.is_some_and(|line| line.ends_with(" 4")), "{misses:?}");
+    assert_eq!(network.client(1).ask_text("MGET a b"), "*2 $-1 $-1");
+    assert_eq!(network.metric(1, "mizuya_misses_total"), Some(4));
 }

@@ -2,22 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
-
-use crate::support::Place;
+use mizuya_testkit::Cluster;
 
 /// The texts between `opening` and the next quotation mark.
 fn quoted_after<'a>(text: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
     text.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_node_serves_everything_that_its_page_refers_to_by_relative_addresses() {
-    let place = Place::new();
-    let _members = place.cluster(1).await;
+#[test]
+fn the_node_serves_everything_that_its_page_refers_to_by_relative_addresses() {
+    let cluster = Cluster::new(1).started();
     let mut pending = vec![String::new()];
     let mut visited = BTreeSet::new();
     while let Some(path) = pending.pop() {
@@ -25,12 +19,7 @@ async fn the_node_serves_everything_that_its_page_refers_to_by_relative_addresse
         if !visited.insert(path.clone()) {
             continue;
         }
-        let mut stream = TcpStream::connect(place.address(1, 8080)).await.unwrap();
-        let request = format!("GET /{path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        let (head, body) = &cluster.http_response(1, &format!("/{path}"));
         assert!(head.starts_with("HTTP/1.1 200"), "/{path}: {head}");
         match path.rsplit('.').next().unwrap() {
             "" => {

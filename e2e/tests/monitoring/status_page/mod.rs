@@ -9,9 +9,9 @@ use fantoccini::key::Key;
 use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Scenario, Wait, scenario};
+use mizuya_testkit::Cluster;
 use mizuya_wire::stats::Stats;
-use nix::sys::signal::Signal;
-use nodes::{Nodes, client_address, page_url, start_load};
+use nodes::{start_cluster, start_load};
 use serde_json::json;
 use std::process::Stdio;
 use std::time::Duration;
@@ -22,14 +22,15 @@ const HEALTH: &str = "#health .value";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_follows_a_cache_under_load_while_nodes_stop_and_join() -> Result<()> {
-    let mut nodes = Nodes::start(3).await?;
-    let browser = Browser::open(&page_url(0)).await?;
+    let mut cluster = start_cluster();
+    let url = format!("http://{}/", cluster.http_address(1));
+    let browser = Browser::open(&url).await?;
     browser.wait_for_text("#health .detail", |text| text == "3 nodes are ready. The cache is empty.").await?;
     ensure!(browser.text("#size .value").await? == "Not known yet");
     ensure!(browser.text("#problems, #curve .chart").await?.is_empty());
 
-    let _load = start_load();
-    shows_rates_and_latency(&browser).await?;
+    let _load = start_load(&cluster);
+    shows_rates_and_latency(&browser, &cluster).await?;
     shows_the_curve(&browser).await?;
     if wants_pictures() {
         browser.wait_until("performance.now() > 125_000").await?;
@@ -38,10 +39,10 @@ async fn the_page_follows_a_cache_under_load_while_nodes_stop_and_join() -> Resu
     works_by_keyboard(&browser).await?;
     fits_a_phone(&browser).await?;
     follows_the_color_scheme(&browser).await?;
-    shows_partitions_move(&browser, &mut nodes).await?;
-    shows_a_stopped_member(&browser, &mut nodes).await?;
-    browser.require_clean_logs(&page_url(0)).await?;
-    says_when_its_node_does_not_answer(&browser, &mut nodes).await
+    shows_partitions_move(&browser, &mut cluster).await?;
+    shows_a_stopped_member(&browser, &mut cluster).await?;
+    browser.require_clean_logs(&url).await?;
+    says_when_its_node_does_not_answer(&browser, &mut cluster).await
 }
 
 #[test]
@@ -119,7 +120,7 @@ async fn wait_for_line(browser: &Browser, card: &str, color: &str) -> Result<()>
     browser.wait_until(&has_line).await
 }
 
-async fn shows_rates_and_latency(browser: &Browser) -> Result<()> {
+async fn shows_rates_and_latency(browser: &Browser, cluster: &Cluster) -> Result<()> {
     for card in ["#commands", "#hit-ratio", "#evictions", "#latency"] {
         browser.wait_for_text(&format!("{card} .value"), |text| number(text) > 0.0).await?;
     }
@@ -132,7 +133,7 @@ async fn shows_rates_and_latency(browser: &Browser) -> Result<()> {
         .wait_for_text("#members .bytes", all_three(|used| number(used) > 55.0 && used.ends_with("of 64 MiB")))
         .await?;
 
-    let mut client = Connection::open(client_address(0)).await?;
+    let mut client = Connection::open(cluster.client_address(1)).await?;
     client.call(&["SET", "secret-name", "1"]).await?;
     ensure!(client.call(&["LPUSH", "secret-name", "1"]).await.is_err());
     browser.wait_for_text("#latency .detail", |text| text.contains("WRONGTYPE")).await?;
@@ -202,8 +203,8 @@ async fn follows_the_color_scheme(browser: &Browser) -> Result<()> {
     wait_for_line(browser, "#commands", "82,178,245").await
 }
 
-async fn shows_partitions_move(browser: &Browser, nodes: &mut Nodes) -> Result<()> {
-    nodes.start_node(3).await?;
+async fn shows_partitions_move(browser: &Browser, cluster: &mut Cluster) -> Result<()> {
+    cluster.start(4);
     browser.wait_for_text("#partitions .scope", |text| text.ends_with(" moving")).await?;
     browser.wait_for_text("#partitions .scope", |text| text == "256 partitions, all in place").await?;
     browser.wait_for_text("#partitions li:nth-child(4) .counts", |text| number(text) >= 32.0).await?;
@@ -212,26 +213,26 @@ async fn shows_partitions_move(browser: &Browser, nodes: &mut Nodes) -> Result<(
     browser.wait_for_text("#curve .present span", |text| text.starts_with("now: 4 nodes")).await.map(drop)
 }
 
-async fn shows_a_stopped_member(browser: &Browser, nodes: &mut Nodes) -> Result<()> {
-    nodes.kill(2).await?;
+async fn shows_a_stopped_member(browser: &Browser, cluster: &mut Cluster) -> Result<()> {
+    cluster.kill(3);
     browser.wait_for_text("#members tbody tr:nth-child(3) .state", |text| text == "down").await?;
     browser.wait_for_text("#health", |text| text.contains("Degraded Node shop-2 is unreachable.")).await?;
     browser.wait_for_text("#problems li", |text| text.contains("Unreachable shop-2")).await?;
     if wants_pictures() {
         browser.save_picture("status-page-degraded.png").await?;
     }
-    nodes.start_node(2).await?;
+    cluster.start(3);
     browser.wait_for_text(HEALTH, |text| text == "Healthy").await?;
     browser.wait_for_text("#problems", str::is_empty).await.map(drop)
 }
 
-async fn says_when_its_node_does_not_answer(browser: &Browser, nodes: &mut Nodes) -> Result<()> {
-    nodes.signal(0, Signal::SIGSTOP)?;
+async fn says_when_its_node_does_not_answer(browser: &Browser, cluster: &mut Cluster) -> Result<()> {
+    cluster.pause(1);
     browser.wait_for_text("#health", |text| text.contains("This node does not answer Retrying (timeout)")).await?;
     browser.wait_until("getComputedStyle(document.getElementById('members')).opacity < 1").await?;
-    nodes.kill(0).await?;
+    cluster.kill(1);
     browser.wait_for_text("#health .detail", |text| text.contains("connection failed")).await?;
-    nodes.start_node(0).await?;
+    cluster.start(1);
     browser.wait_for_text(HEALTH, |text| text == "Healthy").await?;
     browser.wait_for_text("#latency .value", |text| number(text) > 0.0).await?;
     let mut errors = browser.console_errors().await?;

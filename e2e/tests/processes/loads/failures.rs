@@ -6,7 +6,8 @@ use mizuya_e2e::load::connection::Reply;
 use serde_json::json;
 use std::time::Instant;
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn while_the_database_is_down_hits_and_stale_rows_are_served_and_misses_fail_without_a_query() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "maps": [{ "rules": [{ "prefix": "user:1", "serve_stale": "1h" }] }] })).await?;
@@ -20,16 +21,17 @@ async fn while_the_database_is_down_hits_and_stale_rows_are_served_and_misses_fa
         let error = refusal(&mut client, "GET user:3", "LOADFAILED").await?;
         assert!(["127.0.0.1", "users", "SELECT", "3"].iter().all(|secret| !error.contains(secret)), "{error}");
     }
-    assert!(cache.metric("mizuya_load_failures_total").await? <= 2 * (stopped.elapsed().as_secs() + 2));
-    cache.wait_for_problems(|problems| problems.contains("LoadsFailing")).await?;
+    assert!(cache.cluster.total("mizuya_load_failures_total") <= 2 * (stopped.elapsed().as_secs() + 2));
+    cache.wait_for_problems(|problems| problems.contains("LoadsFailing"));
     shop.database.restart().await?;
     // The problem clears without any client request.
-    cache.wait_for_problems(|problems| !problems.contains("LoadsFailing")).await?;
+    cache.wait_for_problems(|problems| !problems.contains("LoadsFailing"));
     assert_eq!(send(&mut client, "GET user:3").await?, user(3, 1));
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_stale_row_is_served_only_while_its_query_is_slow() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(1, json!({ "maps": [{ "rules": [{ "prefix": "user:1", "serve_stale": "1h" }] }] })).await?;
@@ -45,21 +47,22 @@ async fn a_stale_row_is_served_only_while_its_query_is_slow() -> Result<()> {
         for _ in 0..2 {
             stale += u64::from(send(&mut client, "GET user:1").await? != user(1, version));
         }
-        cache.wait_for_metric("mizuya_load_waiting_keys", |keys| keys == 0).await?;
+        cache.wait_for_metric("mizuya_load_waiting_keys", |keys| keys == 0).await;
     }
-    assert!(stale < 20 && stale == cache.metric("mizuya_load_stale_total").await?, "{stale}");
+    assert!(stale < 20 && stale == cache.cluster.total("mizuya_load_stale_total"), "{stale}");
 
     invalidate(21).await?;
     shop.sql("BEGIN; LOCK users").await?;
     assert_eq!(send(&mut client, "GET user:1").await?, user(1, 20));
     // PostgreSQL's statement timeout cancels the query, so that queries don't pile up behind the lock.
     refusal(&mut client, "GET user:2", "LOADFAILED").await?;
-    cache.wait_for_problems(|problems| problems.contains("statement timeout")).await?;
+    cache.wait_for_problems(|problems| problems.contains("statement timeout"));
     shop.sql("COMMIT").await?;
     wait_for_reply(&mut client, "GET user:1", &user(1, 21)).await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn tables_whose_changes_cannot_be_followed_are_refused_with_the_fix() -> Result<()> {
     let shop = Shop::open().await?;
     shop.sql(
@@ -88,9 +91,9 @@ async fn tables_whose_changes_cannot_be_followed_are_refused_with_the_fix() -> R
         rows
     };
     let rows: Vec<_> = cases.iter().map(rows).chain([users("user:{id}")]).collect();
-    let mut cache = shop.stopped_cache(json!({ "loads": { "rows": rows } }))?;
-    cache.grow_to(1).await?;
-    cache.wait_for_problems(|problems| cases.iter().all(|(_, fix)| problems.contains(fix))).await?;
+    let mut cache = shop.stopped_cache(1, json!({ "loads": { "rows": rows } }));
+    cache.grow_to(1);
+    cache.wait_for_problems(|problems| cases.iter().all(|(_, fix)| problems.contains(fix)));
     let mut client = cache.connect(0).await?;
     for (table, _) in cases {
         refusal(&mut client, &format!("GET {table}:1"), "LOADFAILED").await?;
@@ -102,17 +105,20 @@ async fn tables_whose_changes_cannot_be_followed_are_refused_with_the_fix() -> R
     refusal(&mut client, "GET user:2", "LOADFAILED").await.map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn no_row_is_loaded_from_a_standby() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(1, json!({})).await?;
     shop.sql("COPY (SELECT) TO PROGRAM 'cat > standby.signal'").await?;
     shop.database.restart().await?;
     refusal(&mut cache.connect(0).await?, "GET user:1", "LOADFAILED").await?;
-    cache.wait_for_problems(|problems| problems.contains("is a standby")).await
+    cache.wait_for_problems(|problems| problems.contains("is a standby"));
+    Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn after_the_secret_names_another_database_no_row_of_the_former_is_served() -> Result<()> {
     let blue = Shop::open().await?;
     let green = Shop::open().await?;

@@ -10,7 +10,8 @@ fn text(text: &str) -> Reply {
     Reply::BulkString(text.to_owned().into())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_row_has_one_key_and_no_other_spelling_fails_its_batch() -> Result<()> {
     const UUID: &str = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
     let shop = Shop::open().await?;
@@ -40,7 +41,8 @@ async fn a_row_has_one_key_and_no_other_spelling_fails_its_batch() -> Result<()>
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_user_who_may_not_read_a_key_loads_nothing() -> Result<()> {
     let shop = Shop::open().await?;
     let passwords = tempfile::tempdir()?;
@@ -58,7 +60,8 @@ async fn a_user_who_may_not_read_a_key_loads_nothing() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn clients_can_delete_a_loaded_key_but_neither_write_it_nor_take_its_token() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "maps": [{ "rules": [{ "prefix": "user:", "serve_stale": "1m" }] }] })).await?;
@@ -119,7 +122,8 @@ async fn clients_can_delete_a_loaded_key_but_neither_write_it_nor_take_its_token
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn changes_of_the_table_end_rows_and_remembered_absences() -> Result<()> {
     let shop = Shop::open().await?;
     let rule = json!({ "prefix": "user:", "negative_ttl": "1h", "fill_window": "1s" });
@@ -138,7 +142,8 @@ async fn changes_of_the_table_end_rows_and_remembered_absences() -> Result<()> {
     wait_for_reply(&mut client, read, &Reply::Array(vec![Reply::Null; 3])).await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn hidden_keys_are_read_from_the_database_and_hits_are_compared_with_it() -> Result<()> {
     let shop = Shop::open().await?;
     let rules = json!([
@@ -153,17 +158,18 @@ async fn hidden_keys_are_read_from_the_database_and_hits_are_compared_with_it() 
     shop.sql("UPDATE users SET version = 2 WHERE id < 5").await?;
     let reply = send(&mut client, "MGET user:1 user:2 user:4").await?;
     assert_eq!(reply, Reply::Array(vec![user(1, 2), user(2, 2), user(4, 1)]));
-    assert_eq!(cache.metric("mizuya_shadow_hits_total").await?, 1);
+    assert_eq!(cache.cluster.total("mizuya_shadow_hits_total"), 1);
     wait_for_reply(&mut client, "GET user:3", &user(3, 2)).await?;
-    cache.wait_for_metric("mizuya_differing_values_total", |count| count == 1).await?;
+    cache.wait_for_metric("mizuya_differing_values_total", |count| count == 1).await;
 
     // Templates change while the node runs.
-    cache.configure(json!({ "loads": { "rows": [users("v2:user:{id}")] } }))?;
+    cache.configure(json!({ "loads": { "rows": [users("v2:user:{id}")] } }));
     wait_for_reply(&mut client, "GET v2:user:4", &user(4, 2)).await?;
     client.execute_all(&[args(["SET", "user:4", "ordinary"])]).await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_disabled_cache_reads_every_row_from_the_database() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(1, json!({ "mode": "disabled", "replica_count": 1 })).await?;

@@ -1,10 +1,10 @@
 //! The queries and connections that loads cause in the database, and which clients wait for them.
 
-use super::shop::{LIMIT, Queries, Shop, USERS, of_users, refusal, send, user, users, wait_for_reply};
+use super::shop::{Queries, Shop, USERS, of_users, refusal, send, user, users, wait_for_reply};
 use anyhow::{Result, ensure};
 use futures::future::{try_join, try_join_all};
 use mizuya_e2e::load::connection::{Reply, args};
-use mizuya_e2e::testbed::Wait;
+use mizuya_testkit::{try_wait_until, wait_until_async};
 use serde_json::json;
 use std::fs;
 use std::ops::Range;
@@ -13,7 +13,8 @@ fn first_versions(ids: Range<usize>) -> Reply {
     Reply::Array(ids.map(|id| user(id, 1)).collect())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_cluster_queries_each_missing_key_once_and_an_mget_of_100_in_one_query() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(3, json!({ "maps": [{ "max_concurrent_fills": 3 }] })).await?;
@@ -52,16 +53,16 @@ async fn a_cluster_queries_each_missing_key_once_and_an_mget_of_100_in_one_query
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_cluster_opens_no_more_connections_than_its_limit_also_after_it_has_grown() -> Result<()> {
     let shop = Shop::open().await?;
     let mut cache = shop.cache(3, json!({ "loads": { "max_connections": 6 } })).await?;
     for members in [3, 6] {
-        cache.grow_to(members).await?;
+        cache.grow_to(members);
         // The first nodes give up half of their connections.
-        Wait::new("surplus connections", LIMIT)
-            .by_polling(async || Ok((shop.relay.open_connections() <= 6).then_some(())))
-            .await?;
+        wait_until_async("surplus connections are closed", async || shop.relay.open_connections(), |open| *open <= 6)
+            .await;
         shop.relay.take_most_connections();
         let locker = shop.database.connect().await?;
         locker.batch_execute("BEGIN; LOCK users").await?;
@@ -71,7 +72,7 @@ async fn a_cluster_opens_no_more_connections_than_its_limit_also_after_it_has_gr
             send(&mut cache.connect(client % members).await?, &of_users("MGET", first..first + 200)).await
         };
         let unlock = async {
-            cache.wait_for_metric("mizuya_load_connections", |open| open >= 6).await?;
+            cache.wait_for_metric("mizuya_load_connections", |open| open >= 6).await;
             anyhow::Ok(locker.batch_execute("COMMIT").await?)
         };
         try_join(try_join_all((0..members * 4).map(read)), unlock).await?;
@@ -80,7 +81,8 @@ async fn a_cluster_opens_no_more_connections_than_its_limit_also_after_it_has_gr
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_slow_miss_holds_up_neither_earlier_hits_nor_later_misses_of_its_pipeline() -> Result<()> {
     let shop = Shop::open().await?;
     shop.sql("CREATE TABLE admins AS TABLE users; ALTER TABLE admins ADD PRIMARY KEY (id)").await?;
@@ -106,7 +108,8 @@ async fn a_slow_miss_holds_up_neither_earlier_hits_nor_later_misses_of_its_pipel
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_full_cache_evicts_rows_and_a_row_that_is_too_long_fails_alone() -> Result<()> {
     const BIO: usize = 4000;
     let shop = Shop::open().await?;
@@ -126,7 +129,7 @@ async fn a_full_cache_evicts_rows_and_a_row_that_is_too_long_fails_alone() -> Re
         anyhow::Ok(())
     };
     try_join_all((0..4).map(read_all)).await?;
-    assert!(cache.metric("mizuya_evictions_total").await? > 0);
+    assert!(cache.cluster.total("mizuya_evictions_total") > 0);
 
     for node in [0, 1] {
         let mut client = cache.connect(node).await?;
@@ -140,11 +143,12 @@ async fn a_full_cache_evicts_rows_and_a_row_that_is_too_long_fails_alone() -> Re
                 .await?;
         assert!(matches!(&reply, Reply::Array(rows) if rows.last() == Some(&replies[1])));
     }
-    assert_eq!(cache.metric("mizuya_load_failures_total").await?, 0);
+    assert_eq!(cache.cluster.total("mizuya_load_failures_total"), 0);
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn loaded_keys_warm_another_cache_which_reads_its_own_database() -> Result<()> {
     let (here, there) = try_join(Shop::open(), Shop::open()).await?;
     there.sql("UPDATE users SET version = 2").await?;
@@ -160,16 +164,16 @@ async fn loaded_keys_warm_another_cache_which_reads_its_own_database() -> Result
     let mut other = caches[1].connect(0).await?;
     // The node finds the new addresses within some seconds.
     let mut id = 0;
-    let is_warmed = async || {
+    let warmed_keys = async || {
         id += 1;
         send(&mut client, &format!("GET user:{id}")).await?;
-        Ok((caches[0].metric("mizuya_load_warmed_keys_total").await? > 0).then_some(()))
+        anyhow::Ok(caches[0].cluster.total("mizuya_load_warmed_keys_total"))
     };
-    Wait::new("the first warmed key", LIMIT).by_polling(is_warmed).await?;
+    try_wait_until("a key is warmed", warmed_keys, |count| *count > 0).await?;
     send(&mut client, &of_users("MGET", 1001..1101)).await?;
     wait_for_reply(&mut other, &of_users("EXISTS", 1001..1101), &Reply::Integer(100)).await?;
     assert_eq!(send(&mut other, "GET user:1001").await?, user(1001, 2));
-    assert_eq!(caches[1].metric("mizuya_load_warmed_keys_total").await?, 0);
+    assert_eq!(caches[1].cluster.total("mizuya_load_warmed_keys_total"), 0);
 
     assert_eq!(send(&mut other, "PREFETCH user:1001 user:2001 user:0").await?, Reply::Integer(2));
     refusal(&mut other, "PREFETCH user:2002 other", "match a template").await?;

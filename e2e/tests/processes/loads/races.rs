@@ -1,17 +1,17 @@
 //! Rows that change while they are loaded or cached.
 
-use super::shop::{Cache, LIMIT, Shop, refusal, send, user, wait_for_reply};
-use crate::program::admin_client;
+use super::shop::{Cache, Shop, refusal, send, user, wait_for_reply};
 use anyhow::{Context, Result, ensure};
 use futures::future::{try_join, try_join_all};
 use mizuya_e2e::load::connection::Reply;
-use mizuya_e2e::testbed::Wait;
+use mizuya_testkit::{try_wait_until, wait_until_async};
 use mizuya_wire::admin::{ConfirmChangesRequest, CoveredRows};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_reader_who_comes_after_a_write_does_not_join_the_query_from_before_it() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(1, json!({})).await?;
@@ -33,16 +33,17 @@ async fn a_reader_who_comes_after_a_write_does_not_join_the_query_from_before_it
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn another_node_takes_over_the_load_of_a_node_that_dies() -> Result<()> {
     let shop = Shop::open().await?;
-    let mut cache = shop.cache(3, json!({ "environment": "lan" })).await?;
+    let mut cache = shop.cache(3, json!({})).await?;
     let mut doomed = cache.connect(2).await?;
     let mut other = cache.connect(0).await?;
     shop.relay.hold_replies();
     let kill = async {
         shop.wait_for_queries(1).await?;
-        cache.nodes.pop();
+        cache.cluster.kill(3);
         shop.relay.release();
         anyhow::Ok(())
     };
@@ -51,7 +52,8 @@ async fn another_node_takes_over_the_load_of_a_node_that_dies() -> Result<()> {
     wait_for_reply(&mut other, "GET user:7", &user(7, 1)).await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_lossy_restore_brings_back_no_loaded_row() -> Result<()> {
     let shop = Shop::open().await?;
     let volume = tempfile::tempdir()?;
@@ -61,11 +63,11 @@ async fn a_lossy_restore_brings_back_no_loaded_row() -> Result<()> {
     let mut client = cache.connect(0).await?;
     send(&mut client, "MGET user:7 user:0").await?;
     send(&mut client, "SET ordinary 1").await?;
-    let before = cache.metric("mizuya_snapshots_total").await?;
-    cache.wait_for_metric("mizuya_snapshots_total", |count| count >= before + 2).await?;
-    cache.nodes.clear();
+    let before = cache.cluster.total("mizuya_snapshots_total");
+    cache.wait_for_metric("mizuya_snapshots_total", |count| count >= before + 2).await;
+    cache.cluster.kill(1);
     shop.sql("UPDATE users SET version = 2 WHERE id = 7; INSERT INTO users VALUES (0)").await?;
-    cache.grow_to(1).await?;
+    cache.grow_to(1);
     let reply = send(&mut cache.connect(0).await?, "MGET ordinary user:7 user:0").await?;
     assert_eq!(reply, Reply::Array(vec![Reply::BulkString("1".into()), user(7, 2), user(0, 1)]));
     Ok(())
@@ -108,15 +110,16 @@ impl AgeCheck {
     }
 
     /// Waits until twice [`MAX_AGE`] has passed and the readers have received over 100 more replies.
-    async fn go_on(&self) -> Result<()> {
+    async fn go_on(&self) {
         let until = Instant::now() + 2 * MAX_AGE;
         let replies = self.replies.get() + 100;
-        let is_done = async || Ok((Instant::now() > until && self.replies.get() > replies).then_some(()));
-        Wait::new("replies", LIMIT).by_polling(is_done).await
+        let is_done = |count: &_| Instant::now() > until && *count > replies;
+        wait_until_async("the readers get replies", async || self.replies.get(), is_done).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn no_reply_is_older_than_max_age_also_while_the_change_stream_is_down() -> Result<()> {
     let shop = Shop::open().await?;
     let rule = json!({ "prefix": "user:", "serve_stale": "1m" });
@@ -127,15 +130,15 @@ async fn no_reply_is_older_than_max_age_also_while_the_change_stream_is_down() -
     let faults = async {
         for _ in 0..2 {
             let stream = shop.follow_changes(&cache).await?;
-            let is_hit = async || {
+            let read = async || {
                 send(&mut client, "GET user:100").await?;
-                Ok((send(&mut client, hit).await? == user(100, 1)).then_some(()))
+                send(&mut client, hit).await
             };
-            Wait::new("a hit", LIMIT).by_polling(is_hit).await?;
-            check.go_on().await?;
+            try_wait_until("a read hits", read, |reply| *reply == user(100, 1)).await?;
+            check.go_on().await;
             drop(stream);
-            check.go_on().await?;
-            assert_eq!(cache.metric("mizuya_load_too_old").await?, 1);
+            check.go_on().await;
+            assert_eq!(cache.cluster.total("mizuya_load_too_old"), 1);
             refusal(&mut client, hit, "NOTLOADED").await?;
             refusal(&mut client, "GETRANGE user:100 0 -1", "NOTLOADED").await?;
         }
@@ -146,14 +149,15 @@ async fn no_reply_is_older_than_max_age_also_while_the_change_stream_is_down() -
     tokio::try_join!(check.write(&shop), readers, faults).map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn a_near_cache_does_not_outlast_max_age() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "near_cache_ttl": "100ms", "loads": { "max_age": "1s" } })).await?;
     for version in 1.. {
         // The test acts as the change stream: it confirms one clock reading, and then stalls.
         for node in [0, 1] {
-            let mut admin = admin_client(cache.address(node).ip(), cache.folder.path()).await?;
+            let mut admin = cache.cluster.admin(node + 1);
             let confirmed = Some(admin.confirm_changes(ConfirmChangesRequest::default()).await?.into_inner());
             let covered = vec![CoveredRows { key: "user:{id}".to_owned(), table: "public.users".to_owned() }];
             admin.confirm_changes(ConfirmChangesRequest { confirmed, covered, refused: Vec::new() }).await?;
@@ -171,7 +175,7 @@ async fn a_near_cache_does_not_outlast_max_age() -> Result<()> {
         };
         assert_eq!(try_join_all([0, 1].map(read)).await?, [user(7, version + 1), user(7, version + 1)]);
         // On a busy machine the key may not become hot.
-        if version >= 10 || version >= 2 && cache.metric("mizuya_near_cache_hits_total").await? > 0 {
+        if version >= 10 || version >= 2 && cache.cluster.total("mizuya_near_cache_hits_total") > 0 {
             break;
         }
     }

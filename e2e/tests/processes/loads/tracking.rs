@@ -1,79 +1,68 @@
 //! Rows that applications keep in their own memory, with `CLIENT TRACKING`.
 
-use super::shop::{Cache, LIMIT, Shop};
-use anyhow::{Context, Result};
-use mizuya_e2e::testbed::Wait;
+use super::shop::Shop;
+use anyhow::Result;
+use mizuya_testkit::{Client, wait_until};
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 
-/// Reads one key, and again only after an invalidation.
+/// Reads `user:9000`, and again only after an invalidation.
 struct Application {
-    connection: BufReader<TcpStream>,
-    key: &'static str,
-    /// The lines of the key's reply.
+    client: Client,
     kept: Option<String>,
 }
 
 impl Application {
-    async fn connect(cache: &Cache, node: usize, key: &'static str) -> Result<Self> {
-        let connection = BufReader::new(TcpStream::connect(cache.address(node)).await?);
-        let mut application = Self { connection, key, kept: None };
-        application.exchange("HELLO 3\r\nCLIENT TRACKING ON").await?;
-        Ok(application)
+    fn new(mut client: Client) -> Self {
+        client.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK")]);
+        Self { client, kept: None }
     }
 
-    /// Returns the replies and pushes up to now.
-    async fn exchange(&mut self, commands: &str) -> Result<String> {
-        self.connection.write_all(format!("{commands}\r\nPING\r\n").as_bytes()).await?;
-        let mut lines = String::new();
-        while !lines.ends_with("+PONG\r\n") {
-            let count = self.connection.read_line(&mut lines).await?;
-            count.checked_sub(1).context("the connection has ended")?;
+    fn read(&mut self) -> String {
+        if self.kept.is_none() {
+            self.client.add(&[b"GET", b"user:9000"]);
         }
-        Ok(lines)
+        self.client.add(&[b"PING"]);
+        self.client.send();
+        let replies = std::iter::repeat_with(|| self.client.receive().text);
+        let (pushes, replies): (Vec<_>, Vec<_>) =
+            replies.take_while(|text| text != "+PONG").partition(|text| text.starts_with('>'));
+        let value = self.kept.take().unwrap_or_else(|| replies.concat().replace(r#"\""#, "\""));
+        self.kept = (pushes.is_empty() && !value.starts_with('-')).then(|| value.clone());
+        value
     }
 
-    async fn read(&mut self) -> Result<String> {
-        let command = if self.kept.is_some() { String::new() } else { format!("GET {}", self.key) };
-        let lines = self.exchange(&command).await?;
-        let is_usable = !lines.contains("invalidate") && !lines.starts_with('-');
-        let value = self.kept.take().unwrap_or(lines);
-        self.kept = is_usable.then(|| value.clone());
-        Ok(value)
-    }
-
-    async fn wait_until_kept(&mut self, part: &str) -> Result<()> {
-        let is_kept = async || Ok((self.read().await?.contains(part) && self.kept.is_some()).then_some(()));
-        Wait::new(&format!("an application to keep {part}"), LIMIT).by_polling(is_kept).await
+    fn wait_until_kept(&mut self, part: &str) {
+        let kept = || {
+            self.read();
+            self.kept.clone().unwrap_or_default()
+        };
+        wait_until(&format!("an application keeps {part}"), kept, |kept| kept.contains(part));
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn rows_that_change_in_the_database_leave_the_memory_of_applications() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "loads": { "max_age": "3s" } })).await?;
     let stream = shop.follow_changes(&cache).await?;
-    let mut applications = Vec::new();
-    for node in 0..2 {
-        applications.push(Application::connect(&cache, node, "user:9000").await?);
-    }
+    let mut applications = [1, 2].map(|member| Application::new(cache.cluster.client(member)));
     let changes = [
-        ("SELECT 1", "_\r\n"),
+        ("SELECT 1", "_"),
         ("INSERT INTO users (id) VALUES (9000)", r#""version":1"#),
         ("UPDATE users SET version = 2 WHERE id = 9000", r#""version":2"#),
-        ("TRUNCATE users", "_\r\n"),
+        ("TRUNCATE users", "_"),
     ];
     for (statement, expected) in changes {
         shop.sql(statement).await?;
         for application in &mut applications {
-            application.wait_until_kept(expected).await.context(statement)?;
+            application.wait_until_kept(expected);
         }
     }
 
     // Without the change stream, only `max_age` invalidates an application's local copy.
     drop(stream);
     shop.sql("INSERT INTO users (id, version) VALUES (9000, 3)").await?;
-    let has_row = async || Ok(applications[0].read().await?.contains(r#""version":3"#).then_some(()));
-    Wait::new("an application to give up its old value", LIMIT).by_polling(has_row).await
+    wait_until("the old value is given up", || applications[0].read(), |value| value.contains(r#""version":3"#));
+    Ok(())
 }

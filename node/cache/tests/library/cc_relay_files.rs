@@ -9,25 +9,26 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cache::{Cache, CacheError, Settings, open};
+use mizuya_testkit::{Network, wait_until_async};
 use tracing::instrument::WithSubscriber;
 
-use crate::network::{Place, answers, until};
+use crate::network::answers;
 
 /// Loads a file for one member, with host names replaced by loopback addresses.
-fn settings(place: &Place, file: &str, member: u8) -> Settings {
+fn settings(network: &Network, file: &str, member: u8) -> Settings {
     let path = format!("{}/../../manifests/standalone/cc-relay/{file}.yaml", env!("CARGO_MANIFEST_DIR"));
-    let mut text = fs::read_to_string(path).unwrap().replace("0.0.0.0", &place.host(member));
+    let mut text = fs::read_to_string(path).unwrap().replace("0.0.0.0", &network.name(member));
     // The other members' files differ from the first one's only in their peers.
     if file == "three-nodes-1" {
         text = text.replace(&format!("cc-relay-{member}"), "cc-relay-1");
     }
     for other in 1..=3 {
         for name in ["cc-relay", "olric"] {
-            text = text.replace(&format!("{name}-{other}"), &place.host(other));
+            text = text.replace(&format!("{name}-{other}"), &network.name(other));
         }
     }
     if text.contains("embedded") {
-        text = format!("{text}name: {}\nsecurity: {{ insecure: true }}\n", place.host(member));
+        text = format!("{text}name: {}\nsecurity: {{ insecure: true }}\n", network.name(member));
     }
     Settings::load(&text).unwrap().settings
 }
@@ -63,7 +64,7 @@ fn bytes(length: usize) -> Bytes {
 
 #[tokio::test]
 async fn the_single_file_limits_values_to_max_cost_and_names_each_unused_setting_once() {
-    let (cache, log) = open_logged(settings(&Place::new(), "single", 1)).await;
+    let (cache, log) = open_logged(settings(&Network::default(), "single", 1)).await;
     for (name, lines) in [("num_counters", 1), ("buffer_items", 1), ("max_cost", 0)] {
         assert_eq!(log.matches(&format!("{name} has no effect")).count(), lines, "{log}");
     }
@@ -88,12 +89,12 @@ async fn a_full_single_cache_admits_a_key_once_it_is_read_often() {
     };
     assert!(!is_admitted().await);
     assert_eq!(cache.stats().await.unwrap().evictions, 1);
-    until(is_admitted).await;
+    wait_until_async("the key is admitted", is_admitted, |is_admitted| *is_admitted).await;
 }
 
 #[tokio::test]
 async fn the_disabled_file_makes_every_read_a_counted_miss() {
-    let (cache, log) = open_logged(settings(&Place::new(), "disabled", 1)).await;
+    let (cache, log) = open_logged(settings(&Network::default(), "disabled", 1)).await;
     cache.set("a", bytes(1)).await.unwrap();
     assert_eq!(cache.get("a").await, Err(CacheError::NotFound));
     assert_eq!(cache.stats().await.unwrap().misses, 1);
@@ -102,27 +103,28 @@ async fn the_disabled_file_makes_every_read_a_counted_miss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_two_node_files_form_a_cluster_for_the_client_file_and_need_both_members() {
-    let place = Place::new();
-    let (first, log) = open_logged(settings(&place, "two-nodes-1", 1)).await;
+    let network = Network::default();
+    let (first, log) = open_logged(settings(&network, "two-nodes-1", 1)).await;
     assert!(log.contains("survive no failure") && !log.contains("no effect"), "{log}");
-    let second = open(settings(&place, "two-nodes-2", 2)).await.unwrap();
+    let second = open(settings(&network, "two-nodes-2", 2)).await.unwrap();
     // The third of its addresses is unreachable.
-    let client = open(settings(&place, "client", 1)).await.unwrap();
+    let client = open(settings(&network, "client", 1)).await.unwrap();
     for cache in [&first, &second, &client] {
         answers(cache).await;
     }
     client.set("a", bytes(1)).await.unwrap();
     assert_eq!([first.get("a").await, second.get("a").await], [Ok(bytes(1)), Ok(bytes(1))]);
     drop(second);
-    until(async || matches!(first.set("a", bytes(2)).await, Err(CacheError::Quorum(_)))).await;
+    let write = async || first.set("a", bytes(2)).await.err();
+    wait_until_async("writes are refused", write, |error| matches!(error, Some(CacheError::Quorum(_)))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_three_node_file_keeps_its_keys_when_a_member_closes() {
-    let place = Place::new();
+    let network = Network::default();
     let mut members = Vec::new();
     for member in 1..=3 {
-        members.push(open(settings(&place, "three-nodes-1", member)).await.unwrap());
+        members.push(open(settings(&network, "three-nodes-1", member)).await.unwrap());
     }
     for member in &members {
         answers(member).await;
@@ -131,12 +133,13 @@ async fn the_three_node_file_keeps_its_keys_when_a_member_closes() {
     let items: Vec<_> = keys.iter().map(|key| (key.clone(), bytes(1))).collect();
     members[0].set_multi_with_ttl(items.clone(), Duration::ZERO).await.unwrap();
     members[0].close().await.unwrap();
-    until(async || members[1].get_multi(&keys).await.as_ref() == Ok(&items)).await;
+    assert_eq!(members[1].get_multi(&keys).await, Ok(items));
 }
 
 #[tokio::test]
 async fn the_embedded_file_needs_secrets_and_is_told_the_right_peer_port() {
-    let mut settings = settings(&Place::new(), "embedded", 1);
+    let network = Network::default();
+    let mut settings = settings(&network, "embedded", 1);
     let (_cache, log) = open_logged(settings.clone()).await;
     assert!(log.contains("names the client port 3320; peers are reached on the gossip port 3322"), "{log}");
     settings.security.insecure = false;

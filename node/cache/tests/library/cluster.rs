@@ -11,20 +11,21 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::join_all};
 use mizuya_cache::{Cache, CacheError, Fetched, Settings, open};
+use mizuya_testkit::{Network, TIMEOUT, wait_until_async, wait_within};
 
-use crate::network::{LIMIT, Place, Proxy, answers, client, until};
+use crate::network::{Proxy, answers, client, start_members};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_programs_share_a_cache_and_closing_one_loses_nothing() {
-    let [first, second] = Place::new().cluster().await;
+    let network = Network::default();
+    let [first, second] = start_members(&network).await;
 
     first.set("a", Bytes::from_static(b"1")).await.unwrap();
     assert_eq!(second.get("a").await, Ok(Bytes::from_static(b"1")));
     assert_eq!(second.get("b").await, Err(CacheError::NotFound));
     second.set_with_ttl("b", Bytes::from_static(b"2"), Duration::from_secs(2)).await.unwrap();
     assert_eq!(first.exists("b").await, Ok(true));
-    let expiry = async { while first.exists("b").await == Ok(true) {} };
-    tokio::time::timeout(LIMIT, expiry).await.unwrap();
+    wait_until_async("the key has expired", async || first.exists("b").await.unwrap(), |exists| !exists).await;
     first.delete("a").await.unwrap();
     assert_eq!(second.get("a").await, Err(CacheError::NotFound));
 
@@ -54,11 +55,11 @@ async fn two_programs_share_a_cache_and_closing_one_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_uses_its_own_memory_while_no_node_answers_and_then_returns() {
-    let place = Place::new();
-    let [node] = place.cluster().await;
-    let absent = place.address(2);
-    let port = place.address(3);
-    let connected = Proxy::start(port, place.address(1)).await;
+    let network = Network::default();
+    let [node] = start_members(&network).await;
+    let absent = network.client_address(2);
+    let port = network.client_address(3);
+    let connected = Proxy::start(port, network.client_address(1)).await;
     let cache = client(&[absent, port]).await;
     let one = Bytes::from_static(b"1");
     let read = async |key: &str| {
@@ -76,13 +77,12 @@ async fn a_client_uses_its_own_memory_while_no_node_answers_and_then_returns() {
     assert_eq!((cache.exists("none").await, cache.get("none").await), (Ok(false), Err(CacheError::NotFound)));
 
     drop(connected);
-    let is_away = async { while cache.ping().await.is_ok() {} };
-    tokio::time::timeout(LIMIT, is_away).await.unwrap();
+    wait_until_async("no node answers", || cache.ping(), Result::is_err).await.unwrap_err();
     assert_eq!(cache.get("kept").await, Err(CacheError::NotFound));
     assert_eq!((read("kept").await, cache.get("kept").await), (Bytes::from("row"), Ok(Bytes::from("row"))));
     cache.delete("changed").await.unwrap();
 
-    let _connected = Proxy::start(port, place.address(1)).await;
+    let _connected = Proxy::start(port, network.client_address(1)).await;
     answers(&cache).await;
     assert_eq!([cache.get("kept").await, cache.get("changed").await], [Ok(one), Err(CacheError::NotFound)]);
     cache.close().await.unwrap();
@@ -91,26 +91,27 @@ async fn a_client_uses_its_own_memory_while_no_node_answers_and_then_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reports_the_keys_and_bytes_of_the_whole_cluster() {
-    let place = Place::new();
-    let [first, _second] = place.cluster().await;
+    let network = Network::default();
+    let [first, _second] = start_members(&network).await;
     let items = (0..100).map(|key| (format!("key-{key}"), Bytes::from(vec![7; 1000]))).collect();
     first.set_multi_with_ttl(items, Duration::ZERO).await.unwrap();
-    let cache = client(&[place.address(2)]).await;
+    let cache = client(&[network.client_address(2)]).await;
     assert!(cache.get("key-1").await.is_ok() && cache.get("none").await.is_err());
-    until(async || cache.stats().await.is_ok_and(|stats| stats.key_count == 100 && stats.bytes_used > 100_000)).await;
+    let stats = async || cache.stats().await.unwrap();
+    wait_until_async("all keys are counted", stats, |stats| stats.key_count == 100 && stats.bytes_used > 100_000).await;
     assert_eq!(cache.stats().await.unwrap().hit_ratio(), Some(0.5));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_that_exceed_the_adaptive_timeout_go_to_the_loader_but_not_all_at_once() {
-    let place = Place::new();
-    let [node] = place.cluster().await;
-    let proxy = Proxy::start(place.address(2), place.address(1)).await;
-    let cache = client(&[place.address(2)]).await;
+    let network = Network::default();
+    let [node] = start_members(&network).await;
+    let proxy = Proxy::start(network.client_address(2), network.client_address(1)).await;
+    let cache = client(&[network.client_address(2)]).await;
     node.set("cached", Bytes::from("hit")).await.unwrap();
     // Enough calls for the timeout to ignore a few that a busy machine delays.
     for _ in 0..2000 {
-        join_all((0..10).map(|_| cache.fetch("cached", LIMIT))).await;
+        join_all((0..10).map(|_| cache.fetch("cached", TIMEOUT))).await;
     }
     let read = async |key: &str| {
         let load = async || Ok::<_, CacheError>(Some(Bytes::from("row")));
@@ -124,7 +125,8 @@ async fn reads_that_exceed_the_adaptive_timeout_go_to_the_loader_but_not_all_at_
     answers(&cache).await;
     assert_eq!(timeouts().await, 2);
     // The late token is released, not used for a value that was read before it was issued.
-    until(async || matches!(node.fetch("missing", LIMIT).await, Ok(Fetched::Refresh { .. }))).await;
+    let fetch = async || node.fetch("missing", TIMEOUT).await;
+    wait_until_async("the token is free", fetch, |found| matches!(found, Ok(Fetched::Refresh { .. }))).await.unwrap();
 
     // All but 32 of these wait, until the local cache takes over.
     proxy.is_stalled.send_replace(true);
@@ -134,10 +136,10 @@ async fn reads_that_exceed_the_adaptive_timeout_go_to_the_loader_but_not_all_at_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_near_cache_answers_without_the_cluster_until_its_values_change_or_its_node_hangs() {
-    let place = Place::new();
-    let [_first, second] = place.cluster().await;
-    let proxy = Proxy::start(place.address(3), place.address(1)).await;
-    let addresses = vec![place.address(3).to_string()];
+    let network = Network::default();
+    let [_first, second] = start_members(&network).await;
+    let proxy = Proxy::start(network.client_address(3), network.client_address(1)).await;
+    let addresses = vec![network.client_address(3).to_string()];
     let cache = open(Settings { addresses, near_cache_size: Some(1 << 20), ..Settings::default() }).await.unwrap();
     answers(&cache).await;
     let keys: Vec<String> = (0..20).map(|number| format!("key-{number}")).collect();
@@ -145,16 +147,17 @@ async fn a_near_cache_answers_without_the_cluster_until_its_values_change_or_its
 
     for value in ["a", "b", "c"] {
         second.set_multi_with_ttl(items(value), Duration::ZERO).await.unwrap();
-        until(async || cache.get_multi(&keys).await.unwrap() == items(value)).await;
+        let read = async || cache.get_multi(&keys).await.unwrap();
+        wait_until_async("the client sees the new values", read, |found| *found == items(value)).await;
         cache.set("own", Bytes::from(value)).await.unwrap();
         assert_eq!(cache.get("own").await, Ok(Bytes::from(value)));
     }
     // A call that needs the network is never ready when it is first polled.
     let is_near = |key| cache.get(key).now_or_never() == Some(Ok(Bytes::from("c")));
-    until(async || cache.get("key-1").await.is_ok() && is_near("key-1")).await;
+    wait_until_async("the value is near", || cache.get("key-1"), |_| is_near("key-1")).await.unwrap();
 
     proxy.is_stalled.send_replace(true);
     second.delete("key-1").await.unwrap();
     // Sooner than the value's TTL in the near cache.
-    tokio::time::timeout(LIMIT * 2 / 3, until(async || !is_near("key-1"))).await.unwrap();
+    wait_within(TIMEOUT * 2 / 3, "the value is dropped", || is_near("key-1"), |is_near| !is_near);
 }

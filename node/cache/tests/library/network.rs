@@ -1,67 +1,24 @@
-//! Loopback addresses for members, and a proxy that can stall.
+//! Members and clients on loopback addresses, and a proxy that can stall.
 
-use std::{
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-    },
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use mizuya_cache::{Cache, Settings, open};
+use mizuya_testkit::{Network, wait_until_async};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::{sleep, timeout},
 };
 
-/// Timeout for an expected event.
-pub const LIMIT: Duration = Duration::from_mins(1);
-
-static NEXT_NET: AtomicU8 = AtomicU8::new(1);
-
-/// Loopback addresses that no other test uses.
-pub struct Place(u8);
-
-impl Place {
-    pub fn new() -> Self {
-        Self(NEXT_NET.fetch_add(1, Ordering::Relaxed))
+/// Opens members, and waits until they have settled.
+pub async fn start_members<const MEMBERS: usize>(network: &Network) -> [Arc<dyn Cache>; MEMBERS] {
+    let mut members = Vec::new();
+    for member in 1..=MEMBERS as u8 {
+        members.push(open(network.settings(member, MEMBERS as u8)).await.unwrap());
     }
-
-    /// Returns an address outside 127.20 to 127.219, which the nodes' own tests use.
-    pub fn host(&self, member: u8) -> String {
-        format!("127.{}.{}.{member}", 220 + std::process::id() % 30, self.0)
-    }
-
-    pub fn address(&self, member: u8) -> SocketAddr {
-        format!("{}:3320", self.host(member)).parse().unwrap()
-    }
-
-    /// Starts members, and waits until they answer.
-    pub async fn cluster<const MEMBERS: usize>(&self) -> [Arc<dyn Cache>; MEMBERS] {
-        let mut members = Vec::new();
-        for member in 1..=MEMBERS as u8 {
-            let mut settings = Settings {
-                name: Some(self.host(member)),
-                bind_addr: self.address(member),
-                peers: (1..=MEMBERS as u8).map(|peer| format!("{}:3322", self.host(peer))).collect(),
-                replica_count: MEMBERS.min(2) as u32,
-                partitions: 32,
-                max_memory: Some(64 << 20),
-                leave_timeout: LIMIT,
-                ..Settings::default()
-            };
-            settings.security.insecure = true;
-            members.push(open(settings).await.unwrap());
-        }
-        for member in &members {
-            answers(member).await;
-        }
-        members.try_into().unwrap()
-    }
+    network.until_settled(1..=MEMBERS as u8);
+    members.try_into().unwrap()
 }
 
 /// Opens a client, and waits until it is connected.
@@ -73,16 +30,7 @@ pub async fn client(addresses: &[SocketAddr]) -> Arc<dyn Cache> {
 }
 
 pub async fn answers(cache: &Arc<dyn Cache>) {
-    until(async || cache.ping().await.is_ok()).await;
-}
-
-pub async fn until(condition: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(LIMIT, waiting).await.unwrap();
+    wait_until_async("the cache answers", || cache.ping(), Result::is_ok).await.unwrap();
 }
 
 /// A TCP proxy to a node, which runs until it is dropped.

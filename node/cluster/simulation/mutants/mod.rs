@@ -120,8 +120,9 @@ fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
     }
 }
 
-#[test]
-#[cfg_attr(not(mutants), ignore = "needs another build, which `make sim-mutants` makes")]
+/// A test only in the build that `make sim-mutants` makes.
+#[cfg_attr(mutants, test)]
+#[cfg_attr(not(mutants), allow(dead_code))]
 fn every_mutant_is_caught() {
     let only = env::var("ONLY").unwrap_or_default();
     let named = |mutant: &&Mutant| only.split(',').any(|part| mutant.name.contains(part));

@@ -7,32 +7,7 @@
 
 mod forms;
 
-use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream, ToSocketAddrs},
-    path::Path,
-    process::{Child, Command, Stdio},
-    thread::sleep,
-    time::Duration,
-};
-
-use bytes::BytesMut;
-use mizuya_store::resp::{Protocol, Reply, inline};
-
-/// A command's words.
-pub type Words = Vec<String>;
-
-/// Splits each line into a command.
-pub fn parse(lines: &str) -> Vec<Words> {
-    let words = |line: &str| {
-        inline::split(line.as_bytes())
-            .expect("balanced quotes")
-            .iter()
-            .map(|word| String::from_utf8_lossy(word).into())
-            .collect()
-    };
-    lines.lines().filter(|line| !line.is_empty()).map(words).collect()
-}
+use mizuya_testkit::{Client, Reply, Words};
 
 /// Which commands are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,146 +112,45 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
     }
 }
 
-/// A reply as it was sent.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Received {
-    /// The first line, and the bytes of a string.
-    pub text: String,
-    pub items: Vec<Received>,
-}
-
-impl Received {
-    /// Returns a bulk string without its length.
-    pub fn string(&self) -> &str {
-        self.text.split_once(r"\r\n").map_or("", |(_, string)| string)
-    }
-
-    /// Removes what may legitimately differ: undefined orders, and elapsed time.
-    fn normalize(&mut self, command: &str) {
-        if matches!(command, "HSCAN" | "SSCAN")
-            && let [_, page] = &mut self.items[..]
+/// Removes what may legitimately differ: undefined orders, and elapsed time.
+fn normalize(reply: &mut Reply, command: &str) {
+    if matches!(command, "HSCAN" | "SSCAN")
+        && let [_, page] = &mut reply.items[..]
+    {
+        page.items.sort();
+    } else if command == "HGETALL" {
+        reply.items.as_chunks_mut::<2>().0.sort();
+    } else if forms::UNORDERED.contains(&command) {
+        reply.items.sort();
+    } else if command.ends_with("TTL") {
+        if let Ok(seconds) = reply.text[1..].parse::<u64>()
+            && reply.text.starts_with(':')
         {
-            page.items.sort();
-        } else if command == "HGETALL" {
-            self.items.as_chunks_mut::<2>().0.sort();
-        } else if forms::UNORDERED.contains(&command) {
-            self.items.sort();
-        } else if command.ends_with("TTL") {
-            if let Ok(seconds) = self.text[1..].parse::<u64>()
-                && self.text.starts_with(':')
-            {
-                self.text = format!(":{}", seconds.next_multiple_of(100));
-            }
-            self.items.iter_mut().for_each(|item| item.normalize(command));
+            reply.text = format!(":{}", seconds.next_multiple_of(100));
         }
+        reply.items.iter_mut().for_each(|item| normalize(item, command));
     }
 }
 
-impl std::fmt::Debug for Received {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.text)?;
-        self.items.iter().take(12).try_for_each(|item| write!(f, " {item:?}"))
-    }
-}
-
-pub struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    pub fn open(address: impl ToSocketAddrs) -> Self {
-        let stream = TcpStream::connect(address).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_mins(1))).expect("a timeout");
-        Self(BufReader::new(stream))
-    }
-
-    pub fn send(&mut self, commands: &[Words]) {
-        let mut bytes = BytesMut::new();
-        for words in commands {
-            Reply::Array(words.iter().map(|word| Reply::text(word)).collect()).encode(Protocol::Resp2, &mut bytes);
+fn normalized_replies(client: &mut Client, commands: &[Words]) -> Vec<Reply> {
+    let mut queued = Vec::new();
+    let mut replies = client.pipeline(commands);
+    for (reply, name) in replies.iter_mut().zip(commands.iter().map(|words| &words[0])) {
+        normalize(reply, name);
+        if reply.text == "+QUEUED" {
+            queued.push(name);
+        } else if name == "EXEC" {
+            reply.items.iter_mut().zip(queued.drain(..)).for_each(|(item, name)| normalize(item, name));
         }
-        self.0.get_mut().write_all(&bytes).expect("the server reads");
     }
-
-    /// Sends all commands before it reads a reply.
-    pub fn ask(&mut self, commands: &[Words]) -> Vec<Received> {
-        self.send(commands);
-        let mut queued = Vec::new();
-        let mut replies = Vec::new();
-        for name in commands.iter().map(|words| &words[0]) {
-            let mut reply = self.receive();
-            reply.normalize(name);
-            if reply.text == "+QUEUED" {
-                queued.push(name);
-            } else if name == "EXEC" {
-                reply.items.iter_mut().zip(queued.drain(..)).for_each(|(item, name)| item.normalize(name));
-            }
-            replies.push(reply);
-        }
-        replies
-    }
-
-    /// Whether the server closes the connection without sending more.
-    pub fn has_ended(&mut self) -> bool {
-        self.0.fill_buf().is_ok_and(<[u8]>::is_empty)
-    }
-
-    pub fn receive(&mut self) -> Received {
-        let mut bytes = Vec::new();
-        self.0.read_until(b'\n', &mut bytes).expect("a reply");
-        let length = str::from_utf8(bytes.get(1..).expect("the connection stays open"))
-            .ok()
-            .and_then(|text| text.trim().parse::<u64>().ok());
-        let items = match (bytes[0], length) {
-            (b'$' | b'=', Some(length)) => {
-                (&mut self.0).take(length + 2).read_to_end(&mut bytes).expect("a string");
-                0
-            }
-            (b'*' | b'~' | b'>', Some(length)) => length,
-            (b'%', Some(length)) => 2 * length,
-            _ => 0,
-        };
-        let text = bytes.strip_suffix(b"\r\n").expect("the end of a line").escape_ascii().to_string();
-        Received { text, items: (0..items).map(|_| self.receive()).collect() }
-    }
+    replies
 }
 
 /// Describes the first reply that differs.
-pub fn compare(commands: &[Words], ours: &mut Connection, theirs: &mut Connection) -> Result<(), String> {
-    let mut replies = ours.ask(commands).into_iter().zip(theirs.ask(commands)).enumerate();
+pub fn compare(commands: &[Words], ours: &mut Client, theirs: &mut Client) -> Result<(), String> {
+    let mut replies =
+        normalized_replies(ours, commands).into_iter().zip(normalized_replies(theirs, commands)).enumerate();
     let Some((at, (ours, theirs))) = replies.find(|(_, (ours, theirs))| ours != theirs) else { return Ok(()) };
     let shown: Vec<_> = commands[..=at].iter().map(|words| format!("{:.200}", words.join(" "))).collect();
     Err(format!("{}\n    ours:   {ours:?}\n    theirs: {theirs:?}", shown.join("; ")))
-}
-
-/// A real Redis on a free port.
-pub struct Redis {
-    process: Child,
-    port: u16,
-}
-
-impl Redis {
-    pub fn start(program: impl AsRef<Path>) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port").port();
-        // Redis is killed when this thread ends, even if the fuzzer aborts.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).arg(program.as_ref());
-        command.args(["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"]).stdout(Stdio::null());
-        let redis = Self { process: command.spawn().expect("util-linux is installed"), port };
-        for _ in 0..1000 {
-            if TcpStream::connect(("127.0.0.1", port)).is_ok() {
-                return redis;
-            }
-            sleep(Duration::from_millis(20));
-        }
-        panic!("{} doesn't start; `apt-get install redis-server` installs it", program.as_ref().display());
-    }
-
-    pub fn connect(&self) -> Connection {
-        Connection::open(("127.0.0.1", self.port))
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
-    }
 }

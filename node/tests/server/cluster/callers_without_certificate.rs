@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mizuya_node::security::Security;
+use mizuya_testkit::{Cluster, Network, TIMEOUT};
 use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use rustls::{
@@ -17,36 +18,34 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::support::{LIMIT, Member, Place};
-
 const PREFACE: &[u8] = b"mizuya/1";
 
 struct Caller(TlsStream<TcpStream>);
 
 impl Caller {
-    async fn new(place: &Place, tls: Arc<ClientConfig>) -> Self {
-        let socket = TcpStream::connect(place.address(1, 3322)).await.unwrap();
+    async fn new(network: &Network, tls: Arc<ClientConfig>) -> Self {
+        let socket = TcpStream::connect(network.peer_address(1)).await.unwrap();
         let host = ServerName::try_from("localhost").unwrap();
         Self(TlsConnector::from(tls).connect(host, socket).await.unwrap())
     }
 
     /// Connects without a certificate.
-    async fn stranger(place: &Place) -> Self {
+    async fn stranger(network: &Network) -> Self {
         let mut roots = RootCertStore::empty();
-        let authority = std::fs::read(place.secrets.path().join("ca.crt")).unwrap();
+        let authority = std::fs::read(network.folder().join("ca.crt")).unwrap();
         roots.add(CertificateDer::from_pem_slice(&authority).unwrap()).unwrap();
         let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Self::new(place, Arc::new(tls)).await
+        Self::new(network, Arc::new(tls)).await
     }
 
     /// Connects with a member's certificate.
-    async fn member(place: &Place) -> Self {
-        let security = Security::load(&place.settings(1, 1)).unwrap();
-        let mut caller = Self::new(place, security.secrets().unwrap().client.clone()).await;
+    async fn member(network: &Network) -> Self {
+        let security = Security::load(&network.settings(1, 1)).unwrap();
+        let mut caller = Self::new(network, security.secrets().unwrap().client.clone()).await;
         caller.0.write_all(PREFACE).await.unwrap();
         caller
     }
@@ -71,7 +70,7 @@ impl Caller {
             self.0.read_exact(&mut bytes).await.ok()?;
             Some(Frame::decode(&bytes[..]).unwrap())
         };
-        timeout(LIMIT, frame).await.unwrap()
+        timeout(TIMEOUT, frame).await.unwrap()
     }
 }
 
@@ -79,55 +78,52 @@ fn refusal(answer: &Opening) -> &str {
     &answer.refused.as_ref().unwrap().code
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_stream_without_a_certificate_is_refused_and_counted() {
-    let place = Place::new();
-    let member = place.start(place.settings(1, 1)).await;
-    let mut stranger = Caller::stranger(&place).await;
+    let cluster = Cluster::new(1).started();
+    let mut stranger = Caller::stranger(&cluster).await;
     stranger.0.write_all(PREFACE).await.unwrap();
     let answer = stranger.open("stranger", 1).await;
     assert_eq!(refusal(&answer), "NoCertificate");
     assert!(answer.refused.unwrap().message.contains("tls.crt"));
     assert!(stranger.hear().await.is_none());
-    assert_eq!(member.server().refusals().callers(), 1);
+    assert_eq!(cluster.total("mizuya_rejected_callers_total"), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_malformed_stream_is_closed_and_the_node_stays_ready() {
-    let place = Place::new();
-    let member: Member = place.start(place.settings(1, 1)).await;
-    let own = member.engine().identity();
-    assert_eq!(refusal(&Caller::member(&place).await.open(own.name.as_str(), own.generation.0).await), "Ourselves");
-    let mut nobody = Caller::member(&place).await;
+    let cluster = Cluster::new(1).started();
+    let own = cluster.status(1);
+    assert_eq!(refusal(&Caller::member(&cluster).await.open(own.member.as_str(), own.generation).await), "Ourselves");
+    let mut nobody = Caller::member(&cluster).await;
     assert_eq!(refusal(&nobody.open("", 1).await), "NoOpening");
     assert!(nobody.hear().await.is_none());
     // A caller that is not known yet may not send large frames.
-    let mut large = Caller::member(&place).await;
+    let mut large = Caller::member(&cluster).await;
     large.0.write_u32(1 << 20).await.unwrap();
     assert!(large.hear().await.is_none());
     // A malformed frame closes an open stream.
-    let mut torn = Caller::member(&place).await;
+    let mut torn = Caller::member(&cluster).await;
     let answer = torn.open("somebody", 1).await;
-    assert_eq!((answer.member.as_str(), answer.refused), (own.name.as_str(), None));
+    assert_eq!((answer.member.as_str(), answer.refused), (own.member.as_str(), None));
     torn.0.write_all(b"\0\0\0\x02\xff\xff").await.unwrap();
     assert!(torn.hear().await.is_none());
-    let status = place.admin(1).await.status(mizuya_wire::admin::StatusRequest {}).await.unwrap().into_inner();
+    let status = cluster.status(1);
     assert!(status.ready, "{}", status.not_ready_because);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn strangers_do_not_keep_members_out() {
-    let place = Place::new();
-    let member = place.start(place.settings(1, 1)).await;
+    let cluster = Cluster::new(1).started();
     let mut silent = Vec::new();
     let mut half = Vec::new();
     for _ in 0..300 {
-        silent.push(TcpStream::connect(place.address(1, 3322)).await.unwrap());
-        let mut stranger = Caller::stranger(&place).await;
+        silent.push(TcpStream::connect(cluster.peer_address(1)).await.unwrap());
+        let mut stranger = Caller::stranger(&cluster).await;
         stranger.0.write_all(b"PRI * HT").await.unwrap();
         half.push(stranger);
     }
-    let opened = Caller::member(&place).await.open("somebody", 1).await;
-    assert_eq!(opened.member, member.engine().identity().name.as_str());
-    place.admin(1).await.status(mizuya_wire::admin::StatusRequest {}).await.unwrap();
+    let opened = Caller::member(&cluster).await.open("somebody", 1).await;
+    assert_eq!(opened.member, cluster.name(1));
+    cluster.status(1);
 }

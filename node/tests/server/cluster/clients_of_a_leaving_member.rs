@@ -12,12 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_node::{client, process::shutdown};
-use mizuya_store::resp::Reply;
-use mizuya_wire::settings::{Environment, Mode, Settings};
-use tokio::{net::TcpListener, task::spawn_blocking};
-
-use crate::support::{self, LIMIT, Member, Place};
+use mizuya_testkit::{Client, Cluster, TIMEOUT, wait_until};
+use mizuya_wire::settings::{Mode, Settings};
 
 const CLIENTS: usize = 24;
 /// Commands that each client has had answered before the node leaves.
@@ -59,7 +55,7 @@ fn count(address: SocketAddr, number: usize, warm: &AtomicUsize) -> Seen {
     let mut seen = Seen { key: format!("counter-{number}"), manner, answered: 0, unanswered: 0, errors: Vec::new() };
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(LIMIT)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut replies = BufReader::new(stream.try_clone().unwrap());
     let commands = format!("INCR {}\r\n", seen.key).repeat(manner.burst());
     loop {
@@ -104,58 +100,39 @@ fn has_ended(stream: &TcpStream) -> bool {
     ended
 }
 
-/// Lets clients increment counters on `leaver` while it leaves, then reads the counters through `asked` or `leaver`.
-async fn counted_while_leaving(mut leaver: Member, asked: Option<&Member>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let port = leaver.server().client_port().clone();
-    let serving = tokio::spawn(client::serve(listener, port.clone()));
+/// Lets clients increment counters while `leave` runs, and checks them with the client that `leave` returns.
+fn count_while(address: SocketAddr, leave: impl FnOnce() -> Client) {
     let warm = Arc::new(AtomicUsize::new(0));
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| (number, warm.clone()))
-        .map(|(number, warm)| spawn_blocking(move || count(address, number, &warm)))
+        .map(|(number, warm)| thread::spawn(move || count(address, number, &warm)))
         .collect();
-    let began = Instant::now();
-    while warm.load(Ordering::Relaxed) < CLIENTS {
-        assert!(began.elapsed() < LIMIT, "the clients count");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    if asked.is_some() {
-        shutdown::leave(leaver.server.take().unwrap(), Duration::ZERO).await;
-    } else {
-        port.close();
-    }
-    serving.await.unwrap();
+    wait_until("all clients count", || warm.load(Ordering::Relaxed), |warm| *warm == CLIENTS);
+    let mut reader = leave();
     for client in clients {
-        let seen = client.await.unwrap();
+        let seen = client.join().unwrap();
         assert_eq!(seen.errors, Vec::<String>::new(), "{seen:?}");
         // A client that does not check sends commands to a closed connection.
         assert!(seen.unanswered == 0 || seen.manner == Manner::Blind, "{seen:?}");
-        let executed = asked.unwrap_or(&leaver).call(&["GET", &seen.key]).await;
-        assert_eq!(executed, Reply::text(&seen.answered.to_string()), "{seen:?}");
+        assert_eq!(reader.ask_strings(&format!("GET {}", seen.key)), [seen.answered.to_string()], "{seen:?}");
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closing_node_answers_every_command_that_it_executes() {
-    support::log();
-    let place = Place::new();
-    let mut settings = Settings { mode: Mode::Single, ..place.settings(1, 1) };
-    settings.security.dir = None;
-    let node = place.start(settings).await;
-    node.until("ready", |status| status.ready).await;
-    counted_while_leaving(node, None).await;
+#[test]
+fn a_closing_node_answers_every_command_that_it_executes() {
+    let single = |settings| Settings { mode: Mode::Single, ..settings };
+    let mut cluster = Cluster::new(1).with(single).with_volumes().started();
+    count_while(cluster.client_address(1), || {
+        cluster.restart(1);
+        cluster.client(1)
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_a_member_that_hands_over_and_leaves_lose_no_command() {
-    support::log();
-    let place = Place::new();
-    let lan = |settings| Settings { environment: Environment::Lan, ..settings };
-    let mut members = place.cluster_with(3, lan).await;
-    for member in &members {
-        member.until("whole", |status| status.partitions_under_replicated == 0).await;
-    }
-    let leaver = members.pop().unwrap();
-    counted_while_leaving(leaver, Some(&members[0])).await;
+#[test]
+fn clients_of_a_member_that_hands_over_and_leaves_lose_no_command() {
+    let mut cluster = Cluster::new(3).started();
+    count_while(cluster.client_address(3), || {
+        cluster.stop(3);
+        cluster.client(1)
+    });
 }

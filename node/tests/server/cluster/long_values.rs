@@ -2,13 +2,10 @@
 
 use std::{net::SocketAddr, thread, time::Duration};
 
+use mizuya_testkit::{Answer, Client, Cluster, Network, wait_until};
 use mizuya_wire::settings::Settings;
-use tokio::time::sleep;
 
-use crate::support::{
-    LIMIT, Place,
-    client::{Answer, Client},
-};
+use crate::embedded::Embedded;
 
 const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
 
@@ -17,7 +14,7 @@ fn value(key: &[u8]) -> Vec<u8> {
 }
 
 fn read_everything(address: SocketAddr) {
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     for key in KEYS {
         client.add(&[b"GET", key]);
         client.add(&[b"STRLEN", key]);
@@ -58,7 +55,7 @@ fn read_a_long_list(address: SocketAddr) {
     const ROUNDS: usize = 12_500;
     let names: [&[u8]; 8] = [b"a", b"absent", b"b", b"c", b"none", b"d", b"e", b"f"];
     let short = |key: &[u8]| key.repeat(3_333);
-    let mut client = Client::open(address);
+    let mut client = Client::connect(address);
     for key in KEYS {
         assert_eq!(client.call(&[b"SET", key, &short(key)]), Answer::Line("+OK"));
     }
@@ -68,7 +65,7 @@ fn read_a_long_list(address: SocketAddr) {
     client.send();
     assert_eq!(client.answer(), Answer::Line("*100000"));
     // The node buffers only a part of the reply while the client doesn't read.
-    let mut other = Client::open(address);
+    let mut other = Client::connect(address);
     thread::sleep(Duration::from_millis(50));
     let list = match other.call(&[b"CLIENT", b"LIST"]) {
         Answer::Value(list) => String::from_utf8(list.to_vec()).unwrap(),
@@ -86,56 +83,45 @@ fn read_a_long_list(address: SocketAddr) {
     assert_eq!(client.answer(), Answer::Line(":3333"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_of_many_values_is_sent_as_fast_as_its_client_reads() {
-    let place = Place::new();
-    let _members = place.cluster(3).await;
-    let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
-    let read = move || addresses.into_iter().for_each(read_a_long_list);
-    tokio::task::spawn_blocking(read).await.unwrap();
+#[test]
+fn a_list_of_many_values_is_sent_as_fast_as_its_client_reads() {
+    let cluster = Cluster::new(3).started();
+    (1..=3).for_each(|member| read_a_long_list(cluster.client_address(member)));
 }
 
 /// Together, the two values are longer than one message between members.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_values_of_40_mib_are_written_through_any_node_in_one_command() {
-    let place = Place::new();
-    let _members = place.cluster_with(2, |settings| Settings { max_memory: Some(400 << 20), ..settings }).await;
-    let addresses: Vec<SocketAddr> = (1..=2).map(|member| place.address(member, 3320)).collect();
-    let write = move || {
-        for (number, address) in addresses.iter().enumerate() {
-            let long = vec![b'0' + number as u8; 40 << 20];
-            let mut client = Client::open(*address);
-            let mut set = || match client.call(&[b"MSET", b"{a}1", &long, b"{a}2", &long]) {
-                Answer::Line(line) => line.to_owned(),
-                Answer::Value(value) => panic!("a value of {} bytes", value.len()),
-            };
-            // Replication may take longer than a command waits.
-            let answer = (0..20).map(|_| set()).find(|answer| !answer.starts_with("-OVERLOADED"));
-            assert_eq!(answer.as_deref(), Some("+OK"));
-            assert!(client.call(&[b"GET", b"{a}2"]) == Answer::Value(&long));
-        }
-    };
-    tokio::task::spawn_blocking(write).await.unwrap();
+#[test]
+fn two_values_of_40_mib_are_written_through_any_node_in_one_command() {
+    let cluster = Cluster::new(2).with(|settings| Settings { max_memory: Some(400 << 20), ..settings }).started();
+    let addresses: Vec<SocketAddr> = (1..=2).map(|member| cluster.client_address(member)).collect();
+    for (number, address) in addresses.iter().enumerate() {
+        let long = vec![b'0' + number as u8; 40 << 20];
+        let mut client = Client::connect(*address);
+        let mut set = || match client.call(&[b"MSET", b"{a}1", &long, b"{a}2", &long]) {
+            Answer::Line(line) => line.to_owned(),
+            Answer::Value(value) => panic!("a value of {} bytes", value.len()),
+        };
+        // Replication may take longer than a command waits.
+        let answer = (0..20).map(|_| set()).find(|answer| !answer.starts_with("-OVERLOADED"));
+        assert_eq!(answer.as_deref(), Some("+OK"));
+        assert!(client.call(&[b"GET", b"{a}2"]) == Answer::Value(&long));
+    }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goes() {
-    let place = Place::new();
-    let members = place.cluster(3).await;
-    let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
-    let all = addresses.clone();
-    let read = move || {
-        for key in KEYS {
-            assert_eq!(Client::open(all[0]).call(&[b"SET", key, &value(key)]), Answer::Line("+OK"));
-        }
-        all.iter().copied().for_each(read_everything);
-    };
-    tokio::task::spawn_blocking(read).await.unwrap();
+#[test]
+fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goes() {
+    let network = Network::default();
+    let members = Embedded::cluster(&network, 3, Embedded::member);
+    let addresses: Vec<SocketAddr> = (1..=3).map(|member| network.client_address(member)).collect();
+    for key in KEYS {
+        assert_eq!(network.client(1).call(&[b"SET", key, &value(key)]), Answer::Line("+OK"));
+    }
+    addresses.iter().copied().for_each(read_everything);
 
     // These clients request a lot, read a little, and disconnect.
     let impatient = addresses.into_iter().map(|address| {
         thread::spawn(move || {
-            let mut client = Client::open(address);
+            let mut client = Client::connect(address);
             for _ in 0..100 {
                 for key in KEYS {
                     client.add(&[b"GET", key]);
@@ -146,9 +132,7 @@ async fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goe
         })
     });
     impatient.collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());
-    let started = std::time::Instant::now();
-    while members.iter().any(|member| member.engine().node().reports().backlog().requests > 0) {
-        assert!(started.elapsed() < LIMIT, "replies are still held");
-        sleep(Duration::from_millis(10)).await;
+    for member in &members {
+        wait_until("no reply is held", || member.engine().node().reports().backlog().requests, |held| *held == 0);
     }
 }

@@ -1,82 +1,61 @@
 //! Members that leave at the same time, or that are the last ones, lose only what no remaining member can take (rules
 //! L1 and L2, leaving and returning).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use mizuya_node::process::shutdown;
+use mizuya_testkit::{
+    Network,
+    workload::{count, fill},
+};
 use mizuya_wire::{admin::MemberState, quorum::MemberQuorum, settings::Settings};
 
-use super::{KEYS, fill, in_sync, lost};
-use crate::support::{self, Member, Place};
+use super::KEYS;
+use crate::embedded::Embedded;
 
-/// Well below the tests' `leave_timeout` of one minute, so a member that leaves this fast did not wait for the timeout.
-const AT_ONCE: Duration = Duration::from_secs(30);
-
-async fn leave(members: Vec<Member>) -> Vec<u64> {
-    let leaving = members.into_iter().map(|mut member| {
-        let running = member.server.take().unwrap();
-        tokio::spawn(shutdown::leave(running, Duration::ZERO))
-    });
-    let mut left_behind = Vec::new();
-    for left in leaving.collect::<Vec<_>>() {
-        left_behind.push(left.await.unwrap());
-    }
-    left_behind
+/// Fails if a member waits for its `leave_timeout`, which is longer than a test waits.
+fn leave(members: Vec<Embedded>) -> Vec<u64> {
+    Embedded::leave(members, Duration::ZERO)
 }
 
-async fn filled(place: &Place, count: u8, factor: u32, quorum: MemberQuorum) -> Vec<Member> {
+fn filled(network: &Network, size: u8, factor: u32, quorum: MemberQuorum) -> Vec<Embedded> {
     let change = |settings| Settings { replica_count: factor, member_count_quorum: quorum, ..settings };
-    let members = place.cluster_with(count, change).await;
-    in_sync(&members[0]).await;
-    fill(&members[0]).await;
+    let members = Embedded::cluster(network, size, |settings| Embedded::member(change(settings)));
+    fill(network.client(1), 0..KEYS);
     members
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_members_that_leave_at_once_lose_no_key() {
-    support::log();
-    let place = Place::new();
+#[test]
+fn two_members_that_leave_at_once_lose_no_key() {
+    let network = Network::default();
     // Five members, so that the three that stay are a quorum.
-    let mut members = filled(&place, 5, 2, MemberQuorum::Auto).await;
+    let mut members = filled(&network, 5, 2, MemberQuorum::Auto);
     let leaving = members.split_off(3);
-    assert_eq!(leave(leaving).await, [0, 0]);
-    assert_eq!(lost(&members[0]).await, 0);
-    assert_eq!(lost(&members[1]).await, 0);
+    assert_eq!(leave(leaving), [0, 0]);
+    assert_eq!(count(network.client(1), 0..KEYS), KEYS);
+    assert_eq!(count(network.client(2), 0..KEYS), KEYS);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_keys_are_all_on_others_leaves_without_waiting() {
-    support::log();
-    let place = Place::new();
-    let mut members = filled(&place, 2, 2, MemberQuorum::Fixed(1)).await;
-    let began = Instant::now();
-    assert_eq!(leave(members.split_off(1)).await, [0]);
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
-    assert_eq!(lost(&members[0]).await, 0);
-    let gone = place.name(2);
-    let away = i32::from(MemberState::Away);
-    members[0].until("away", |status| status.members.iter().any(|m| m.name == gone && m.state == away)).await;
-    members[0].set("after", "1").await;
-    assert_eq!(members[0].get("after").await.as_deref(), Some("1"));
+#[test]
+fn a_member_whose_keys_are_all_on_others_leaves_without_waiting() {
+    let network = Network::default();
+    let mut members = filled(&network, 2, 2, MemberQuorum::Fixed(1));
+    assert_eq!(leave(members.split_off(1)), [0]);
+    assert_eq!(count(network.client(1), 0..KEYS), KEYS);
+    network.until_member(1, 2, |member| member.state() == MemberState::Away);
+    network.client(1).expect(&[("SET after 1", "+OK"), ("GET after", "$1 1")]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_member_does_not_wait_and_reports_the_lost_keys() {
-    support::log();
-    let place = Place::new();
-    let members = filled(&place, 1, 1, MemberQuorum::Auto).await;
-    let began = Instant::now();
-    assert_eq!(leave(members).await, [KEYS as u64]);
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+#[test]
+fn the_last_member_does_not_wait_and_reports_the_lost_keys() {
+    let network = Network::default();
+    let members = filled(&network, 1, 1, MemberQuorum::Auto);
+    assert_eq!(leave(members), [KEYS as u64]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_all_leave_at_once_do_not_wait_and_report_each_lost_key_once() {
-    support::log();
-    let place = Place::new();
-    let members = filled(&place, 3, 2, MemberQuorum::Auto).await;
-    let began = Instant::now();
-    let left_behind = leave(members).await;
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+#[test]
+fn members_that_all_leave_at_once_do_not_wait_and_report_each_lost_key_once() {
+    let network = Network::default();
+    let members = filled(&network, 3, 2, MemberQuorum::Auto);
+    let left_behind = leave(members);
     assert_eq!(left_behind.iter().sum::<u64>(), KEYS as u64, "{left_behind:?}");
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use mizuya_testkit::wait_until_async;
 use mizuya_wire::settings::{MapSettings, Origin, Settings};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{Setup, until};
-use crate::support::Member;
+use super::{Setup, origin::Received};
 
 /// An error TTL that outlasts the test.
 fn caching_errors() -> Origin {
@@ -14,11 +14,10 @@ fn caching_errors() -> Origin {
 }
 
 /// Kills all nodes but the first.
-async fn lose_quorum(setup: &mut Setup) {
-    setup.members[1..].iter_mut().for_each(Member::kill);
+fn lose_quorum(setup: &mut Setup) {
+    (2..=3).for_each(|member| setup.cluster.kill(member));
     setup.ports.truncate(1);
-    let engine = setup.members[0].engine();
-    until("the survivor has lost its lease", async || !engine.node().has_lease(engine.clock().now)).await;
+    setup.cluster.until(1, "no lease", |status| status.partitions_unavailable == status.partitions);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,17 +47,17 @@ async fn an_error_expires_with_its_own_ttl_and_never_replaces_a_stale_response()
     service.fail_with(Some(500));
     assert_eq!(ports[0].get(path, &[]).await.status, 500);
     service.fail_with(None);
-    until("the error has expired", async || ports[0].get(path, &[]).await.status == 200).await;
+    wait_until_async("the error has expired", || ports[0].get(path, &[]), |response| response.status == 200).await;
 
     let Setup { service, ports, .. } = &Setup::start(1, caching_errors()).await;
     let path = "/page?cache-control=max-age=1,stale-if-error=600";
     ports[0].get(path, &[]).await;
     service.fail_with(Some(500));
-    until("the origin has failed", async || {
+    let requests_after_a_read = async || {
         assert_eq!(ports[0].get(path, &[]).await.body, "1");
-        service.requests("/page") == 2
-    })
-    .await;
+        service.requests("/page")
+    };
+    wait_until_async("the origin has failed", requests_after_a_read, |count| *count == 2).await;
     for _ in 0..5 {
         let stale = ports[0].get(path, &[]).await;
         assert_eq!((stale.status, stale.cache_status()), (200, "hit; fwd=stale"));
@@ -109,7 +108,7 @@ async fn a_response_that_takes_longer_than_the_fill_lease_is_requested_once_and_
     const BEYOND_THE_LEASE: Duration = Duration::from_secs(12);
     let maps = vec![MapSettings { max_concurrent_fills: 1, ..MapSettings::default() }];
     let origin = Origin { timeout: Duration::from_mins(5), ..Origin::default() };
-    let setup = Setup::start_with(1, origin, |settings| Settings { maps: maps.clone(), ..settings }).await;
+    let setup = Setup::start_with(1, origin, move |settings| Settings { maps: maps.clone(), ..settings }).await;
     let path = "/held?cache-control=max-age=600";
     let crowd = setup.crowd(path, 10).await;
     // The slow response doesn't count against the fill limit of the database.
@@ -122,12 +121,11 @@ async fn a_response_that_takes_longer_than_the_fill_lease_is_requested_once_and_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_response_that_is_invalidated_on_its_way_is_not_stored() {
-    let Setup { service, ports, members, .. } = &Setup::start(1, Origin::default()).await;
+    let Setup { service, ports, cluster } = &Setup::start(1, Origin::default()).await;
     let path = "/held?cache-control=max-age=600";
     let first = tokio::spawn(ports[0].get(path, &[]));
-    until("the origin is asked", async || service.requests("/held") == 1).await;
-    // `Member::call` reaches only the partition of its first argument.
-    members[0].call(&["INVALIDATEPREFIX", &format!("http:shop:{path}#fill")]).await;
+    wait_until_async("the origin is asked", async || service.requests("/held"), |count| *count == 1).await;
+    cluster.client(1).expect(&[(&format!("INVALIDATEPREFIX http:shop:{path}"), "+OK")]);
     service.release();
     assert_eq!(first.await.unwrap().cache_status(), "fwd=miss");
     assert_eq!(ports[0].get(path, &[]).await.body, "2");
@@ -138,7 +136,7 @@ async fn without_a_quorum_requests_pass_through_a_local_cache_within_the_limit()
     let origin = Origin { max_concurrent_requests: Some(6), ..Origin::default() };
     let mut setup = Setup::start(3, origin).await;
     let port = setup.ports[0];
-    lose_quorum(&mut setup).await;
+    lose_quorum(&mut setup);
     let service = &setup.service;
 
     // This node's share of the limit is 2.
@@ -147,7 +145,7 @@ async fn without_a_quorum_requests_pass_through_a_local_cache_within_the_limit()
     for path in ["/held/1", "/held/2", "/held/3"] {
         others.spawn(port.get(path, &[]));
     }
-    until("the limit is reached", async || service.requests("/held") >= 2).await;
+    wait_until_async("the limit is reached", async || service.requests("/held"), |count| *count >= 2).await;
     sleep(Duration::from_millis(200)).await;
     assert_eq!(service.requests("/held"), 2);
     service.release();
@@ -168,20 +166,18 @@ async fn a_write_without_a_quorum_invalidates_the_response_when_the_quorum_retur
     for path in [changed, unchanged] {
         assert_eq!(port.get(path, &[]).await.cache_status(), "fwd=miss; stored");
     }
-    let settings: Vec<_> = setup.members[1..].iter().map(|member| member.engine().settings().clone()).collect();
-    lose_quorum(&mut setup).await;
+    lose_quorum(&mut setup);
     assert_eq!(port.get(changed, &[]).await.body, "2");
     assert_eq!(port.send("PUT", changed, &[], "new").await.status, 200);
     assert_eq!(port.get(changed, &[]).await.body, "4", "the fallback cache is invalidated too");
 
-    for settings in settings {
-        setup.members.push(setup.place.start(settings).await);
-    }
-    until("the cluster has its responses again", async || port.get(unchanged, &[]).await.cache_status() == "hit").await;
-    until("the cluster serves the changed URL", async || {
+    (2..=3).for_each(|member| setup.cluster.start(member));
+    let is_hit = |response: &Received| response.cache_status() == "hit";
+    wait_until_async("the cluster has its responses again", || port.get(unchanged, &[]), is_hit).await;
+    let read = async || {
         let response = port.get(changed, &[]).await;
         assert_ne!(response.body, "1", "the response is older than the write");
-        response.cache_status() == "hit"
-    })
-    .await;
+        response
+    };
+    wait_until_async("the cluster serves the changed URL", read, is_hit).await;
 }

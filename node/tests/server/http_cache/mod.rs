@@ -5,20 +5,17 @@ mod origin;
 mod sharing;
 mod tls;
 
-use std::time::{Duration, Instant};
-
-use mizuya_wire::settings::{Environment, Origin, Settings};
-use tokio::{net::TcpStream, task::JoinSet, time::sleep};
+use mizuya_testkit::{Client, Cluster, wait_until, wait_until_async};
+use mizuya_wire::settings::{Origin, Settings};
+use tokio::task::JoinSet;
 
 use self::origin::{CachePort, Received, Service};
-use crate::support::{LIMIT, Member, Place, http};
 
 const PORT: u16 = 8090;
 
 struct Setup {
     service: Service,
-    place: Place,
-    members: Vec<Member>,
+    cluster: Cluster,
     ports: Vec<CachePort>,
 }
 
@@ -28,47 +25,35 @@ impl Setup {
         Self::start_with(members, origin, |settings| settings).await
     }
 
-    async fn start_with(count: u8, origin: Origin, change: impl Fn(Settings) -> Settings) -> Self {
+    async fn start_with(
+        count: u8,
+        origin: Origin,
+        change: impl Fn(Settings) -> Settings + Send + Sync + 'static,
+    ) -> Self {
         let service = Service::start().await;
         let origins = vec![Origin { name: "shop".to_owned(), port: PORT, url: service.url.clone(), ..origin }];
-        let place = Place::new();
-        // With shorter leases, a busy machine would make the nodes use their fallback caches.
-        let settings = |settings| Settings { origins: origins.clone(), environment: Environment::Wan, ..settings };
-        let members = place.cluster_with(count, |defaults| change(settings(defaults))).await;
-        let ports: Vec<_> = (1..=count).map(|member| CachePort(place.address(member, PORT))).collect();
+        let with_origins = move |settings| Settings { origins: origins.clone(), ..settings };
+        let cluster = Cluster::new(count).with(with_origins).with(change).started();
+        let ports: Vec<_> = (1..=count).map(|member| CachePort((cluster.ip(member), PORT).into())).collect();
         for port in &ports {
-            until("the origin's port is open", async || TcpStream::connect(port.0).await.is_ok()).await;
+            wait_until("the origin's port is open", || Client::try_connect(port.0), Result::is_ok).unwrap();
         }
-        Self { service, place, members, ports }
+        Self { service, cluster, ports }
     }
 
     /// Sends requests through all nodes, and returns when the nodes have received them.
     async fn crowd(&self, path: &'static str, clients: usize) -> JoinSet<Received> {
-        let expected = self.received().await + clients;
+        let expected = self.received() + clients;
         let mut crowd = JoinSet::new();
         for port in self.ports.iter().copied().cycle().take(clients) {
             crowd.spawn(port.get(path, &[]));
         }
-        until("all requests have arrived", async || self.received().await == expected).await;
+        wait_until_async("all requests have arrived", async || self.received(), |count| *count == expected).await;
         crowd
     }
 
-    async fn received(&self) -> usize {
-        let mut sum = 0;
-        for port in &self.ports {
-            let (_, metrics) = http((port.0.ip(), 8080).into(), "/metrics").await;
-            let count =
-                metrics.lines().find_map(|line| line.strip_prefix("mizuya_http_requests_total{origin=\"shop\"} "));
-            sum += count.map_or(0, |count| count.parse::<usize>().unwrap());
-        }
-        sum
-    }
-}
-
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let began = Instant::now();
-    while !condition().await {
-        assert!(began.elapsed() < 3 * LIMIT, "timed out waiting until {what}");
-        sleep(Duration::from_millis(50)).await;
+    fn received(&self) -> usize {
+        let of = |member| self.cluster.metric(member, "mizuya_http_requests_total");
+        self.cluster.running().filter_map(of).sum::<u64>() as usize
     }
 }

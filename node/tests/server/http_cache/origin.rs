@@ -13,9 +13,8 @@ use axum::{
     http::{HeaderMap, Response},
 };
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use mizuya_testkit::TIMEOUT;
 use tokio::{net::TcpListener, sync::watch, time::timeout};
-
-use crate::support::LIMIT;
 
 /// Spaces at the end of the body, for paths that begin with `/large`.
 pub const LARGE: usize = 100_000;
@@ -130,7 +129,7 @@ impl CachePort {
             request = request.header(*name, *value);
         }
         let client = Client::builder(TokioExecutor::new()).build_http();
-        let response = timeout(3 * LIMIT, client.request(request.body(Body::from(body.to_owned())).unwrap())).await;
+        let response = timeout(TIMEOUT, client.request(request.body(Body::from(body.to_owned())).unwrap())).await;
         let (parts, body) = response.expect("a response in time").unwrap().into_parts();
         let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
         Received {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use mizuya_testkit::wait_until_async;
 use mizuya_wire::settings::{Origin, RequestBodies, Settings};
 
 use super::{
     Setup,
     origin::{Headers, LARGE},
-    until,
 };
 
 fn language_model(ignore_headers: &[&str]) -> Origin {
@@ -156,7 +156,12 @@ async fn requests_that_cannot_share_a_response_do_not_wait_for_each_other() {
     let clients = join_all(languages.iter().chain(&reloads).map(|headers| ports[0].get(path, headers)));
     // Only the two requests in German share a response.
     let release = async {
-        until("the origin has all requests at once", async || service.requests("/held") == 8).await;
+        wait_until_async(
+            "the origin has all requests at once",
+            async || service.requests("/held"),
+            |count| *count == 8,
+        )
+        .await;
         service.release();
     };
     join(clients, release).await;
@@ -168,15 +173,15 @@ async fn requests_that_cannot_share_a_response_do_not_wait_for_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fill_of_a_variant_does_not_undo_an_invalidation() {
-    let Setup { service, ports, members, .. } = &Setup::start(1, Origin::default()).await;
+    let Setup { service, ports, cluster } = &Setup::start(1, Origin::default()).await;
     let path = "/held?cache-control=max-age=600&vary=Accept-Language";
     let german = [("accept-language", "de")];
     service.release();
     ports[0].get(path, &[]).await;
     service.hold();
     let invalidate = async {
-        until("the origin is asked", async || service.requests("/held") == 2).await;
-        members[0].call(&["INVALIDATE", &format!("http:shop:{path}")]).await;
+        wait_until_async("the origin is asked", async || service.requests("/held"), |count| *count == 2).await;
+        cluster.client(1).expect(&[(&format!("INVALIDATE http:shop:{path}"), ":")]);
         service.release();
     };
     join(ports[0].get(path, &german), invalidate).await;

@@ -3,11 +3,12 @@
 use std::{fs, net::SocketAddr, path::Path};
 
 use mizuya_node::security::init_secrets;
+use mizuya_testkit::wait_until_async;
 use mizuya_wire::settings::{Origin, Settings, Tls};
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::{Setup, until};
+use super::Setup;
 
 /// A new CA with a certificate for `localhost`.
 fn certificates() -> TempDir {
@@ -18,7 +19,7 @@ fn certificates() -> TempDir {
 
 async fn start(dir: &Path, tls: Tls) -> Setup {
     let tls = Tls { dir: Some(dir.to_string_lossy().into_owned()), ..tls };
-    Setup::start_with(1, Origin::default(), |settings| Settings { tls: tls.clone(), ..settings }).await
+    Setup::start_with(1, Origin::default(), move |settings| Settings { tls: tls.clone(), ..settings }).await
 }
 
 /// Whether curl gets a response over HTTPS when it trusts the CA in `dir`. File names in `options` are relative to
@@ -31,6 +32,7 @@ async fn curl(address: SocketAddr, dir: &Path, options: &[&str]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn the_ports_of_origins_require_tls_and_use_a_renewed_certificate() {
     let dir = certificates();
     let Setup { service, ports, .. } = &start(dir.path(), Tls::default()).await;
@@ -44,10 +46,12 @@ async fn the_ports_of_origins_require_tls_and_use_a_renewed_certificate() {
     for name in ["tls.crt", "tls.key"] {
         fs::copy(renewed.path().join(name), dir.path().join(name)).unwrap();
     }
-    until("the new certificate is used", async || curl(ports[0].0, renewed.path(), &[]).await).await;
+    let is_trusted = async || curl(ports[0].0, renewed.path(), &[]).await;
+    wait_until_async("the new certificate is used", is_trusted, |is_trusted| *is_trusted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn the_ports_of_origins_follow_optional_tls_and_client_certificates() {
     let dir = certificates();
     let tls = Tls { optional: true, client_certificates: true, ..Tls::default() };

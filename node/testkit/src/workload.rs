@@ -1,16 +1,53 @@
-//! An application that reads keys and writes those that it misses, in pipelines.
+//! Reads and writes of many keys: numbered values that show lost data, and an application that fills its misses.
 
-use super::client::{Answer, Client};
+use std::ops::Range;
+
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+use crate::{client::Client, network::Network, resp::Answer, wait::wait_until};
 
 /// Commands in a pipeline.
 const PIPELINE: usize = 100;
 
+/// Writes `key-N` with the value `value-N` for each number.
+#[track_caller]
+pub fn fill(mut client: Client, numbers: Range<usize>) {
+    for number in numbers {
+        client.expect(&[(&format!("SET key-{number} value-{number}"), "+OK")]);
+    }
+}
+
+/// Counts how many of the keys that [`fill`] has written still exist. An error or another value panics.
+#[track_caller]
+pub fn count(client: Client, numbers: Range<usize>) -> usize {
+    try_count(client, numbers).unwrap()
+}
+
+/// Like [`count`], but first waits until a node that is recovering is ready and answers for every key.
+#[track_caller]
+pub fn count_after_recovery(network: &Network, member: u8, numbers: Range<usize>) -> usize {
+    network.until_ready(member);
+    let observe = move || try_count(network.client(member), numbers.clone());
+    wait_until("every key can be read", observe, Result::is_ok).unwrap()
+}
+
+fn try_count(mut client: Client, numbers: Range<usize>) -> Result<usize, String> {
+    let mut found = 0;
+    for number in numbers {
+        match client.call(&[b"GET", format!("key-{number}").as_bytes()]) {
+            Answer::Value(value) => assert_eq!(String::from_utf8_lossy(value), format!("value-{number}")),
+            Answer::Line("$-1") => continue,
+            Answer::Line(error) => return Err(format!("key-{number}: {error}")),
+        }
+        found += 1;
+    }
+    Ok(found)
+}
+
 /// Keys from 0 to `keys`, whose popularity follows Zipf's law with exponent 0.8.
 pub fn zipf(keys: u64, seed: u64) -> impl Iterator<Item = u64> {
-    (seed << 40..u64::MAX).map(move |request| {
-        let uniform = (mizuya_store::entries::mix(request) >> 11) as f64 / (1_u64 << 53) as f64;
-        (uniform.powi(5) * keys as f64) as u64
-    })
+    let mut random = SmallRng::seed_from_u64(seed);
+    std::iter::repeat_with(move || (random.random::<f64>().powi(5) * keys as f64) as u64)
 }
 
 /// Keys with one prefix and one size of values.

@@ -4,12 +4,11 @@ use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    time::{Duration, Instant},
 };
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use super::LIMIT;
+use crate::wait::wait_until;
 
 pub struct Volume {
     folder: tempfile::TempDir,
@@ -23,15 +22,11 @@ pub enum Access {
 }
 
 impl Volume {
-    /// Returns `None` if this process may not mount a file system. The test is then skipped.
-    pub fn new(kibibytes: u64) -> Option<Self> {
+    pub fn new(kibibytes: u64) -> Self {
         let volume = Self { folder: tempfile::tempdir().unwrap(), size: format!("size={kibibytes}k") };
         let mounted = mount(Some("tmpfs"), volume.path(), Some("tmpfs"), MsFlags::empty(), Some(volume.size.as_str()));
-        if let Err(error) = mounted {
-            eprintln!("skipped: this test needs the right to mount a tmpfs: {error}");
-            return None;
-        }
-        Some(volume)
+        mounted.expect("a tmpfs needs root");
+        volume
     }
 
     pub fn path(&self) -> &Path {
@@ -50,20 +45,14 @@ impl Volume {
 
     pub fn set_access(&self, access: Access) {
         let read_only = if access == Access::ReadOnly { MsFlags::MS_RDONLY } else { MsFlags::empty() };
-        let began = Instant::now();
-        // The node may be writing a file.
-        while let Err(error) =
-            mount(None::<&str>, self.path(), None::<&str>, MsFlags::MS_REMOUNT | read_only, Some(self.size.as_str()))
-        {
-            assert!(began.elapsed() < LIMIT, "{access:?}: {error}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let flags = MsFlags::MS_REMOUNT | read_only;
+        let remount = || mount(None::<&str>, self.path(), None::<&str>, flags, Some(self.size.as_str()));
+        wait_until("the node is not writing a file", remount, Result::is_ok).unwrap();
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // Not mounted if the test is skipped.
         let _ = umount2(self.path(), MntFlags::MNT_DETACH);
     }
 }
