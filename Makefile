@@ -19,10 +19,11 @@ FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesuppo
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
-.PHONY: build demo demo-down demo-db loads demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture picture-top release push compose update gitops keda monitoring clients frameworks chaos attack scale fuzz kind-check bench bench-instructions bench-pods fmt lint help
+##@ Every day
+.PHONY: help demo demo-down test test-e2e build fmt lint generate
 
 help: ## List all targets.
-	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
+	@awk -F ':.*## ' '/^##@/ { print "\n" substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  %-19s %s\n", $$1, $$2 }' Makefile
 
 demo: images ## Install Mizuya in a Kubernetes cluster, create a cache, and scale it under load.
 	@$(BIN)/demo show
@@ -30,33 +31,43 @@ demo: images ## Install Mizuya in a Kubernetes cluster, create a cache, and scal
 demo-down: build ## Delete the Kubernetes cluster of the demo. With CLUSTER=current, delete only what the demo created.
 	@if [ "$(CLUSTER)" = current ]; then $(BIN)/demo remove; else $(BIN)/local-kubernetes down; fi
 
+test: ## Run all tests that need neither root nor Kubernetes, and the lints. FILTER=part of a name, ONLY=stage.
+	@.ci/test
+
+test-e2e: cluster-tools ## Run the tests that need root or Kubernetes. SLICE=n or all, FILTER=part of a name, ONLY=stage.
+	@.ci/test-e2e
+
 build: ## Build every program.
 	@.ci/tools
 	@$(BUILD)
 
-test: ## Run the lints, unit tests, simulation and Kubernetes scenarios. Suites with their own target are left out or sampled. ONLY="lint unit" selects stages.
-	@.ci/test
+fmt: ## Format the code.
+	@.ci/tools rustfmt
+	@cargo fmt --all
 
-sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
-	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
+lint: ## Check formatting, clippy and the API documentation.
+	@.ci/tools rustfmt clippy
+	@cargo fmt --all --check
+	@scripts/cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
+	@# `--all-targets` leaves these out, because they need a cluster.
+	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings
+	@scripts/check-api-docs
 
-sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
-	@.ci/tools go
-	@rm -f target/histories.jsonl
-	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
-	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
+generate: build ## Regenerate the CRD, the manifests, the Helm chart and the reference pages from the code.
+	@$(BIN)/mizuya-operator crd > $(CRD).new && mv $(CRD).new $(CRD)
+	@$(BIN)/mizuya-operator manifests > manifests/install.yaml.new && mv manifests/install.yaml.new manifests/install.yaml
+	@$(BIN)/mizuya-operator manifests --without-crd > manifests/install/operator.yaml.new && \
+		mv manifests/install/operator.yaml.new manifests/install/operator.yaml
+	@$(BIN)/mizuya-operator monitoring > manifests/monitoring.yaml.new && mv manifests/monitoring.yaml.new manifests/monitoring.yaml
+	@$(BIN)/mizuya-operator alert-table docs/alerts.md
+	@$(BIN)/mizuya-operator chart operator/chart
+	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
+	@GENERATE=1 scripts/cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
-sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
-	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
-	@# assertions: a test's own checks must find each bug. The unit tests are short, so they are not optimised.
-	@export RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants"; \
-		built=$$(scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --lib --no-run \
-			--config profile.ci.package.mizuya-cluster.opt-level=0 --message-format json-render-diagnostics) && \
-		UNIT_TESTS=$$(printf '%s\n' "$$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') \
-		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
+##@ Kubernetes for development
+.PHONY: cluster-tools cluster-up cluster-down kubeconfig images install
 
 # Reports what is missing before the build, which takes minutes. The local cluster installs its own packages.
-.PHONY: cluster-tools
 cluster-tools:
 	@[ "$(CLUSTER)" != local ] || [ "$$(id -u)" = 0 ] || \
 		{ echo "the local cluster needs root: run .ci/as-root make $(MAKECMDGOALS), or install kind and Docker and set CLUSTER=kind" >&2; exit 1; }
@@ -82,88 +93,43 @@ endif
 install: images ## Build and install the operator of this source tree.
 	@$(BIN)/demo install
 
-generate: build ## Regenerate the CRD, the manifests, the Helm chart and the reference pages from the code.
-	@$(BIN)/mizuya-operator crd > $(CRD).new && mv $(CRD).new $(CRD)
-	@$(BIN)/mizuya-operator manifests > manifests/install.yaml.new && mv manifests/install.yaml.new manifests/install.yaml
-	@$(BIN)/mizuya-operator manifests --without-crd > manifests/install/operator.yaml.new && \
-		mv manifests/install/operator.yaml.new manifests/install/operator.yaml
-	@$(BIN)/mizuya-operator monitoring > manifests/monitoring.yaml.new && mv manifests/monitoring.yaml.new manifests/monitoring.yaml
-	@$(BIN)/mizuya-operator alert-table docs/alerts.md
-	@$(BIN)/mizuya-operator chart operator/chart
-	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
-	@GENERATE=1 scripts/cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
-
-picture: images ## Run the demo, and render its output to docs/demo.svg.
-	@$(BIN)/demo show | scripts/picture docs/demo.svg
-
-picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
-	@.ci/tools tmux
-	@TOP_SCREEN=$(CURDIR)/target/top.txt scripts/cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
-	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt
-
-release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
-	@scripts/release
-
-push: ## Push the images and the chart that `make release` built.
-	@scripts/push
-
-.PHONY: dockerfile
-dockerfile: ## Build both images from source with Docker, and test them. ARCHITECTURE=amd64 or arm64, BUILDER=image with Rust.
-	@scripts/check-dockerfile $(if $(BUILDER),--build-arg "BUILDER=$(BUILDER)")
-
-compose: ## Test the README's `docker run` and the Docker Compose examples with the image that `make release` built.
-	@scripts/compose
-
-gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
-	@.ci/tools go python3
-	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
-
-keda: install ## Test that KEDA scales a cache to its recommended size. Builds KEDA first.
-	@.ci/tools go prometheus
-	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
-
-monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
-	@.ci/tools go openssl prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter)
-	@scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
-
-update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
-	@scripts/update
+##@ More demos
+.PHONY: demo-db demo-autoscale
 
 demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg.
 	@.ci/tools initdb=postgresql
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
-loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
-	@.ci/tools initdb=postgresql
-	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
-
 demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
-clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
-	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
-	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
+##@ Long suites without Kubernetes
+.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri
 
-frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas.
-	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
-	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
+sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
+	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
 
-chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
-	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
+sim-operator: ## Simulate random histories of the operator. HISTORIES=n (100).
+	@OPERATOR_HISTORIES=$(or $(HISTORIES),100) scripts/cargo test $(CI_PROFILE) --workspace --test logic simulation::
 
-attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
-	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
+sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
+	@.ci/tools go
+	@rm -f target/histories.jsonl
+	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
+	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
 
-# What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
-scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
-
-scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
-	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
+sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
+	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
+	@# assertions: a test's own checks must find each bug. The unit tests are short, so they are not optimised.
+	@export RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants"; \
+		built=$$(scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --lib --no-run \
+			--config profile.ci.package.mizuya-cluster.opt-level=0 --message-format json-render-diagnostics) && \
+		UNIT_TESTS=$$(printf '%s\n' "$$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') \
+		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
 fuzz: ## Fuzz the parsers of untrusted input, each for MINUTES (1). ONLY=part of a name.
 	@scripts/fuzz
 
-.PHONY: sanitize miri
 sanitize: ## Run the unit tests of crates with unsafe code under AddressSanitizer. Fails if they miss an unsafe block.
 	@scripts/sanitize
 
@@ -173,8 +139,50 @@ miri: ## Run the tests of the store's unsafe code under Miri. Installs a nightly
 	@MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=3 cargo +nightly miri test --locked --package mizuya-store --lib -- \
 		$(or $(ONLY),entries::entry:: entries::defrag::)
 
+##@ Long suites on Kubernetes
+.PHONY: clients frameworks loads chaos attack monitoring gitops keda update kind-check
+
+clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
+	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
+	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
+
+frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas.
+	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
+	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
+
+loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
+	@.ci/tools initdb=postgresql
+	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
+
+chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
+	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
+
+attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
+	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
+
+monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
+	@.ci/tools go openssl prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter)
+	@scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
+
+gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
+	@.ci/tools go python3
+	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
+
+keda: install ## Test that KEDA scales a cache to its recommended size. Builds KEDA first.
+	@.ci/tools go prometheus
+	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
+
+update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
+	@scripts/update
+
 kind-check: build ## Test the demo on kind without Docker: builds kind and its node image, and cleans up afterwards.
 	@$(BIN)/local-kubernetes kind-check
+
+##@ Benchmarks
+.PHONY: bench bench-instructions bench-pods scale
+
+# What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
+scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 
 # The node as it is released, because without link-time optimization its crates can't inline each other's functions.
 # Profiles need its symbols.
@@ -197,25 +205,38 @@ bench-pods: install ## Compare the latencies of three pods with Valkey and Redis
 	@.ci/tools redis-server redis-cli=redis-tools
 	@scripts/with-servers $(BIN)/bench --pods --rounds $(or $(ROUNDS),7)
 
-.PHONY: docs audit
+scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
+	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
+
+##@ Documentation
+.PHONY: docs picture picture-top
 
 docs: ## Build the documentation site into target/docs/site, and check its links. Needs micromamba, or mdbook, mdbook-mermaid and lychee.
 	@command -v python3 >/dev/null || .ci/apt-install python3
 	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
 
+picture: images ## Run the demo, and render its output to docs/demo.svg.
+	@$(BIN)/demo show | scripts/picture docs/demo.svg
+
+picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
+	@.ci/tools tmux
+	@TOP_SCREEN=$(CURDIR)/target/top.txt scripts/cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
+	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt
+
+##@ Releases
+.PHONY: audit dockerfile release compose push
+
 audit: ## Check spelling, shell scripts, workflows and dependencies, including unused ones and security advisories. Needs micromamba, or the tools.
 	@scripts/with-tools typos shellcheck actionlint cargo-deny cargo-machete -- scripts/audit
 
-fmt: ## Format the code.
-	@.ci/tools rustfmt
-	@cargo fmt --all
+dockerfile: ## Build both images from source with Docker, and test them. ARCHITECTURE=amd64 or arm64, BUILDER=image with Rust.
+	@scripts/check-dockerfile $(if $(BUILDER),--build-arg "BUILDER=$(BUILDER)")
 
-lint: ## Check formatting, clippy and the API documentation, and also spelling and dependencies if typos and cargo-deny are installed.
-	@.ci/tools rustfmt clippy
-	@cargo fmt --all --check
-	@if command -v typos >/dev/null; then typos; else echo "skipped: typos is not installed"; fi
-	@if command -v cargo-deny >/dev/null; then cargo deny check licenses bans sources; else echo "skipped: cargo-deny is not installed"; fi
-	@scripts/cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
-	@# `--all-targets` leaves these out, because they need a cluster.
-	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings
-	@scripts/check-api-docs
+release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
+	@scripts/release
+
+compose: ## Test the README's `docker run` and the Docker Compose examples with the image that `make release` built.
+	@scripts/compose
+
+push: ## Push the images and the chart that `make release` built.
+	@scripts/push

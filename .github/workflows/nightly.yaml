@@ -16,15 +16,16 @@ jobs:
       matrix:
         target:
           - test
+          - test-e2e
           - audit
           - sim
+          - sim-operator
           - sim-porcupine
           - sim-mutants
           - fuzz
           - sanitize
           - miri
           - chaos
-          - attack
           - loads
           - clients
           - frameworks
@@ -40,26 +41,17 @@ jobs:
       - run: .ci/as-root make "$SUITE"
         env:
           SUITE: ${{ matrix.target }}
+          SLICE: all
+          PROPTEST_RNG_SEED: ${{ github.run_id }}
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
           name: logs-${{ matrix.target }}
           path: |
             target/e2e
+            target/logs
             node/fuzz/artifacts
           if-no-files-found: ignore
-
-  # `make test` alone runs only a quarter of these tests, chosen by the commit.
-  disruptions:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v6
-        with: { persist-credentials: false }
-      - uses: ./.github/actions/setup
-      - run: .ci/as-root make test
-        env:
-          ONLY: tools build cluster images install disruptions
 
   dockerfile:
     runs-on: ubuntu-24.04

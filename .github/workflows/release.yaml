@@ -12,14 +12,15 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 210
     steps:
       - uses: actions/checkout@v6
         # The upgrade test needs the tag of the last release.
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
       - run: make audit
-      - run: .ci/as-root make test
+      - run: make test sim-operator
+      - run: .ci/as-root make test-e2e SLICE=all
 
   macos-plugin:
     runs-on: macos-15

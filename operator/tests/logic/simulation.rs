@@ -7,13 +7,9 @@ use mizuya_operator::crd::{Environment, Storage};
 
 use crate::world::{Dice, World, kubernetes::InPlace, memory};
 
-const SEEDS: u64 = 100;
-const SLICES: u64 = 4;
-
-/// All seeds, or the slice that `SLICE` chooses.
-fn seeds() -> impl Iterator<Item = u64> {
-    let slice = std::env::var("SLICE").ok().map(|number| number.parse::<u64>().expect("SLICE is a number") % SLICES);
-    (0..SEEDS).filter(move |seed| slice.is_none_or(|slice| seed % SLICES == slice))
+/// `make sim-operator` runs more histories than `make test`.
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("OPERATOR_HISTORIES").map_or(25, |count| count.parse().expect("OPERATOR_HISTORIES is a number"))
 }
 
 #[derive(Clone, Copy, PartialEq)]
