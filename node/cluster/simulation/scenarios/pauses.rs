@@ -26,6 +26,8 @@ fn pause_nodes(seed: u64, longest: u64, trace: Trace) -> Option<String> {
     let members = rng.random_range(3..=5);
     let spec = ClusterSpec { members, gossip: true, ..ClusterSpec::THREE_NODES };
     let mut cluster = Cluster::new(FaultModel::Unlimited, spec, rng, trace);
+    // Encoding would slow down thousands of histories, and pauses add no kind of message.
+    cluster.encodes_messages = false;
     if !cluster.run_until(30_000, Cluster::is_healthy) {
         return Some(format!("no cluster formed\n{}", cluster.trace()));
     }
