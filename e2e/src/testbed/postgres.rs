@@ -91,6 +91,8 @@ impl Postgres {
     pub async fn start() -> Result<Self> {
         let database = Self::without_data()?;
         let mut initdb = command("initdb")?;
+        // Without a locale in the environment, the default encoding is `SQL_ASCII`.
+        initdb.args(["--encoding=UTF8", "--no-locale"]);
         let created = initdb.arg("-D").arg(database.data()).args(["-U", "demo", "-A", "trust", "--no-sync"]).status();
         ensure!(created?.success(), "initdb failed");
         database.restart().await?;
