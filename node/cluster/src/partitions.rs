@@ -10,7 +10,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -69,6 +69,8 @@ pub(crate) struct Partitions {
     account: Account,
     /// `max_memory`; the budget may be less for a while.
     max_bytes: AtomicU64,
+    /// `max_memory` was lowered, and the entries may not fit yet.
+    is_shrinking: AtomicBool,
     pub(crate) eviction: EvictionState,
     /// Locked before a partition, never after one.
     miniatures: Mutex<Miniatures>,
@@ -141,6 +143,7 @@ impl Partitions {
             default_map,
             account: Account::new(config.max_bytes),
             max_bytes: AtomicU64::new(config.max_bytes),
+            is_shrinking: AtomicBool::new(false),
             eviction: EvictionState::new(config),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),
             key_statistics: Mutex::default(),
@@ -221,8 +224,9 @@ impl Partitions {
     /// Changes `max_memory`. A lower value cuts the budget immediately. The budget rises only through
     /// [`Partitions::set_budget`].
     pub(crate) fn set_max_bytes(&self, bytes: u64) {
-        self.max_bytes.store(bytes, Ordering::Relaxed);
+        let former = self.max_bytes.swap(bytes, Ordering::Relaxed);
         self.set_budget(self.budget());
+        self.is_shrinking.fetch_or(bytes < former, Ordering::Relaxed);
     }
 
     #[inline]

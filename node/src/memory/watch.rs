@@ -107,7 +107,7 @@ impl Watch {
     async fn check(&mut self, drop_unread_replies: impl Fn() -> bool) -> Duration {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
-        self.follow_limits(resident);
+        self.follow_limits(resident, now);
         self.huge_pages
             .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().peers().is_receiving_copies());
         let is_short = self.headroom.is_short(resident);
@@ -134,16 +134,22 @@ impl Watch {
     }
 
     /// Resizes the node if the cgroup's limit or the settings have changed.
-    fn follow_limits(&mut self, resident: u64) {
+    fn follow_limits(&mut self, resident: u64, now: Millis) {
         // A failed read must not be taken for a removed limit.
         let Ok(container) = self.cgroup.read() else { return };
         let MemorySettings { max_memory, limit } = *self.settings.borrow();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(limit).min());
-        let node = self.engine.node();
-        if limits == (MemoryLimits { entries: node.memory().max_bytes(), process: self.headroom.limit() }) {
-            return;
+        if limits != (MemoryLimits { entries: self.engine.node().memory().max_bytes(), process: self.headroom.limit() })
+        {
+            self.resize(limits, now);
+            limits.warn_if_unexpected(max_memory);
         }
-        self.headroom.resize(limits.process, limits.entries, resident, node.memory().bytes());
+        self.headroom.follow_shrinking(container, resident, self.engine.node().memory().bytes(), now);
+    }
+
+    fn resize(&mut self, limits: MemoryLimits, now: Millis) {
+        let node = self.engine.node();
+        self.headroom.resize(limits.process, limits.entries, now);
         self.clients.resize(limits.entries);
         self.engine.resize(limits.entries);
         tracing::info!(
@@ -152,7 +158,6 @@ impl Watch {
             entries_mib = node.memory().bytes() >> 20,
             "the memory limits have changed"
         );
-        limits.warn_if_unexpected(max_memory);
     }
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {

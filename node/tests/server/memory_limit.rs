@@ -2,7 +2,7 @@
 
 use std::{ops::Range, thread};
 
-use mizuya_testkit::{Answer, Client, Network, Process, TIMEOUT, root::Cgroup, wait_until, wait_within};
+use mizuya_testkit::{Answer, Client, Cluster, Network, Process, TIMEOUT, root::Cgroup, wait_until, wait_within};
 use mizuya_wire::settings::{KeyRule, MapSettings, Settings};
 
 const MIB: u64 = 1 << 20;
@@ -20,7 +20,7 @@ fn connect(network: &Network) -> Client {
 }
 
 /// Writes `command prefix:number arguments… value` for each number, in pipelines.
-fn write(client: &mut Client, command: &[&str], numbers: Range<usize>, value_bytes: usize) {
+pub fn write(client: &mut Client, command: &[&str], numbers: Range<usize>, value_bytes: usize) {
     let value = vec![b'v'; value_bytes];
     let numbers: Vec<usize> = numbers.collect();
     for pipeline in numbers.chunks(PIPELINE_BYTES.div_ceil(value_bytes)) {
@@ -69,6 +69,27 @@ fn a_running_node_follows_max_memory_in_its_settings_file() {
     assert_eq!(memory_info(&mut client, "maxmemory"), 8 * MIB);
     process.configure(&Settings { max_memory: None, memory_limit: Some(192 * MIB), ..single(&network) });
     until_memory_info(&mut client, "maxmemory", |bytes| bytes == 96 * MIB);
+}
+
+#[test]
+fn a_full_cache_keeps_what_fits_when_its_limit_is_halved() {
+    let limit = |mib: u64| move |settings| Settings { max_memory: None, memory_limit: Some(mib * MIB), ..settings };
+    let cluster = Cluster::new(3).with(|settings| Settings { partitions: 256, ..settings }).with(limit(192)).started();
+    let mut client = cluster.client(1);
+    let keys = |client: &mut Client| client.ask_text("DBSIZE")[1..].parse::<u64>().unwrap();
+    write(&mut client, &["SET", "page"], 0..16_000, 10_000);
+    // The entries' budget falls from 96 to 32 MiB.
+    let fitting = keys(&mut client) / 3;
+    // Each kubelet updates the settings file at another time.
+    for member in 1..=3 {
+        cluster.process(member).configure(&limit(96)(cluster.settings_of(member)));
+        cluster.until(member, "the node fits its new limit", |status| {
+            status.resident_bytes <= 96 * MIB / 10 * 9 && status.totals.is_some_and(|totals| totals.bytes <= 32 * MIB)
+        });
+    }
+    let left = keys(&mut client);
+    println!("{left} keys are left where {fitting} fit");
+    assert!(left >= fitting * 9 / 10);
 }
 
 mod as_root {

@@ -4,6 +4,14 @@
 //! time, old entries pin such pages, and the process can use two or three times the accounted memory. Defragmentation
 //! frees those pages, but more slowly than clients can write. So the budget is cut while the process is near its limit,
 //! and restored afterwards.
+//!
+//! After its limit was lowered, a process is too large until eviction and defragmentation have caught up. A cut for that
+//! excess would evict entries that fit. So while the process shrinks, only the limit that the kernel enforces can cause
+//! a cut.
+
+use std::time::Duration;
+
+use mizuya_store::clock::Millis;
 
 /// Percent of the limit above which the budget is cut.
 const CUT_ABOVE: u64 = 85;
@@ -19,6 +27,8 @@ const DROP_ABOVE: u64 = 96;
 const STEPS: u64 = 256;
 /// The budget is never cut below 1/4 of its configured value.
 const FLOOR: u64 = 4;
+/// A process that has not become smaller for this long has finished shrinking.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of the budget controller. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,20 +38,56 @@ pub struct Headroom {
     budget: u64,
     /// Resident memory at the last cut. `None` if the process has been below the threshold since.
     cut_at: Option<u64>,
+    shrinking: Option<Shrinking>,
+}
+
+/// The progress of a process towards a lower limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Shrinking {
+    /// The former limit, or the container's limit if that is lower.
+    ceiling: u64,
+    /// The lowest sum of resident memory and entries so far. Entries fall first, and resident memory follows.
+    smallest: u64,
+    deadline: Millis,
 }
 
 impl Headroom {
     /// Creates a controller for a process that must stay below `limit`, and whose entries may use at most `max`.
     pub fn new(limit: u64, max: u64) -> Self {
-        Self { limit, max, budget: max, cut_at: None }
+        Self { limit, max, budget: max, cut_at: None, shrinking: None }
     }
 
-    /// Switches to other limits, for a process with `resident` bytes and `accounted` bytes of entries.
-    pub fn resize(&mut self, limit: u64, max: u64, resident: u64, accounted: u64) {
-        // The cut for a process that is too large and the cut to a lower `max` overlap, so they are not added.
-        let mut resized = Self { budget: self.budget, ..Self::new(limit, max) };
-        resized.budget = resized.budget_for(resident, accounted).clamp(max / FLOOR, max);
-        *self = resized;
+    /// Switches to other limits.
+    pub fn resize(&mut self, limit: u64, max: u64, now: Millis) {
+        let ceiling = self.ceiling();
+        let shrinking = Shrinking { ceiling, smallest: u64::MAX, deadline: now + SHRINK_TIMEOUT };
+        let budget = self.budget.clamp(max / FLOOR, max);
+        *self = Self { budget, shrinking: (limit < ceiling).then_some(shrinking), ..Self::new(limit, max) };
+    }
+
+    /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
+    /// kernel enforces.
+    pub fn follow_shrinking(&mut self, container: Option<u64>, resident: u64, accounted: u64, now: Millis) {
+        let step = self.step();
+        let Some(shrinking) = &mut self.shrinking else { return };
+        shrinking.ceiling = shrinking.ceiling.min(container.unwrap_or(u64::MAX));
+        if resident + accounted + step <= shrinking.smallest {
+            shrinking.smallest = resident + accounted;
+            shrinking.deadline = now + SHRINK_TIMEOUT;
+        }
+        if now >= shrinking.deadline || resident < self.percent(GIVE_BELOW) {
+            self.shrinking = None;
+            self.cut_at = None;
+        }
+    }
+
+    /// Returns the size that the process must not exceed at this moment.
+    fn ceiling(&self) -> u64 {
+        self.shrinking.map_or(self.limit, |shrinking| shrinking.ceiling)
+    }
+
+    fn percent_of_ceiling(&self, percent: u64) -> u64 {
+        self.ceiling() / 100 * percent
     }
 
     fn percent(&self, percent: u64) -> u64 {
@@ -67,7 +113,7 @@ impl Headroom {
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
     pub fn defrag_bytes(&self, resident: u64) -> u64 {
-        (self.percent(SLOW_ABOVE).saturating_sub(resident) / 4).clamp(self.step(), self.limit / 32)
+        (self.percent_of_ceiling(SLOW_ABOVE).saturating_sub(resident) / 4).clamp(self.step(), self.limit / 32)
     }
 
     pub fn limit(&self) -> u64 {
@@ -91,12 +137,12 @@ impl Headroom {
 
     /// Whether heavy writers must be throttled, because the process could exceed its limit before eviction catches up.
     pub fn is_near_limit(&self, resident: u64) -> bool {
-        resident > self.percent(SLOW_ABOVE)
+        resident > self.percent_of_ceiling(SLOW_ABOVE)
     }
 
     /// Whether the process must drop unread replies to avoid an OOM kill.
     pub fn is_at_limit(&self, resident: u64) -> bool {
-        resident > self.percent(DROP_ABOVE)
+        resident > self.percent_of_ceiling(DROP_ABOVE)
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -105,7 +151,7 @@ impl Headroom {
     /// Above the threshold, each further step of growth cuts the budget by the whole excess, so that the cuts soon
     /// outrun the growth. Without growth the budget stays, because new entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
-        let bound = self.percent(CUT_ABOVE);
+        let bound = self.percent_of_ceiling(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE });
         let low = self.percent(GIVE_BELOW);
         if resident <= bound {
             self.cut_at = None;
@@ -114,7 +160,9 @@ impl Headroom {
             }
         } else if resident >= self.cut_at.unwrap_or(bound).saturating_add(self.step()) {
             self.cut_at = Some(resident);
-            let cut = self.budget.min(accounted).saturating_sub(resident - bound);
+            // The cut for a process that is too large and the cut to a lower `max` overlap, so they are not added.
+            let base = if self.shrinking.is_some() { accounted } else { self.budget.min(accounted) };
+            let cut = base.saturating_sub(resident - bound);
             self.budget = self.budget.min(cut.max(self.max / FLOOR));
         }
         self.budget
@@ -157,13 +205,27 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_cuts_the_budget_once_and_a_higher_limit_restores_it() {
+    fn a_shrinking_process_is_cut_only_near_the_limit_of_its_container_and_a_higher_limit_restores_the_budget() {
         let mut headroom = Headroom::new(LIMIT, MAX);
-        headroom.resize(800, 560, 760, 700);
-        assert_eq!(headroom.budget_for(760, 700), 560);
-        assert_eq!(headroom.budget_for(770, 560), 470);
-        headroom.resize(2000, 1400, 770, 470);
+        headroom.resize(500, 300, Millis(0));
+        for (container, resident, entries, budget) in
+            [(1000, 800, 700, 300), (1000, 830, 400, 300), (500, 450, 300, 300), (500, 470, 300, 290)]
+        {
+            headroom.follow_shrinking(Some(container), resident, entries, Millis(0));
+            assert_eq!(headroom.budget_for(resident, entries), budget, "{resident} of {container}");
+        }
+        headroom.resize(2000, 1400, Millis(0));
         assert_eq!(headroom.budget_for(770, 470), 1300);
+    }
+
+    #[test]
+    fn a_process_that_stops_shrinking_above_its_new_limit_is_cut() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        headroom.resize(500, 300, Millis(0));
+        for (seconds, resident, budget) in [(0, 800, 300), (9, 480, 300), (18, 480, 300), (19, 480, 245)] {
+            headroom.follow_shrinking(None, resident, 300, Millis(seconds * 1000));
+            assert_eq!(headroom.budget_for(resident, 300), budget, "after {seconds} s");
+        }
     }
 
     #[test]

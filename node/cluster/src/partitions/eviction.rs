@@ -15,6 +15,8 @@
 //! [`Lottery`]: crate::budget::lottery::Lottery
 //! [`Plan`]: crate::budget::plan::Plan
 
+mod shrink;
+
 use mizuya_store::{
     clock::Clock,
     commands::{Args, Changes},
@@ -274,7 +276,7 @@ impl Partitions {
         drop(history);
         self.deal_tickets(cx);
         let over = self.account.excess().min(TICK_FREES);
-        if over > 0 {
+        if !self.shrink(cx) && over > 0 {
             self.request_eviction(over.max(EVICTED_FOR_REPLICA), cx);
             self.free(over, MAX_EMPTY_DRAWS_OF_TICK, cx);
         }
