@@ -87,6 +87,9 @@ impl Decoder for FrameCodec {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
         let Some(frame) = self.0.decode(buffer)? else { return Ok(None) };
+        if frame.len() > LARGE_BYTES {
+            *buffer = BytesMut::from(&buffer[..]);
+        }
         Frame::decode(frame.freeze()).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
@@ -95,7 +98,8 @@ impl Encoder<Frame> for FrameCodec {
     type Error = io::Error;
 
     fn encode(&mut self, frame: Frame, buffer: &mut BytesMut) -> io::Result<()> {
-        if buffer.is_empty() && buffer.capacity() > LARGE_BYTES {
+        // `capacity` doesn't include the part of the allocation that was already sent.
+        if buffer.is_empty() && buffer.try_reclaim(LARGE_BYTES) {
             *buffer = BytesMut::new();
         }
         let length = frame.encoded_len();
@@ -140,6 +144,20 @@ mod tests {
             }
             assert_eq!(received, sent);
         }
+    }
+
+    #[test]
+    fn neither_side_keeps_the_buffer_of_a_large_frame() {
+        let mut codec = codec(MAX_FRAME_BYTES);
+        let mut sent = BytesMut::new();
+        codec
+            .encode(Frame { datagrams: vec![vec![0; 2 * LARGE_BYTES].into()], ..Frame::default() }, &mut sent)
+            .unwrap();
+        let mut received = BytesMut::with_capacity(sent.len() + 100);
+        received.put(&mut sent);
+        codec.encode(Frame::default(), &mut sent).unwrap();
+        assert!(codec.decode(&mut received).unwrap().is_some());
+        assert!(!sent.try_reclaim(LARGE_BYTES) && !received.try_reclaim(LARGE_BYTES));
     }
 
     #[test]
