@@ -9,7 +9,7 @@ use super::{
     Reply,
     listing::{Listing, Shape},
 };
-use crate::entries::MIN_SHARED_VALUE;
+use crate::entries::{MIN_SHARED_VALUE, collection::Measure};
 
 /// Longest line with a number, such as `$5\r\n`: the type, a sign, 19 digits and the line's end, rounded up.
 const LONGEST_HEADER: usize = 24;
@@ -91,11 +91,23 @@ impl ItemEncoder {
         self.listing.size_hint
     }
 
-    /// Returns the exact encoded size. Iterates over all remaining items.
+    /// Returns the exact encoded size of all items. It comes from cached sums, because a pipeline of `HGETALL`s that
+    /// each visit every element would block the stream from another node for seconds.
     pub(super) fn size(&self) -> usize {
-        let mut counter = ByteCounter(0);
-        counter.put_items(self.clone());
-        counter.0
+        let Listing { elements, shape, .. } = &self.listing;
+        let names = || elements.sum(Measure::EncodedNames, |element| count(|out| out.put_string(element.name)));
+        let values = || elements.sum(Measure::EncodedValues, |element| count(|out| out.put_string(element.data)));
+        match shape {
+            Shape::Names | Shape::Members => names(),
+            Shape::Values => values(),
+            Shape::Fields => names() + values(),
+            Shape::Scores => {
+                let dialect = self.dialect;
+                let measure = if dialect == Dialect::Resp2 { Measure::Resp2Scores } else { Measure::Resp3Scores };
+                let scores = elements.sum(measure, |element| count(|out| write_double(element.score(), dialect, out)));
+                elements.length() * count(|out| begin_pair(dialect, out)) + names() + scores
+            }
+        }
     }
 
     /// Writes the items of the next page. Returns whether more pages remain.
@@ -115,6 +127,13 @@ impl ItemEncoder {
             }
         })
     }
+}
+
+/// Returns the number of bytes that `write` writes.
+fn count(write: impl FnOnce(&mut ByteCounter)) -> usize {
+    let mut counter = ByteCounter(0);
+    write(&mut counter);
+    counter.0
 }
 
 struct ByteCounter(usize);

@@ -2,7 +2,11 @@
 
 use std::ops::Range;
 
-use super::{Order, elements::Element, pages::PageTree};
+use super::{
+    Order,
+    elements::Element,
+    pages::{Measure, PageTree},
+};
 use crate::clock::Millis;
 
 /// Elements for a reply. An excerpt shares the pages of a large collection, so a million elements take no more time or
@@ -36,6 +40,15 @@ impl Excerpt {
     /// Returns the packed size of the elements in bytes.
     pub fn size(&self) -> usize {
         self.pages.counts().size as usize
+    }
+
+    /// Sums `size` over the elements, including those that were already read: see [`PageTree::sum`].
+    pub(crate) fn sum(&self, measure: Measure, size: impl Fn(Element<'_>) -> usize) -> usize {
+        if self.length == self.pages.len() {
+            return self.pages.sum(measure, size);
+        }
+        // The cached sums include expired fields.
+        self.pages.elements_from(0).filter(|element| element.is_live(self.now)).map(size).sum()
     }
 
     /// Visits the elements of the next page. Returns whether more pages remain.

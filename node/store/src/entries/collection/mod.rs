@@ -28,6 +28,7 @@ mod view;
 use std::{ops::Range, sync::Arc};
 
 pub(super) use self::pages::DiscardedPages;
+pub(crate) use self::pages::Measure;
 use self::{
     bulk::Sorted,
     pages::PageTree,

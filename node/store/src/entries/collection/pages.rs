@@ -4,7 +4,10 @@
 //! on write, so a clone takes constant time: replies, snapshots and the undo log of a script keep a clone while the
 //! collection continues changing.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 
@@ -60,19 +63,52 @@ impl Counts {
     }
 }
 
+/// A size that is summed over elements. Branches cache each sum until they change.
+#[derive(Clone, Copy)]
+pub(crate) enum Measure {
+    PackedNames,
+    EncodedNames,
+    EncodedValues,
+    Resp2Scores,
+    Resp3Scores,
+}
+
+#[derive(Clone, Debug)]
+struct Children {
+    nodes: Vec<Node>,
+    /// By [`Measure`].
+    sums: [OnceLock<u32>; 5],
+}
+
+impl Children {
+    fn for_change(&mut self) -> &mut Vec<Node> {
+        self.sums = Default::default();
+        &mut self.nodes
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Node {
     Leaf(Page),
     /// Has at least one child.
     Branch {
         counts: Counts,
-        children: Arc<Vec<Node>>,
+        children: Arc<Children>,
     },
 }
 
 impl Node {
-    fn branch(children: Vec<Self>) -> Self {
-        Self::Branch { counts: children.iter().fold(Counts::default(), Counts::plus), children: Arc::new(children) }
+    fn branch(nodes: Vec<Self>) -> Self {
+        let counts = nodes.iter().fold(Counts::default(), Counts::plus);
+        Self::Branch { counts, children: Arc::new(Children { nodes, sums: Default::default() }) }
+    }
+
+    fn sum(&self, measure: Measure, size: &impl Fn(Element<'_>) -> usize) -> u32 {
+        match self {
+            Self::Leaf(page) => page.iter().map(size).sum::<usize>() as u32,
+            Self::Branch { children, .. } => *children.sums[measure as usize]
+                .get_or_init(|| children.nodes.iter().map(|child| child.sum(measure, size)).sum()),
+        }
     }
 
     fn counts(&self) -> Counts {
@@ -85,7 +121,7 @@ impl Node {
     fn first_page(&self) -> &Page {
         match self {
             Self::Leaf(page) => page,
-            Self::Branch { children, .. } => children[0].first_page(),
+            Self::Branch { children, .. } => children.nodes[0].first_page(),
         }
     }
 
@@ -94,11 +130,11 @@ impl Node {
         let children = match self {
             _ if places.len() == self.counts().elements as usize => return self.clone(),
             Self::Leaf(page) => return Self::Leaf(Page::new(0, page.iter().take(places.end).skip(places.start))),
-            Self::Branch { children, .. } => children,
+            Self::Branch { children, .. } => &children.nodes,
         };
         let mut kept = Vec::new();
         let mut start = 0;
-        for child in children.iter() {
+        for child in children {
             let end = start + child.counts().elements as usize;
             if places.start < end && start < places.end {
                 kept.push(child.slice(places.start.saturating_sub(start)..places.end.min(end) - start));
@@ -116,7 +152,7 @@ impl Node {
                 usage.visit_bytes(&mut page.elements);
                 return pages;
             }
-            Self::Branch { children, .. } => Arc::get_mut(children),
+            Self::Branch { children, .. } => Arc::get_mut(children).map(|children| &mut children.nodes),
         };
         // A branch that a reply or a snapshot shares stays where it is.
         let Some(children) = children else { return pages };
@@ -141,7 +177,7 @@ impl Node {
     fn change(&mut self, mut number: u32, change: impl FnOnce(&mut Page) -> Fate) -> Fate {
         let (counts, children) = match self {
             Self::Leaf(page) => return change(page),
-            Self::Branch { counts, children } => (counts, Arc::make_mut(children)),
+            Self::Branch { counts, children } => (counts, Arc::make_mut(children).for_change()),
         };
         let mut at = 0;
         while number >= children[at].counts().pages {
@@ -222,6 +258,12 @@ impl PageTree {
         (first < pages).then(|| self.root.defragment(first, usage)).filter(|next| *next < pages)
     }
 
+    /// Sums `size` over all elements, and visits only the branches that have changed since the last call. So each
+    /// measure must always come with the same function.
+    pub(super) fn sum(&self, measure: Measure, size: impl Fn(Element<'_>) -> usize) -> usize {
+        self.root.sum(measure, &size) as usize
+    }
+
     /// The number of elements.
     pub(super) fn len(&self) -> usize {
         self.counts().elements as usize
@@ -275,6 +317,7 @@ impl PageTree {
             match node {
                 Node::Leaf(page) => return Found { page, before },
                 Node::Branch { children, .. } => {
+                    let children = &children.nodes;
                     let at = choose_child(children, before);
                     before = children[..at].iter().fold(before, Counts::plus);
                     node = &children[at];
@@ -331,7 +374,7 @@ impl PageTree {
             self.root = Node::branch(vec![self.root.clone(), sibling]);
         }
         while let Node::Branch { children, .. } = &self.root
-            && let [only] = &children[..]
+            && let [only] = &children.nodes[..]
         {
             self.root = only.clone();
         }
@@ -351,7 +394,9 @@ impl DiscardedPages {
     pub(in crate::entries) fn free(&mut self, pages: usize) -> bool {
         for _ in 0..pages {
             match self.0.pop() {
-                Some(Node::Branch { children, .. }) => self.0.extend(Arc::into_inner(children).unwrap_or_default()),
+                Some(Node::Branch { children, .. }) => {
+                    self.0.extend(Arc::into_inner(children).into_iter().flat_map(|children| children.nodes))
+                }
                 Some(Node::Leaf(_)) => {}
                 None => break,
             }

@@ -1,9 +1,13 @@
 use std::collections::BTreeMap;
 
+use bytes::{Buf, BytesMut};
 use proptest::prelude::*;
 
 use super::*;
-use crate::clock::Millis;
+use crate::{
+    clock::Millis,
+    resp::{Listing, OutputBuffer, Protocol, Reply, Shape},
+};
 
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
 
@@ -197,4 +201,43 @@ fn a_small_hash_needs_few_bytes() {
     }
     tested.edit(&edits);
     assert!(matches!(tested.stored, Stored::Packed(packed) if packed.len() == 1 + 3 * (2 + 4 + 10)));
+}
+
+#[test]
+fn a_sum_visits_only_the_elements_near_a_change() {
+    let mut hash = Tested::new(Kind::Hash);
+    let mut visits_after_adding = |names: Range<u16>| {
+        let length = usize::from(names.end);
+        let edits: Vec<u8> = names.flat_map(|name| hash.change(name, 1, 20, true)).collect();
+        hash.edit(&edits);
+        let visits = std::cell::Cell::new(0);
+        let sum = hash.view().excerpt_of_all().sum(Measure::EncodedValues, |field| {
+            visits.set(visits.get() + 1);
+            field.data.len()
+        });
+        assert_eq!(sum, length * 20);
+        visits.get()
+    };
+    assert_eq!(visits_after_adding(0..10_000), 10_000);
+    assert!(visits_after_adding(10_000..10_001) < 200);
+}
+
+#[test]
+fn a_listing_announces_its_exact_size_after_changes_and_with_expired_fields() {
+    let mut hash = Tested::new(Kind::Hash);
+    for (names, now) in [(0..3000, 0), (2990..3010, 0), (5..6, 1000)] {
+        let edits: Vec<u8> =
+            names.flat_map(|name| hash.change(name, name.into(), usize::from(name % 120), true)).collect();
+        hash.edit(&edits);
+        for shape in [Shape::Names, Shape::Values, Shape::Fields, Shape::Scores] {
+            let reply = Reply::Listing(Box::new(Listing::new(hash.view().at(Millis(now)).excerpt_of_all(), shape)));
+            for protocol in [Protocol::Resp2, Protocol::Resp3] {
+                let mut lazy = OutputBuffer::default();
+                let mut eager = BytesMut::new();
+                reply.encode(protocol, &mut lazy);
+                reply.encode(protocol, &mut eager);
+                assert_eq!(lazy.remaining(), eager.len(), "{shape:?} {protocol:?} {now}");
+            }
+        }
+    }
 }

@@ -9,7 +9,7 @@ use super::{
     Collection, Kind, Order,
     elements::{Element, Elements},
     excerpt::Excerpt,
-    pages::{MAX_PAGE, Page, PageTree},
+    pages::{MAX_PAGE, Measure, Page, PageTree},
 };
 use crate::clock::Millis;
 
@@ -154,11 +154,14 @@ impl<'a> CollectionView<'a> {
     /// As [`Self::excerpt_of_all`], for the names only. Copies the names if sharing pages would keep much longer values
     /// in memory.
     pub fn excerpt_of_names(self) -> Excerpt {
-        let names = || self.elements().map(|field| Element { rank: None, data: &[], ..field });
-        if names().map(|name| name.size()).sum::<usize>() > self.size() / 8 {
-            return self.excerpt_of_all();
+        fn name_of(field: Element<'_>) -> Element<'_> {
+            Element { rank: None, data: &[], ..field }
         }
-        Excerpt::new(PageTree::new(Page::new(0, names())), Order::Ascending)
+        let all = self.excerpt_of_all();
+        if all.sum(Measure::PackedNames, |field| name_of(field).size()) > self.size() / 8 {
+            return all;
+        }
+        Excerpt::new(PageTree::new(Page::new(0, self.elements().map(name_of))), Order::Ascending)
     }
 
     /// Returns an excerpt of the elements that [`Self::range`] selects.
