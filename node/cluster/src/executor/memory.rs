@@ -4,12 +4,16 @@
 //! deadlock, each waiting for the other's reservation. Therefore one task at a time may overdraw the pool: it never
 //! waits, so it finishes and frees its reservation.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use mizuya_store::clock::Millis;
 use parking_lot::Mutex;
 
 /// Bytes that a task may hold without reserving them, like a client's own small commands.
 const FREE_BYTES: usize = 64 << 10;
+/// How long a task waits for memory while no other task releases any, and in total.
+const MAX_STALL: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_mins(2);
 
 pub(crate) struct MemoryPool {
     state: Mutex<PoolState>,
@@ -22,6 +26,8 @@ struct PoolState {
     is_overdrawn: bool,
     /// The process is near its memory limit: reservations can grow only through the overdraft.
     is_short: bool,
+    /// How many reservations were released.
+    releases: u64,
 }
 
 /// One task's share of the pool, released when it is dropped.
@@ -29,6 +35,27 @@ pub(crate) struct Reservation {
     pool: Arc<MemoryPool>,
     bytes: usize,
     has_overdraft: bool,
+}
+
+/// The timeout of a task that waits for memory. It restarts whenever the queue advances.
+pub(crate) struct MemoryWait {
+    began: Millis,
+    advanced: Millis,
+    releases: u64,
+}
+
+impl MemoryWait {
+    pub(crate) fn new(now: Millis) -> Self {
+        Self { began: now, advanced: now, releases: 0 }
+    }
+
+    pub(crate) fn has_timed_out(&mut self, pool: &MemoryPool, now: Millis) -> bool {
+        let releases = pool.state.lock().releases;
+        if std::mem::replace(&mut self.releases, releases) != releases {
+            self.advanced = now;
+        }
+        now >= (self.advanced + MAX_STALL).min(self.began + MAX_WAIT)
+    }
 }
 
 impl MemoryPool {
@@ -68,6 +95,7 @@ impl Reservation {
     pub(crate) fn release(&mut self) {
         if self.bytes > 0 || self.has_overdraft {
             let mut state = self.pool.state.lock();
+            state.releases += 1;
             state.used -= std::mem::take(&mut self.bytes);
             state.is_overdrawn &= !std::mem::take(&mut self.has_overdraft);
         }
@@ -83,6 +111,17 @@ impl Drop for Reservation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_waits_longer_while_others_finish() {
+        let pool = Arc::new(MemoryPool::new(4 << 20));
+        assert!(MemoryWait::new(Millis(0)).has_timed_out(&pool, Millis(30_000)));
+        let mut wait = MemoryWait::new(Millis(0));
+        for seconds in (20..=120).step_by(20) {
+            assert!(Reservation::new(pool.clone()).try_grow(1 << 20));
+            assert_eq!(wait.has_timed_out(&pool, Millis(seconds * 1000)), seconds == 120);
+        }
+    }
 
     #[test]
     fn one_task_at_a_time_overdraws_the_pool() {

@@ -27,13 +27,15 @@ use super::{
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot},
 };
 use crate::{
-    executor::{Executor, memory::Reservation},
+    executor::{
+        Executor,
+        memory::{MemoryWait, Reservation},
+    },
     origin::RequestId,
 };
 
-/// Poll interval and timeout of a task that waits for memory held by other tasks.
+/// Poll interval of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
-const MAX_MEMORY_WAIT: Duration = Duration::from_secs(30);
 /// The replies of one round are limited to twice the maximum value size, plus this many bytes.
 const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The reply to every command of an attempt that has failed.
@@ -302,14 +304,14 @@ impl Router {
     /// Waits until the task may hold this many bytes in total. An attempt fails instead of waiting (rule X5, no waiting
     /// with locks).
     pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
-        let mut deadline = None;
+        let mut wait = None;
         while !self.memory.try_grow(bytes) {
             if self.attempt.is_some() {
                 self.fail(Failure::NeedsMemory(bytes));
                 return Err(ABORTED);
             }
             let now = self.clock().now;
-            if now >= *deadline.get_or_insert(now + MAX_MEMORY_WAIT) {
+            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.executor.memory, now) {
                 return Err(Reply::error(
                     "OVERLOADED not executed: timed out waiting for memory that other commands use for large values; \
                      try again later",
