@@ -103,11 +103,9 @@ async fn receive_elements(client: &mut RawClient, count: usize) -> Result<()> {
 
 /// The node of each client reads the sources from their partitions, and writes the result to a third one.
 pub(super) async fn combinations(target: &Target) -> Result<()> {
-    /// More than 7 MiB, so the unions run without locks (rule X10, limits of isolation), and queue only for memory.
-    const MEMBERS: usize = 120_000;
-    Collection::SortedSet.build(target, b"scores", MEMBERS).await?;
+    Collection::SortedSet.build(target, b"scores", HUGE).await?;
     let result =
-        send_concurrently(target, 12, b"ZUNIONSTORE union 2 scores missing\r\n", &format!(":{MEMBERS}\r\n")).await;
+        send_concurrently(target, 60, b"ZUNIONSTORE union 2 scores missing\r\n", &format!(":{HUGE}\r\n")).await;
     delete(target, b"scores").await?;
     result.and(delete(target, b"union").await)
 }

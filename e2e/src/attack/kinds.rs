@@ -209,7 +209,7 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| collections::endless_growth(target).boxed_local(),
     },
     Attack {
-        name: "two slots: 12 clients combine sorted sets of 120,000 members",
+        name: "two slots: 60 clients combine sorted sets of 100,000 members",
         outcome: ALL_SUCCEED,
         run: |target| collections::combinations(target).boxed_local(),
     },

@@ -20,7 +20,7 @@ use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, MultiSet, borrow_args,
         command_table::{Command, CrossSlot},
-        copy_args,
+        copy_args, dumped_elements,
         keyspace_events::STEP_OF,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
         scratch::Scratch,
@@ -33,11 +33,15 @@ use super::{
     attempt::Limit,
     router::{CommandResult, Router},
 };
+use crate::executor::MAX_ATOMIC_SCRIPT_TIME;
 
 /// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
 const COPIES: usize = 4;
 /// Values up to this size are combined on the client's thread.
 const SMALL_BYTES: usize = 16 << 10;
+/// Estimated CPU time in nanoseconds to unpack and combine an element, and to store it in the destination.
+const COMBINE_WORK: usize = 500;
+const STORE_WORK: usize = 1500;
 /// Maximum number of attempts of a `RENAME` without isolation, which retries if its source key has changed.
 const MAX_RENAME_ATTEMPTS: u32 = 100;
 
@@ -117,6 +121,10 @@ impl Steps<'_> {
             Some((Bytes::copy_from_slice(key), Dump::new(replies.next()?, &ttl)?))
         };
         let combination = self.combination(sources.iter().filter_map(&mut dump).collect(), destination);
+        // Estimated in advance, because the computation can't be interrupted, and its locks would expire meanwhile.
+        if self.router.attempt.is_some() && combination.work() > MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
+            self.router.exceed(Limit::Time)?;
+        }
         let (reply, result) =
             if bytes <= SMALL_BYTES { combination.run()? } else { self.router.compute(|| combination.run()).await?? };
         match (destination, result) {
@@ -350,6 +358,12 @@ struct Combination {
 }
 
 impl Combination {
+    /// Estimates the CPU time in nanoseconds until the result is stored.
+    fn work(&self) -> usize {
+        let elements: usize = self.sources.iter().map(|(_, dump)| dumped_elements(&dump.payload)).sum();
+        elements * (COMBINE_WORK + if self.destination.is_some() { STORE_WORK } else { 0 })
+    }
+
     /// Runs the command. Returns its reply, and the destination's new value if there is one.
     fn run(self) -> Result<(Reply, Option<Dump>), Reply> {
         let Self { mut scratch, sources, args, destination } = self;

@@ -52,6 +52,13 @@ pub(super) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Bulk(payload.freeze()))
 }
 
+/// Counts the elements in a reply to `DUMP`. A string has none.
+pub fn dumped_elements(payload: &[u8]) -> usize {
+    let Some([kind, high, low, rest @ .., _, _, _, _]) = payload.strip_prefix(MAGIC) else { return 0 };
+    let data = rest.get(u16::from_be_bytes([*high, *low]).into()..).filter(|_| *kind != STRING);
+    data.map_or(0, |data| Elements::new(data).count())
+}
+
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL]`
 pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);

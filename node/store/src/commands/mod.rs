@@ -65,6 +65,7 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
+    dump::dumped_elements,
     errors::is_size_error,
     fill_budget::{Fill, FillBudget},
     keys::{CopyOptions, parse_database},
