@@ -81,7 +81,7 @@ pub enum LongReply {
     Remote { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },
-    /// The connection to the peer was lost, and so was the rest of the reply.
+    /// The rest of the reply is lost: the stream to the peer broke, or the peer was short of memory.
     Lost { id: u64 },
 }
 

@@ -93,7 +93,7 @@ use crate::{
     topology::{Routing, view::View},
 };
 pub use crate::{
-    budget::headroom::Headroom,
+    budget::headroom::{Headroom, Shedding},
     config::NearCacheConfig,
     control::{departure::LeaveProgress, recovery::Recovery},
     effects::Persist,

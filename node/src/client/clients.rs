@@ -1,17 +1,19 @@
 //! The open connections of the client port, and its counters, for `CLIENT` and `INFO`.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     net::SocketAddr,
     os::fd::RawFd,
     ptr,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use mizuya_cluster::Shedding;
 use mizuya_store::{clock::Millis, commands::command_table};
 use mizuya_wire::{
     activity::printable,
@@ -29,6 +31,10 @@ const IDLE: Duration = Duration::from_mins(1);
 const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
 /// Maximum bytes of a client's or library's name in the list of the busiest clients.
 const MAX_LISTED_LABEL: usize = 64;
+/// A connection that pins no more than this is never shed: its own state is larger.
+const NEGLIGIBLE_BYTES: usize = 1 << 10;
+/// One round of shedding frees the excess divided by this. That may be enough, because replies often share memory.
+const SHED_SHARE: usize = 4;
 
 /// The names that a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +80,10 @@ pub(super) struct Client {
     pub(super) database: AtomicU8,
     /// Bytes that were read and not processed yet, and bytes of replies that were not written yet.
     buffered: (AtomicUsize, AtomicUsize),
+    /// Bytes that closing the connection may free, or 0 if they are negligible.
+    pinned: AtomicU32,
+    /// When the client last sent or read anything, in `Millis`. Updated only while the connection pins memory.
+    last_progress: AtomicU64,
     pub(super) gets_pushes: AtomicBool,
     should_move: AtomicBool,
 }
@@ -94,6 +104,8 @@ impl Client {
             no_touch: AtomicBool::new(false),
             database: AtomicU8::new(0),
             buffered: Default::default(),
+            pinned: AtomicU32::new(0),
+            last_progress: AtomicU64::new(now.0),
             gets_pushes: AtomicBool::new(false),
             should_move: AtomicBool::new(false),
         }
@@ -130,8 +142,7 @@ impl Client {
         self.last_command.store(ptr::from_ref(command).addr(), Ordering::Relaxed);
     }
 
-    /// Publishes the bytes of unprocessed input and of unwritten replies, for `CLIENT LIST` and to find the slowest
-    /// reader.
+    /// Publishes the bytes of unprocessed input and of unwritten replies, for `CLIENT LIST`.
     pub(super) fn set_buffered(&self, input: usize, output: usize) {
         self.buffered.0.store(input, Ordering::Relaxed);
         self.buffered.1.store(output, Ordering::Relaxed);
@@ -140,6 +151,30 @@ impl Client {
     /// Publishes the bytes of replies that are not yet written to the socket.
     pub(super) fn set_unread(&self, output: usize) {
         self.buffered.1.store(output, Ordering::Relaxed);
+    }
+
+    pub(super) fn pinned_bytes(&self) -> usize {
+        self.pinned.load(Ordering::Relaxed) as usize
+    }
+
+    /// Publishes the memory that the connection keeps alive. Most connections pin nothing, and don't read the clock.
+    pub(super) fn set_pinned(&self, bytes: usize, now: impl FnOnce() -> Millis) {
+        let bytes = if bytes > NEGLIGIBLE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
+        if bytes > 0 && self.pinned_bytes() == 0 {
+            self.last_progress.store(now().0, Ordering::Relaxed);
+        }
+        self.pinned.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that the client has sent or read something.
+    pub(super) fn record_progress(&self, now: impl FnOnce() -> Millis) {
+        if self.pinned_bytes() > 0 {
+            self.last_progress.store(now().0, Ordering::Relaxed);
+        }
+    }
+
+    fn is_stalled(&self, now: Millis) -> bool {
+        Millis(self.last_progress.load(Ordering::Relaxed)) + Shedding::STALL <= now
     }
 
     /// Whether the connection closes after its next reply, for rebalancing.
@@ -185,7 +220,7 @@ impl Client {
         format!(
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={idle} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shard_channels} multi=-1 qbuf={} qbuf-free=0 \
-             argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem=0 events=r cmd={command} \
+             argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={command} \
              user={} redir=-1 resp={resp} lib-name={} lib-ver={}\n",
             self.public_id,
             self.socket.peer,
@@ -195,6 +230,7 @@ impl Client {
             self.database.load(Ordering::Relaxed),
             self.buffered.0.load(Ordering::Relaxed),
             self.buffered.1.load(Ordering::Relaxed),
+            self.pinned_bytes(),
             labels.user.as_deref().unwrap_or(DEFAULT_USER),
             labels.library.0,
             labels.library.1,
@@ -279,13 +315,28 @@ impl Clients {
         }
     }
 
-    /// Returns the connection with the most unread replies, if they exceed `most` bytes. Connections with `NO-EVICT`
-    /// are chosen last.
-    pub(super) fn slowest_reader(&self, most: usize) -> Option<u64> {
+    /// Returns the connections to close, if those that may be shed pin more than `most` bytes together. The largest go
+    /// first, and connections with `NO-EVICT` last.
+    pub(super) fn select_for_shedding(&self, shedding: Shedding, most: usize, now: Millis) -> Vec<u64> {
         let open = self.open.lock();
-        let unread = |client: &Client| client.buffered.1.load(Ordering::Relaxed);
-        let slow = open.values().filter(|client| unread(client) > most);
-        slow.max_by_key(|client| (!client.no_evict.load(Ordering::Relaxed), unread(client))).map(|client| client.id)
+        let mut candidates: Vec<_> = open
+            .values()
+            .filter(|client| client.pinned_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled(now)))
+            .map(|client| (client.no_evict.load(Ordering::Relaxed), Reverse(client.pinned_bytes()), client.id))
+            .collect();
+        drop(open);
+        candidates.sort_unstable();
+        let total: usize = candidates.iter().map(|(_, Reverse(bytes), _)| bytes).sum();
+        let mut to_free = total.saturating_sub(most).div_ceil(SHED_SHARE);
+        let mut selected = Vec::new();
+        for (_, Reverse(bytes), id) in candidates {
+            if to_free == 0 {
+                break;
+            }
+            to_free = to_free.saturating_sub(bytes);
+            selected.push(id);
+        }
+        selected
     }
 
     /// Copies the list, so that connections can open and close while the caller iterates.
@@ -331,16 +382,29 @@ mod tests {
         let clients = Clients::default();
         let add = |id, unread| {
             let client = clients.add(id, socket(Transport::Plain), Millis(0));
-            client.buffered.1.store(unread, Ordering::Relaxed);
+            client.set_pinned(unread, || Millis(0));
             client
         };
         let slowest = add(1, 9000);
         add(2, 2000);
-        assert_eq!(clients.slowest_reader(1000), Some(1));
+        assert_eq!(clients.select_for_shedding(Shedding::Any, 5000, Millis(0)), [1]);
         slowest.no_evict.store(true, Ordering::Relaxed);
-        assert_eq!(clients.slowest_reader(1000), Some(2));
+        assert_eq!(clients.select_for_shedding(Shedding::Any, 5000, Millis(0)), [2]);
         clients.remove(2);
-        assert_eq!(clients.slowest_reader(1000), Some(1));
+        assert_eq!(clients.select_for_shedding(Shedding::Any, 5000, Millis(0)), [1]);
+    }
+
+    #[test]
+    fn only_clients_that_stall_and_together_pin_much_are_shed_early() {
+        let clients = Clients::default();
+        let all = [1, 2, 3].map(|id| clients.add(id, socket(Transport::Plain), Millis(0)));
+        for client in &all {
+            client.set_pinned(client.id as usize * 2000, || Millis(5000));
+        }
+        all[2].record_progress(|| Millis(5500));
+        let shed = |most, now| clients.select_for_shedding(Shedding::Stalled, most, Millis(now));
+        assert!(shed(5000, 5999).is_empty() && shed(6000, 6000).is_empty());
+        assert_eq!(shed(5000, 6000), [2]);
     }
 
     fn socket(transport: Transport) -> Socket {

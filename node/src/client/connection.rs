@@ -144,6 +144,8 @@ struct Input {
     bytes: Option<Box<BytesMut>>,
     /// The bytes are the beginning of a command, in a buffer of exactly their size.
     is_compact: bool,
+    /// The most bytes that the buffer has held. It keeps their memory however few remain.
+    peak: u32,
 }
 
 impl Input {
@@ -153,13 +155,23 @@ impl Input {
 
     /// Removes as many bytes from the front as `process` returns.
     fn process(&mut self, process: impl FnOnce(&[u8]) -> usize) {
+        self.peak = self.peak.max(self.len() as u32);
         match &mut self.bytes {
             Some(bytes) => bytes.advance(process(bytes)),
             None => drop(process(&[])),
         }
         if self.len() == 0 {
             self.release_buffer();
+        } else if self.peak as usize > 2 * self.len().max(*READ_BYTES.end()) {
+            // Only the remaining bytes are reserved, so they must not keep the buffer of a long command.
+            self.bytes = self.bytes.as_deref().map(|bytes| Box::new(BytesMut::from(&bytes[..])));
+            self.peak = 0;
         }
+    }
+
+    /// Estimates the buffer's memory. Bytes that are too many to be compacted keep a whole read buffer.
+    fn pinned_bytes(&self) -> usize {
+        if self.len() < *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
     }
 
     /// Returns the buffer with space for about `wanted` more bytes. A large buffer doubles.
@@ -191,6 +203,7 @@ impl Input {
     }
 
     fn release_buffer(&mut self) {
+        self.peak = 0;
         self.is_compact = false;
         if let Some(mut bytes) = self.bytes.take() {
             bytes.clear();
@@ -281,7 +294,7 @@ struct Wait {
     throttled: Option<Box<ThrottledRead>>,
     /// Whether to write the pending output as soon as the socket is writable.
     writes: bool,
-    /// Whether a reply or a push can arrive from another task.
+    /// Whether a reply, a push or the signal to close can arrive from another task.
     polls_late_replies: bool,
     deadline: Option<Instant>,
     /// Whether the connection stops accepting input when `deadline` passes.
@@ -388,6 +401,7 @@ impl Connection {
 
     /// Returns `None` if the connection should be closed.
     fn next_wait(&mut self, draining: Option<&Draining>) -> io::Result<Option<Wait>> {
+        self.session.report_pinned_bytes(self.input.pinned_bytes());
         let phase = self.phase(draining);
         let intake = match phase {
             Phase::Closing => return Ok(None),
@@ -395,6 +409,9 @@ impl Connection {
             Phase::Answering(intake) | Phase::Draining { intake, .. } => intake,
         };
         let wanted = if intake == Intake::Open { self.wanted_bytes() } else { 0 };
+        if wanted == 0 {
+            self.input.compact();
+        }
         let throttled = if wanted > 0 { self.throttled(wanted, draining) } else { None };
         // A draining connection ignores write delays.
         let delayed_until = self.session.delayed_until().filter(|_| draining.is_none());
@@ -413,7 +430,8 @@ impl Connection {
         // While draining, hold the last replies back, so that they are sent together with the FIN.
         let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining { until: Some(_), .. });
         let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
-        let polls_late_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes();
+        let may_be_shed = self.session.client().pinned_bytes() > 0;
+        let polls_late_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes() || may_be_shed;
         Ok(Some(Wait { wanted, throttled, writes, polls_late_replies, deadline, ends_input }))
     }
 
@@ -482,7 +500,8 @@ impl Connection {
     /// Fails if the client is stalled while it holds memory that others wait for, or while its input buffer is full.
     fn check_reservation(&mut self, intake: Intake) -> io::Result<()> {
         let Some(reservation) = &mut self.backpressure.reservation else { return Ok(()) };
-        let waits_for_node = !self.session.has_output() && self.input.len() == 0;
+        let waits_for_exec = self.session.is_in_transaction() && self.session.is_answered();
+        let waits_for_node = !self.session.has_output() && self.input.len() == 0 && !waits_for_exec;
         if waits_for_node {
             reservation.reset_stall_timer();
             return Ok(());
@@ -784,4 +803,19 @@ fn next_size(size: u32, count: usize) -> u32 {
         size
     };
     next.clamp(*READ_BYTES.start(), *READ_BYTES.end()) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_of_a_command_does_not_keep_the_buffer_of_a_long_one() {
+        const LONG: usize = 1 << 20;
+        let mut input = Input::default();
+        input.reserve(LONG).put_bytes(b'x', LONG + 5000);
+        input.process(|_| LONG);
+        assert_eq!(input.len(), 5000);
+        assert!(!input.bytes.unwrap().try_reclaim(LONG / 2));
+    }
 }

@@ -17,6 +17,10 @@ pub(super) enum PartReply {
 }
 
 impl PartReply {
+    pub(super) fn local_bytes(&self) -> usize {
+        if let Self::Here(reply) = self { reply.size_hint() } else { 0 }
+    }
+
     pub(super) fn remote_id(&self) -> Option<u64> {
         if let Self::Remote(remote) = self { Some(remote.id) } else { None }
     }

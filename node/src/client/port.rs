@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use mizuya_cluster::executor::ScriptHost;
+use mizuya_cluster::{Shedding, executor::ScriptHost};
 use mizuya_wire::admin::{ActivityRequest, CacheActivity, ClientTraffic, NodeActivity};
 use nix::sys::{
     resource::{UsageWho, getrusage},
@@ -28,11 +28,7 @@ use super::{
 use crate::{
     engine::{Engine, unix_micros},
     loads::Loads,
-    memory::{
-        client_memory::{ClientMemory, MAX_UNREAD_WHEN_FULL},
-        limit::resident,
-        read_throttle::ReadThrottle,
-    },
+    memory::{client_memory::ClientMemory, limit::resident, read_throttle::ReadThrottle},
     security::Security,
     threads::Threads,
 };
@@ -181,13 +177,16 @@ impl ClientPort {
         self.threads.count()
     }
 
-    /// Frees memory when the process is at its limit. If clients leave many replies unread, closes the slowest reader's
-    /// connection and drops the replies buffered for other nodes' clients. Returns whether a connection was closed.
-    pub(crate) fn drop_unread_replies(&self) -> bool {
+    /// Closes the connections that pin the most memory, and drops replies that are buffered for other nodes' clients.
+    /// Returns whether a connection was closed.
+    pub(crate) fn shed_clients(&self, shedding: Shedding) -> bool {
         let PortContext { engine, memory, clients, .. } = &*self.context;
-        engine.drop_buffered_replies();
-        let slowest = if memory.replies.is_full() { clients.slowest_reader(MAX_UNREAD_WHEN_FULL) } else { None };
-        slowest.inspect(|id| engine.replies().end(*id)).is_some()
+        engine.drop_buffered_replies(shedding);
+        let shed = clients.select_for_shedding(shedding, memory.limit(), engine.clock().now);
+        for id in &shed {
+            engine.replies().end(*id);
+        }
+        !shed.is_empty()
     }
 
     /// Accepts no more connections, and lets the open ones end between two commands (rule L3, closed connections).

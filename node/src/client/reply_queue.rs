@@ -34,6 +34,8 @@ struct PendingReply {
     protocol: Protocol,
     /// Counted until all earlier requests are answered too, because a batch stays in memory until its last reply.
     request_bytes: u32,
+    /// Bytes of the answered parts, while other parts are unanswered or buffered by other members.
+    partial_bytes: usize,
     state: ReplyState,
 }
 
@@ -127,6 +129,8 @@ pub(super) struct ReplyQueue {
     request_bytes: u32,
     /// Estimated bytes of the replies that wait for earlier ones.
     waiting_bytes: usize,
+    /// The sum of the entries' `partial_bytes`.
+    partial_bytes: usize,
     /// Size of the replies that other members buffer.
     remote_kib: u32,
     /// The partitions with unanswered requests (rule F2, order of commands).
@@ -156,6 +160,11 @@ impl ReplyQueue {
 
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
+    }
+
+    /// Returns the memory of the queue and of the replies in it.
+    pub(super) fn pinned_bytes(&self) -> usize {
+        self.waiting_bytes + self.partial_bytes + self.queue.len() * size_of::<PendingReply>()
     }
 
     /// Bytes of the requests from the first unanswered one on.
@@ -198,7 +207,7 @@ impl ReplyQueue {
             self.first += 1;
         } else {
             self.waiting_bytes += reply.size_hint();
-            self.push(PendingReply { protocol, request_bytes: 0, state: ReplyState::Ready(reply) });
+            self.push(PendingReply { protocol, request_bytes: 0, partial_bytes: 0, state: ReplyState::Ready(reply) });
         }
     }
 
@@ -224,7 +233,7 @@ impl ReplyQueue {
                 stats.count_reply(&reply);
                 self.push_ready(reply, protocol, out);
             }
-            state => self.push(PendingReply { protocol, request_bytes: 0, state }),
+            state => self.push(PendingReply { protocol, request_bytes: 0, partial_bytes: 0, state }),
         }
     }
 
@@ -239,13 +248,19 @@ impl ReplyQueue {
         self.push(PendingReply {
             protocol,
             request_bytes: parts.request_bytes,
+            partial_bytes: parts.replies.iter().flatten().map(PartReply::local_bytes).sum(),
             state: ReplyState::Parts(Box::new(parts)),
         });
     }
 
     /// Adds an unanswered request for one partition: the fast path of [`ReplyQueue::push_pending`].
     pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
-        self.push(PendingReply { protocol, request_bytes: request.bytes, state: ReplyState::Single(request) });
+        self.push(PendingReply {
+            protocol,
+            request_bytes: request.bytes,
+            partial_bytes: 0,
+            state: ReplyState::Single(request),
+        });
         self.awaited.sent(request.partition, epoch);
         self.unanswered += request.weight;
     }
@@ -256,12 +271,13 @@ impl ReplyQueue {
             self.awaited.reserve(PIPELINE_CAPACITY - self.queue.len());
         }
         self.request_bytes = self.request_bytes.saturating_add(entry.request_bytes);
+        self.partial_bytes += entry.partial_bytes;
         self.queue.push_back(entry);
     }
 
     /// Removes the first entry, whose reply is written.
     fn pop(&mut self) {
-        self.queue.pop_front();
+        self.partial_bytes -= self.queue.pop_front().map_or(0, |entry| entry.partial_bytes);
         self.first += 1;
         self.answered = self.answered.saturating_sub(1);
     }
@@ -290,7 +306,8 @@ impl ReplyQueue {
             }
         };
         let Some(index) = self.index(request_id.request) else { return Received::Nothing };
-        match &mut self.queue[index].state {
+        let entry = &mut self.queue[index];
+        match &mut entry.state {
             ReplyState::Ready(_) => return Received::Nothing,
             ReplyState::Single(request) => {
                 self.awaited.answered(request.partition);
@@ -320,6 +337,9 @@ impl ReplyQueue {
                     }
                     _ => return Received::Nothing,
                 }
+                let bytes = reply.local_bytes();
+                entry.partial_bytes += bytes;
+                self.partial_bytes += bytes;
                 *place = Some(reply);
                 parts.partitions.get(part).into_iter().for_each(|partition| self.awaited.answered(*partition));
                 if parts.replies.iter().any(Option::is_none) {
@@ -352,6 +372,7 @@ impl ReplyQueue {
     fn complete(&mut self, index: usize, state: ReplyState, out: &mut OutputBuffer, stats: &CommandStats) {
         if let ReplyState::Ready(reply) = &state {
             stats.count_reply(reply);
+            self.partial_bytes -= std::mem::take(&mut self.queue[index].partial_bytes);
             self.waiting_bytes += reply.size_hint();
         }
         self.queue[index].state = state;
@@ -486,6 +507,21 @@ mod tests {
         assert_eq!(written(&mut out), ":12\r\n");
         queue.receive(request_id(0, 0), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
         assert!(queue.is_empty() && written(&mut out).is_empty());
+    }
+
+    #[test]
+    fn answered_parts_are_pinned_while_they_wait_for_the_others() {
+        let mut queue = ReplyQueue::default();
+        let mut out = OutputBuffer::default();
+        let value = || Reply::Array(vec![Reply::text(&"v".repeat(10_000))]);
+        let partitions = smallvec![Partition(1), Partition(2), Partition(3)];
+        let replies = smallvec![Some(PartReply::Here(value())), None, None];
+        let merge = Some(ReplyMerge::InOrder(vec![vec![0], vec![1], vec![2]]));
+        queue.push_pending(Parts { partitions, replies, merge, values: 3, request_bytes: 0 }, Protocol::Resp2, 5);
+        queue.receive(request_id(0, 1), LateReply::Whole(value()), &mut out, &STATS);
+        assert!(queue.pinned_bytes() > 20_000);
+        queue.receive(request_id(0, 2), LateReply::Whole(value()), &mut out, &STATS);
+        assert_eq!(queue.pinned_bytes(), 0);
     }
 
     #[test]

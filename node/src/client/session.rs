@@ -55,9 +55,12 @@ use super::{
     port::PortContext,
     pushes::{Mailbox, trackers::invalidate},
 };
-use crate::engine::{
-    Batch,
-    reply_router::{LateReplies, LateReply},
+use crate::{
+    engine::{
+        Batch,
+        reply_router::{LateReplies, LateReply},
+    },
+    memory::client_memory::SMALL_COMMAND,
 };
 
 /// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
@@ -83,6 +86,8 @@ pub(super) struct Session {
     timings: Timings,
     loads: PendingLoads,
     pushes: PushState,
+    /// Bytes of the client's names, which are behind a lock in `client`.
+    label_bytes: u16,
     /// A limit stopped processing before the end of the input.
     has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
@@ -105,6 +110,7 @@ impl Session {
             timings: Timings::default(),
             loads: PendingLoads::default(),
             pushes: PushState::default(),
+            label_bytes: 0,
             has_unprocessed_input: false,
             yields: false,
         }
@@ -238,10 +244,20 @@ impl Session {
 
     pub(super) fn count_read(&self, count: usize) {
         self.port.clients.count_bytes(count, 0);
+        self.client.record_progress(|| self.port.engine.clock().now);
     }
 
-    /// Publishes the number of unwritten reply bytes, by which the node finds its slowest reader, and updates this
-    /// connection's share of the memory of all clients.
+    /// Publishes all memory that the connection keeps alive while it waits, by which the node selects the clients to
+    /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
+    pub(super) fn report_pinned_bytes(&self, input_bytes: usize) {
+        let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
+        let replies =
+            self.outbox.output().pinned_bytes() + self.outbox.queue().pinned_bytes() + self.waits.reply_bytes();
+        let bytes = commands + replies + self.pushes.pinned_bytes() + usize::from(self.label_bytes);
+        self.client.set_pinned(bytes, || self.port.engine.clock().now);
+    }
+
+    /// Publishes the number of unwritten reply bytes, and updates this connection's share of the memory of all clients.
     pub(super) fn report_unread_bytes(&mut self) {
         self.client.set_unread(self.outbox.output().remaining());
         self.outbox.charge_memory(&self.port.memory);
@@ -250,6 +266,7 @@ impl Session {
     /// Counts written bytes. Fails if the socket accepted none.
     pub(super) fn count_written(&self, count: usize) -> io::Result<()> {
         self.port.clients.count_bytes(0, count);
+        self.client.record_progress(|| self.port.engine.clock().now);
         if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) }
     }
 
@@ -402,7 +419,8 @@ impl Session {
 
     /// Handles a reply that was not ready immediately.
     fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
-        if matches!(reply, LateReply::Wake) {
+        // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
+        if matches!(reply, LateReply::Wake) || matches!(reply, LateReply::Close) && self.client.pinned_bytes() == 0 {
             return;
         }
         let Some(reply) = self.waits.receive_for_task(request_id, reply) else { return };

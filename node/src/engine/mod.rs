@@ -21,7 +21,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    BatchContext, ListPart, Node, RoutedCommand,
+    BatchContext, ListPart, Node, RoutedCommand, Shedding,
     config::{Config, Identity},
     effects::{Effects, Level, Notice},
     message::Lane,
@@ -242,8 +242,8 @@ impl Engine {
     }
 
     /// Drops the replies that this node buffers for other members' clients, if they take much memory.
-    pub(crate) fn drop_buffered_replies(&self) {
-        self.call(|node, _, _, effects| node.memory().drop_buffered_replies(effects));
+    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding) {
+        self.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
     }
 
     /// Answers a connection's blocked `FETCH … WAIT` requests. Call this when the client has closed its sending side.

@@ -22,7 +22,7 @@ pub enum LateReply {
     Whole(Reply),
     /// An event of a reply that another member buffers: its announcement, a piece of it, or its loss.
     Long(LongReply),
-    /// Not a reply: the connection must end, because its client doesn't read and memory is short.
+    /// Not a reply: the connection must end, because it pins memory and the process is near its limit.
     Close,
     /// Not a reply: pushes wait for the connection, or all members have confirmed what it subscribes to or tracks.
     Wake,

@@ -1,4 +1,5 @@
-//! Accounts for the memory that connections hold for their clients: unread replies and unanswered commands.
+//! Accounts for the memory that connections hold for their clients: unread replies, unanswered commands and watched
+//! keys.
 //!
 //! All connections share one account per kind. While an account is full, each connection may hold only a little, so
 //! backpressure slows the slow client and not the others.
@@ -31,7 +32,7 @@ const STEP: usize = 16 << 10;
 /// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
 /// It is generous, because some clients send a long pipeline before they read.
 pub const MAX_UNREAD: usize = 8 << 20;
-pub(crate) const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
+const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
 /// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
 /// hold requests from the clients of all others.
 const MAX_SENT_WHEN_FULL: usize = 4 << 10;
@@ -41,6 +42,8 @@ const SENT_SHARE: usize = 8;
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
 /// Bytes of commands that every connection may hold without a reservation.
 pub(crate) const SMALL_COMMAND: usize = 64 << 10;
+/// Bytes of watched keys that every connection may hold without a reservation.
+const SMALL_WATCH: usize = 1 << 10;
 /// How long a client with a reservation may stall. Each 256 KiB that it sends or reads earns another second.
 const MAX_STALL: Duration = Duration::from_secs(10);
 const SLOWEST: usize = 256 << 10;
@@ -110,6 +113,8 @@ pub struct ClientMemory {
     /// The permit for the one connection that may exceed the limit.
     beyond: Arc<Semaphore>,
     waiting: AtomicUsize,
+    /// The sum of all [`WatchReservation`]s.
+    watched: AtomicUsize,
 }
 
 impl ClientMemory {
@@ -121,6 +126,7 @@ impl ClientMemory {
             received: AtomicUsize::new(0),
             beyond: Arc::new(Semaphore::new(1)),
             waiting: AtomicUsize::new(0),
+            watched: AtomicUsize::new(0),
         };
         memory.resize(max_bytes);
         memory
@@ -134,7 +140,7 @@ impl ClientMemory {
     }
 
     /// Returns the limit that each of the accounts has.
-    fn limit(&self) -> usize {
+    pub(crate) fn limit(&self) -> usize {
         self.replies.limit.load(Ordering::Relaxed)
     }
 
@@ -154,6 +160,35 @@ impl ClientMemory {
     pub(crate) fn window(&self) -> usize {
         let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
         (free / 64).clamp(WINDOW.0, WINDOW.1)
+    }
+}
+
+/// Memory reserved for a connection's watched keys beyond [`SMALL_WATCH`]. Released on drop.
+pub(crate) struct WatchReservation {
+    memory: Arc<ClientMemory>,
+    counted: usize,
+}
+
+impl WatchReservation {
+    pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
+        Self { memory, counted: 0 }
+    }
+
+    /// Tries to grow the reservation for `bytes` of keys in total. Waiting wouldn't help: a client may watch forever.
+    pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(SMALL_WATCH + self.counted);
+        let grow = |watched| Some(watched + more).filter(|total| *total <= self.memory.limit());
+        let fits = more == 0 || self.memory.watched.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok();
+        if fits {
+            self.counted += more;
+        }
+        fits
+    }
+}
+
+impl Drop for WatchReservation {
+    fn drop(&mut self) {
+        self.memory.watched.fetch_sub(self.counted, Ordering::Relaxed);
     }
 }
 

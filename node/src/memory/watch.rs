@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_cluster::Headroom;
+use mizuya_cluster::{Headroom, Shedding};
 use mizuya_store::clock::Millis;
 use mizuya_wire::settings::Settings;
 use tokio::{
@@ -95,16 +95,16 @@ impl Watch {
         }
     }
 
-    /// Runs the checks forever. `drop_unread_replies` returns whether it has disconnected a client.
-    pub(crate) async fn run(mut self, drop_unread_replies: impl Fn() -> bool) {
+    /// Runs the checks forever. `shed_clients` returns whether it has disconnected a client.
+    pub(crate) async fn run(mut self, shed_clients: impl Fn(Shedding) -> bool) {
         loop {
-            let pause = self.check(&drop_unread_replies).await;
+            let pause = self.check(&shed_clients).await;
             sleep(pause).await;
         }
     }
 
     /// Runs one check, and returns the delay until the next.
-    async fn check(&mut self, drop_unread_replies: impl Fn() -> bool) -> Duration {
+    async fn check(&mut self, shed_clients: impl Fn(Shedding) -> bool) -> Duration {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
         self.follow_limits(resident, now);
@@ -127,8 +127,12 @@ impl Watch {
         }
         self.throttle_clients(resident, now);
         self.adjust_budget(resident, now);
-        if self.headroom.is_at_limit(resident) && drop_unread_replies() && self.logs.readers.allows(now, LOG_EVERY) {
-            tracing::warn!("the process is at its memory limit: disconnecting clients with many unread replies");
+        let shedding = self.headroom.shedding(resident, self.engine.node().memory().bytes());
+        if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
+            tracing::warn!(
+                "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \
+                 commands"
+            );
         }
         if is_short { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
     }

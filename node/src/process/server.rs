@@ -201,7 +201,7 @@ impl Server {
                 port.memory(),
                 memory_settings,
             );
-            server.spawn(watch.run(move || port.drop_unread_replies()));
+            server.spawn(watch.run(move |shedding| port.shed_clients(shedding)));
         }
         let peer_port = PeerPort {
             engine: engine.clone(),

@@ -445,8 +445,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::forwards::a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary",
     ),
     mutant(
-        "reply_is_dropped_after_its_first_piece",
-        "tests::forwards::a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_read",
+        "error_follows_the_first_piece_of_a_reply",
+        "tests::forwards::a_reply_that_is_dropped_after_its_first_piece_is_reported_as_lost",
     ),
 ];
 

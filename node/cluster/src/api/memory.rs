@@ -5,7 +5,7 @@ use mizuya_store::{
     partition::Partition,
 };
 
-use crate::{Node, effects::Effects};
+use crate::{Node, budget::headroom::Shedding, effects::Effects};
 
 /// A view of a [`Node`], returned by [`Node::memory`].
 #[derive(Clone, Copy)]
@@ -48,8 +48,8 @@ impl MemoryApi<'_> {
     }
 
     /// Drops the replies that are buffered for other members, if they are large. Call this when memory is short.
-    pub fn drop_buffered_replies(self, effects: &mut Effects) {
-        self.node.requests.drop_buffered_replies(&self.node.shared, effects);
+    pub fn drop_buffered_replies(self, shedding: Shedding, effects: &mut Effects) {
+        self.node.requests.drop_buffered_replies(shedding, &self.node.shared, effects);
     }
 
     /// Runs one short step of defragmentation in a partition. Returns `None` after the partition's last entry.

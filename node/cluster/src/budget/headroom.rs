@@ -5,7 +5,7 @@
 //! frees those pages, but more slowly than clients can write. So the budget is cut while the process is near its limit,
 //! and restored afterwards.
 //!
-//! After its limit was lowered, a process is too large until eviction and defragmentation have caught up. A cut for that
+//! After its limit was lowered, a process is too large until eviction and defragmentation catch up. A cut for that
 //! excess would evict entries that fit. So while the process shrinks, only the limit that the kernel enforces can cause
 //! a cut.
 
@@ -21,7 +21,7 @@ const GIVE_BELOW: u64 = 80;
 const FREE_FOR_HUGE_PAGES: u64 = 64 << 20;
 /// Percent of the limit above which heavy writers are throttled.
 const SLOW_ABOVE: u64 = 92;
-/// Percent of the limit above which unread replies are dropped.
+/// Percent of the limit above which any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 96;
 /// The budget is cut again when the process has grown by this fraction of its limit: 1/256.
 const STEPS: u64 = 256;
@@ -29,6 +29,18 @@ const STEPS: u64 = 256;
 const FLOOR: u64 = 4;
 /// A process that has not become smaller for this long has finished shrinking.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Which clients lose the memory that a node holds for them, such as unread replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shedding {
+    /// Those that have neither sent nor read for [`Shedding::STALL`].
+    Stalled,
+    Any,
+}
+
+impl Shedding {
+    pub const STALL: Duration = Duration::from_secs(1);
+}
 
 /// The state of the budget controller. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,9 +152,13 @@ impl Headroom {
         resident > self.percent_of_ceiling(SLOW_ABOVE)
     }
 
-    /// Whether the process must drop unread replies to avoid an OOM kill.
-    pub fn is_at_limit(&self, resident: u64) -> bool {
-        resident > self.percent_of_ceiling(DROP_ABOVE)
+    /// Returns the clients that must be shed to avoid an OOM kill. The fewer entries there are, the less eviction can
+    /// help, and the earlier shedding begins.
+    pub fn shedding(&self, resident: u64, accounted: u64) -> Option<Shedding> {
+        if resident > self.percent_of_ceiling(DROP_ABOVE) || self.is_near_limit(resident) && accounted < self.max / 2 {
+            return Some(Shedding::Any);
+        }
+        (self.is_short(resident) && accounted < self.max / 4 * 3).then_some(Shedding::Stalled)
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -236,6 +252,16 @@ mod tests {
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
         let small = Headroom::new(256 << 20, 160 << 20);
         assert_eq!([191, 192].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
+    }
+
+    #[test]
+    fn clients_are_shed_earlier_when_entries_are_not_what_fills_the_process() {
+        let headroom = Headroom::new(LIMIT, MAX);
+        let with = |entries| [850, 900, 950, 970].map(|resident| headroom.shedding(resident, entries));
+        let [stalled, any] = [Shedding::Stalled, Shedding::Any].map(Some);
+        assert_eq!(with(700), [None, None, None, any]);
+        assert_eq!(with(500), [None, stalled, stalled, any]);
+        assert_eq!(with(300), [None, stalled, any, any]);
     }
 
     #[test]

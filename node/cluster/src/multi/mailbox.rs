@@ -95,6 +95,8 @@ pub(super) struct Mailbox {
     pub(super) pending: usize,
     /// The connection is closing, so the task should stop waiting for other clients.
     pub(super) is_interrupted: bool,
+    /// See [`Task::reply_bytes`](super::Task::reply_bytes).
+    pub(super) reply_bytes: usize,
     first_part: u32,
 }
 

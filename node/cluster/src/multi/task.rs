@@ -154,9 +154,8 @@ impl Task {
     /// Creates the task for `EXEC`.
     pub fn transaction(context: TaskContext, caller: Caller, queue: CommandQueue, watched: Watched) -> Self {
         let context = TaskContext { permissions: caller.permissions.clone(), ..context };
-        Self::new(context, queue.bytes(), async move |mut router| {
-            transaction::exec(&mut router, &caller, queue, watched).await
-        })
+        let bytes = queue.bytes() + watched.iter().map(|watched| watched.key.len()).sum::<usize>();
+        Self::new(context, bytes, async move |mut router| transaction::exec(&mut router, &caller, queue, watched).await)
     }
 
     /// Creates the task for an `EXEC` without `WATCH` that has only [short
@@ -173,6 +172,11 @@ impl Task {
     /// Returns the field `request` that all of the task's [`RequestId`]s share.
     pub fn number(&self) -> u64 {
         self.id.request
+    }
+
+    /// Returns the bytes of the replies that the task emits one by one, as its client reads.
+    pub fn reply_bytes(&self) -> usize {
+        self.mailbox.lock().reply_bytes
     }
 
     /// Makes an interruptible task end soon, with an error.

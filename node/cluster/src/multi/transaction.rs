@@ -122,6 +122,7 @@ async fn answer(router: &mut Router, steps: Vec<TransactionCommand>, replies: Ve
     if is_cut_short {
         Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, Fallback::StepByStep)?;
     }
+    router.mailbox.lock().reply_bytes = replies.iter().map(Reply::size_hint).sum();
     router.emit(Output::Reply(Reply::ArrayHeader(steps.len()))).await;
     let mut replies = replies.into_iter();
     for TransactionCommand { args, work, .. } in steps {

@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 
 use self::outbox::Outbox;
 use crate::{
+    budget::headroom::Shedding,
     effects::Effects,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     membership::member::MemberName,
@@ -165,10 +166,14 @@ impl Outboxes {
     }
 
     /// Frees memory under pressure: see [`Outbox::drop_buffered_replies`].
-    pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Reply, effects: &mut Effects) {
+    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, instead: &Reply, effects: &mut Effects) {
         let instead = instead.to_resp3();
-        for (name, outbox) in self.by_peer.read().iter() {
-            if outbox.drop_buffered_replies(most, &instead) {
+        let outboxes = self.by_peer.read();
+        // However many peers there are, together they keep as much as two may.
+        let peers = outboxes.values().filter(|outbox| outbox.has_buffered_replies()).count() as u64;
+        let most = most / peers.max(2) * 2;
+        for (name, outbox) in outboxes.iter() {
+            if outbox.drop_buffered_replies(shedding, most, &instead) {
                 effects.wake_peer(name);
             }
         }
@@ -177,6 +182,7 @@ impl Outboxes {
     /// Adjusts each stream's rate limit, and wakes the streams that may send chunks.
     pub(crate) fn tick(&self, move_rate: u64, clock: Clock, effects: &mut Effects) {
         let outboxes = self.by_peer.read();
+        outboxes.values().for_each(|outbox| outbox.mark_stalled_replies(clock.now));
         let waits = outboxes.iter().filter(|(_, outbox)| {
             outbox.pace(|pace| pace.tick(move_rate, clock.now));
             outbox.is_building_copies()

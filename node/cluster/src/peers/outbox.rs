@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::pacing::{Frame, Pace};
 use crate::{
+    budget::headroom::Shedding,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     message::{Forwarded, Lane, Message},
     send_queue::SendQueue,
@@ -32,6 +33,9 @@ struct BufferedReply {
     reply: OutputBuffer,
     /// The peer has fetched a part of the reply.
     is_begun: bool,
+    /// The time of the first tick since the reply was buffered or last fetched.
+    idle_since: Option<Millis>,
+    is_stalled: bool,
 }
 
 #[derive(Default)]
@@ -153,7 +157,7 @@ impl Outbox {
         if inner.open {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
-            inner.buffered.insert(id, BufferedReply { reply, is_begun: false });
+            inner.buffered.insert(id, BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false });
         }
         inner.open
     }
@@ -163,8 +167,12 @@ impl Outbox {
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
-        let Some(BufferedReply { reply, is_begun }) = buffered.get_mut(&id) else { return false };
+        let Some(BufferedReply { reply, is_begun, idle_since, is_stalled }) = buffered.get_mut(&id) else {
+            return false;
+        };
         *is_begun = true;
+        *idle_since = None;
+        *is_stalled = false;
         let is_needed = bytes > 0;
         while bytes > 0 && reply.has_remaining() {
             let piece = reply.take_chunk(PIECE_BYTES.min(usize::try_from(bytes).unwrap_or(usize::MAX)));
@@ -177,18 +185,33 @@ impl Outbox {
         is_needed
     }
 
-    /// If the buffered replies exceed `most` bytes in total, replaces them with `instead`, except those of which the
-    /// peer already has a part. Returns whether any reply was replaced.
-    pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Bytes) -> bool {
+    pub(crate) fn has_buffered_replies(&self) -> bool {
+        !self.inner.lock().buffered.is_empty()
+    }
+
+    pub(crate) fn mark_stalled_replies(&self, now: Millis) {
+        for buffered in self.inner.lock().buffered.values_mut() {
+            buffered.is_stalled = now >= *buffered.idle_since.get_or_insert(now) + Shedding::STALL;
+        }
+    }
+
+    /// Replaces buffered replies with `instead`, if those that may be shed pin more than `most` bytes. Replies that are
+    /// being read go only if the others were not enough. Returns whether any reply was replaced.
+    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
-        let is_much = buffered.values().map(|buffered| buffered.reply.remaining() as u64).sum::<u64>() > most;
-        let dropped = buffered.extract_if(.., |_, buffered| {
-            is_much && (!buffered.is_begun || mutant!("reply_is_dropped_after_its_first_piece"))
-        });
+        let may_shed = |buffered: &BufferedReply| buffered.is_stalled || shedding == Shedding::Any;
+        let is_read = |buffered: &BufferedReply| buffered.is_begun && !buffered.is_stalled;
         let outcome = || Forwarded::Reply { bytes: instead.clone(), near_cache_ms: 0 };
         let before = messages.len();
-        messages.extend(dropped.map(|(id, _)| Message::Forwarded { id, outcome: outcome() }));
+        for drops_read in [false, true] {
+            let candidates = buffered.values().filter(|buffered| may_shed(buffered));
+            if candidates.map(|buffered| buffered.reply.pinned_bytes() as u64).sum::<u64>() <= most {
+                break;
+            }
+            let dropped = buffered.extract_if(.., |_, buffered| may_shed(buffered) && is_read(buffered) == drops_read);
+            messages.extend(dropped.map(|(id, _)| Message::Forwarded { id, outcome: outcome() }));
+        }
         messages.len() > before
     }
 

@@ -53,6 +53,10 @@ impl OutcomeHandler<'_> {
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
         if let Some(remote) = remote {
             // The primary dropped the buffered reply to free memory.
+            if remote.is_begun && !mutant!("error_follows_the_first_piece_of_a_reply") {
+                cx.effects.long_replies.push((remote.request_id, LongReply::Lost { id }));
+                return None;
+            }
             let partition = remote.request.partition;
             let was_executed = remote.request.access() == Access::Write;
             cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });

@@ -5,8 +5,8 @@
 //! its client reads. So a client that requests large values and reads slowly costs its own member no memory, and blocks
 //! no other client.
 //!
-//! A primary under memory pressure drops its buffered replies and sends an error instead, except for replies that a
-//! client has partly received.
+//! A primary under memory pressure drops its buffered replies and sends an error instead. A client that has received
+//! a part of its reply is disconnected.
 //!
 //! ```text
 //! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB

@@ -80,6 +80,7 @@ use self::{
     send_batch::{Collected, UnsentBatch, UnsentBatches},
 };
 use crate::{
+    budget::headroom::Shedding,
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
@@ -469,11 +470,10 @@ impl Requests {
         self.forwards.lock().remote.fetch(id, bytes, shared, effects);
     }
 
-    /// Drops a peer's buffered replies that no client has begun to read, if together they exceed the total reply
-    /// credit.
-    pub(crate) fn drop_buffered_replies(&self, shared: &Shared, effects: &mut Effects) {
+    /// Drops a peer's buffered replies, if together they exceed the total reply credit.
+    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, shared: &Shared, effects: &mut Effects) {
         let total_reply_credit = self.forwards.lock().credits.capacity();
-        shared.outboxes.drop_buffered_replies(total_reply_credit, &overloaded(), effects);
+        shared.outboxes.drop_buffered_replies(shedding, total_reply_credit, &overloaded(), effects);
     }
 
     pub(crate) fn set_total_reply_credit(&self, bytes: u64) {

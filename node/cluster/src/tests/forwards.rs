@@ -269,7 +269,7 @@ fn a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_r
     assert_eq!(held.len() as u64, READS);
     net.nodes[0].0.requests().fetch_reply(id, 10, &mut effects);
     while net.carry(&mut effects) > 0 {}
-    net.nodes[2].0.memory().drop_buffered_replies(&mut effects);
+    net.nodes[2].0.memory().drop_buffered_replies(crate::Shedding::Any, &mut effects);
     net.nodes[0].0.requests().fetch_reply(id, bytes - 10, &mut effects);
     while net.carry(&mut effects) > 0 {}
     let pieces = effects.long_replies.iter().map(|(request_id, reply)| match reply {
@@ -279,6 +279,31 @@ fn a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_r
     assert_eq!(pieces.sum::<u64>(), bytes);
     assert_eq!(effects.replies.len() as u64, READS - 1);
     assert!(effects.replies.iter().all(|(id, reply)| id.request != begun && reply.is_error()), "{:?}", effects.replies);
+}
+
+#[test]
+fn a_reply_that_is_dropped_after_its_first_piece_is_reported_as_lost() {
+    const READS: u64 = 12;
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(2, 1);
+    let mut effects = Effects::default();
+    assert_eq!(net.call(2, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
+    for request in 1..=READS {
+        net.submit(0, partition, request, &["GET", "key"], &mut effects);
+    }
+    while net.carry(&mut effects) > 0 {}
+    for (_, reply) in std::mem::take(&mut effects.long_replies) {
+        let LongReply::Remote { id, bytes } = reply else { panic!("{reply:?}") };
+        // The last bytes keep the whole value in memory.
+        net.nodes[0].0.requests().fetch_reply(id, bytes - 10, &mut effects);
+    }
+    for (shedding, expected) in [(crate::Shedding::Stalled, 0), (crate::Shedding::Any, READS)] {
+        while net.carry(&mut effects) > 0 {}
+        net.nodes[2].0.memory().drop_buffered_replies(shedding, &mut effects);
+        while net.carry(&mut effects) > 0 {}
+        let lost = effects.long_replies.iter().filter(|(_, reply)| matches!(reply, LongReply::Lost { .. }));
+        assert_eq!((lost.count() as u64, effects.replies.len()), (expected, 0), "{shedding:?}");
+    }
 }
 
 #[test]

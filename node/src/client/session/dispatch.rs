@@ -174,7 +174,7 @@ impl Session {
             return Dispatch::Accepted;
         }
         if command.is_watch()
-            && let Err(error) = self.transaction.check_watch(args)
+            && let Err(error) = self.transaction.check_watch(args, &self.port.memory)
         {
             self.answer(error);
             return Dispatch::Accepted;
@@ -327,6 +327,10 @@ impl Session {
         }
         if command.name == "reset" {
             self.pushes.end(&self.port, &self.client);
+        }
+        if matches!(command.name, "client" | "hello" | "reset") {
+            let labels = self.client.labels.lock();
+            self.label_bytes = (labels.name.len() + labels.library.0.len() + labels.library.1.len()) as u16;
         }
         if command.is_for_login() {
             self.parser.set_limits(limits(&self.login, &self.port));

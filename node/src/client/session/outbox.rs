@@ -18,7 +18,7 @@ use crate::{
         reply_queue::{Parts, Received, ReplyQueue, SingleRequest},
     },
     engine::reply_router::LateReply,
-    memory::client_memory::{ClientMemory, MAX_UNREAD_WHEN_FULL},
+    memory::client_memory::ClientMemory,
 };
 
 /// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
@@ -40,7 +40,7 @@ pub(super) enum CloseState {
     AfterReplies,
     /// Close after those replies because of a protocol error. The client may keep sending for a while.
     Refused,
-    /// Close immediately: part of a reply or a push is lost, or the client doesn't read while memory is short.
+    /// Close immediately: part of a reply or a push is lost, or the connection pins memory that is short.
     Broken,
 }
 
@@ -148,9 +148,8 @@ impl Outbox {
     pub(super) fn receive(&mut self, port: &PortContext, request_id: RequestId, reply: LateReply) {
         match self.queue.receive(request_id, reply, &mut self.output, &port.command_stats) {
             Received::Forget(remote) => remote.into_iter().for_each(|id| port.engine.fetch_reply(id, 0)),
-            Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.close_state = CloseState::Broken,
-            // A client that was chosen for disconnection may have caught up meanwhile, and then stays connected.
-            Received::Close | Received::Nothing => {}
+            Received::Close => self.close_state = CloseState::Broken,
+            Received::Nothing => {}
         }
     }
 

@@ -67,6 +67,16 @@ impl PushState {
         self.0.as_mut()?.tracking.as_mut()
     }
 
+    /// Returns the bytes of the queued pushes and of the tracked prefixes.
+    #[inline]
+    pub(super) fn pinned_bytes(&self) -> usize {
+        /// Memory of a prefix beside its name, here and in the tracking table.
+        const PREFIX_OVERHEAD: usize = 96;
+        let Some(mailbox) = self.mailbox() else { return 0 };
+        let prefixes = self.tracking_options().into_iter().flat_map(|options| &options.listener.prefixes);
+        mailbox.queued_bytes() + prefixes.map(|prefix| prefix.len() + PREFIX_OVERHEAD).sum::<usize>()
+    }
+
     /// Creates the mailbox on first use.
     fn recipient(&mut self, port: &PortContext, client: &Client) -> &mut Recipient {
         self.0.get_or_insert_with(|| {

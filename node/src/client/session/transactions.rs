@@ -4,6 +4,8 @@
 //!
 //! [`Task`]: mizuya_cluster::multi::Task
 
+use std::sync::Arc;
+
 use mizuya_cluster::multi::Watched;
 use mizuya_store::{
     commands::{
@@ -13,6 +15,8 @@ use mizuya_store::{
     },
     resp::Reply,
 };
+
+use crate::memory::client_memory::{ClientMemory, WatchReservation};
 
 /// Limit on queued bytes, so that the whole transaction fits into one frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -28,9 +32,9 @@ pub(super) struct TransactionState {
 }
 
 /// Keys that must not change before `EXEC`.
-#[derive(Default)]
 struct Watch {
     keys: Watched,
+    reservation: WatchReservation,
     /// Some `WATCH` was refused, so `EXEC` fails.
     is_incomplete: bool,
 }
@@ -98,24 +102,32 @@ impl TransactionState {
         })
     }
 
-    /// Refuses a `WATCH` that can't be executed.
-    pub(super) fn check_watch(&mut self, args: &Args<'_>) -> Result<(), Reply> {
+    /// Reserves memory for the keys of a `WATCH`, or refuses the command.
+    pub(super) fn check_watch(&mut self, args: &Args<'_>, memory: &Arc<ClientMemory>) -> Result<(), Reply> {
         if self.open.is_some() {
             return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
         }
-        let known = self.watched.iter().flat_map(|watched| &watched.keys).map(|watched| &watched.key[..]);
+        let watch = self.watched.get_or_insert_with(|| {
+            let reservation = WatchReservation::new(memory.clone());
+            Box::new(Watch { keys: Watched::new(), reservation, is_incomplete: false })
+        });
+        let known = watch.keys.iter().map(|watched| &watched.key[..]);
         let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
-        if bytes > MAX_WATCHED_BYTES {
-            // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
-            self.watched.get_or_insert_default().is_incomplete = true;
-            return Err(Reply::error("ERR too many keys are watched; send UNWATCH, and watch fewer"));
-        }
-        Ok(())
+        let error = if bytes > MAX_WATCHED_BYTES {
+            "ERR too many keys are watched; send UNWATCH, and watch fewer"
+        } else if watch.reservation.try_grow(bytes) {
+            return Ok(());
+        } else {
+            "OVERLOADED not executed: the clients of this node watch too many keys; send UNWATCH, and try again later"
+        };
+        // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
+        watch.is_incomplete = true;
+        Err(Reply::error(error))
     }
 
     /// Adds watched keys. A key that is already watched keeps its first version.
     pub(super) fn add_watched(&mut self, keys: Watched) {
-        let watched = &mut self.watched.get_or_insert_default().keys;
+        let Some(Watch { keys: watched, .. }) = self.watched.as_deref_mut() else { return };
         for new in keys {
             if !watched.iter().any(|known| known.key == new.key && known.database == new.database) {
                 watched.push(new);

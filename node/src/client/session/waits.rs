@@ -112,6 +112,17 @@ impl Waits {
         self.0.iter().flat_map(|waits| &waits.stack).map(Wait::bytes).sum()
     }
 
+    /// Bytes of finished replies that wait for the client to read earlier ones.
+    #[inline]
+    pub(super) fn reply_bytes(&self) -> usize {
+        let bytes = |wait: &Wait| match wait {
+            Wait::Output(Output::Reply(reply)) => reply.size_hint(),
+            Wait::Turn(task) => task.reply_bytes(),
+            _ => 0,
+        };
+        self.0.iter().flat_map(|waits| &waits.stack).map(bytes).sum()
+    }
+
     fn next_waits(&self) -> impl Iterator<Item = &Wait> {
         self.0.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
     }

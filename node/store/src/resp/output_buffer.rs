@@ -29,13 +29,21 @@ pub struct OutputBuffer {
     tail: BytesMut,
     /// Size of the last write that emptied the buffer.
     last: u32,
+    /// The most bytes that were waiting before a read, since the buffer was last empty.
+    peak: u32,
+    /// The sum of the segments' `surplus`.
+    surplus: usize,
     is_for_peer: bool,
 }
 
 #[derive(Debug)]
 enum Segment {
     Encoded(Bytes),
-    Items(Box<ItemEncoder>),
+    Items {
+        items: Box<ItemEncoder>,
+        /// Bytes by which the shared pages exceed the reply, such as the values of a hash in the reply to `HKEYS`.
+        surplus: usize,
+    },
 }
 
 impl Segment {
@@ -63,8 +71,23 @@ impl OutputBuffer {
         self.chunk().len() == self.remaining()
     }
 
+    /// Estimates the memory that the buffer keeps alive. A value, a collection or the buffer's own allocation is freed
+    /// only with its last byte, so this doesn't fall while a reply is read.
+    #[inline]
+    pub fn pinned_bytes(&self) -> usize {
+        self.remaining().max(self.peak as usize) + self.surplus
+    }
+
+    /// Updates `peak` before `count` bytes are removed.
+    #[inline]
+    fn record_read(&mut self, count: usize) {
+        let waiting = self.remaining();
+        self.peak = if count < waiting { self.peak.max(u32::try_from(waiting).unwrap_or(u32::MAX)) } else { 0 };
+    }
+
     /// Removes up to `max` bytes from the front, without copying them. Stops at the end of a contiguous segment.
     pub fn take_chunk(&mut self, max: usize) -> Bytes {
+        self.record_read(max.min(self.chunk().len()));
         let Some(Segment::Encoded(first)) = self.queue.front_mut() else {
             return self.tail.split_to(max.min(self.tail.len())).freeze();
         };
@@ -78,13 +101,14 @@ impl OutputBuffer {
     }
 
     fn encode_front(&mut self) {
-        while let Some(Segment::Items(items)) = self.queue.front_mut() {
+        while let Some(Segment::Items { items, surplus }) = self.queue.front_mut() {
             let mut encoded = BytesMut::with_capacity(items.size_hint().min(MUCH));
             let mut has_more = true;
             while has_more && encoded.len() < MUCH - MIN_SHARED_BYTES {
                 has_more = items.write_page(&mut encoded);
             }
             if !has_more {
+                self.surplus -= *surplus;
                 self.queue.pop_front();
             }
             if !encoded.is_empty() {
@@ -116,6 +140,7 @@ impl OutputBuffer {
         }
         target.extend_from_slice(&self.tail);
         self.tail.clear();
+        self.peak = 0;
     }
 
     /// All bytes in one piece.
@@ -143,7 +168,10 @@ impl Sink for OutputBuffer {
 
     fn put_items(&mut self, items: ItemEncoder) {
         if self.shares(items.size_hint()) {
-            self.push(items.size(), Segment::Items(Box::new(items)));
+            let size = items.size();
+            let surplus = items.size_hint().saturating_sub(size);
+            self.surplus += surplus;
+            self.push(size, Segment::Items { items: Box::new(items), surplus });
         } else {
             self.tail().put_items(items);
         }
@@ -177,6 +205,7 @@ impl Buf for OutputBuffer {
             }
             count -= self.take_chunk(count).len();
         }
+        self.record_read(count);
         self.tail.advance(count);
         if self.tail.is_empty() {
             self.last = u32::try_from(count).unwrap_or(u32::MAX);
@@ -228,6 +257,18 @@ mod tests {
         let sizes: Vec<usize> =
             std::iter::from_fn(|| Some(output.take_chunk(10_000).len()).filter(|size| *size > 0)).collect();
         assert_eq!((sizes, output.remaining()), (vec![1, 10_000, MIN_SHARED_BYTES - 10_000, 3], 0));
+    }
+
+    #[test]
+    fn a_value_is_pinned_until_its_last_byte_is_read() {
+        for length in [MIN_SHARED_BYTES - 1, MUCH] {
+            let mut output = OutputBuffer::default();
+            output.put_value(&Bytes::from(vec![1; length]));
+            output.advance(length - 1);
+            assert_eq!(output.pinned_bytes(), length);
+            output.advance(1);
+            assert_eq!(output.pinned_bytes(), 0);
+        }
     }
 
     #[test]

@@ -90,7 +90,8 @@ pub enum Request {
 #[derive(Debug, Default)]
 pub struct RequestParser {
     limits: Limits,
-    partial: Option<Partial>,
+    /// Boxed, because an idle connection should take little memory.
+    partial: Option<Box<Partial>>,
     /// How many bytes of an incomplete inline command were searched for its end.
     searched: usize,
 }
@@ -146,7 +147,7 @@ impl RequestParser {
                 let request = if missing == 0 { Request::Empty } else { Request::Multibulk };
                 return Ok(Some((request, progress.position)));
             }
-            self.partial = Some(Partial { progress: start, args: Vec::new() });
+            self.partial = Some(Box::new(Partial { progress: start, args: Vec::new() }));
         }
         self.next_slow(buffer, on_arg)
     }
@@ -157,7 +158,7 @@ impl RequestParser {
         buffer: &'a [u8],
         on_arg: impl FnMut(&'a [u8]),
     ) -> Result<Option<(Request, usize)>, ProtocolError> {
-        match &mut self.partial {
+        match self.partial.as_deref_mut() {
             Some(Partial { progress, args }) => {
                 if !progress.read(buffer, &self.limits, |at, text| args.push(at..at + text.len()))? {
                     return Ok(None);
@@ -182,7 +183,13 @@ impl RequestParser {
     /// them. `buffered` is the length of the buffer.
     pub fn missing_bytes(&self, buffered: usize) -> usize {
         let end = |Partial { progress, .. }: &Partial| progress.length.map(|length| progress.position + length + 2);
-        self.partial.as_ref().and_then(end).map_or(0, |end| end.saturating_sub(buffered))
+        self.partial.as_deref().and_then(end).map_or(0, |end| end.saturating_sub(buffered))
+    }
+
+    /// Returns the memory for the positions of an incomplete request's arguments. It exceeds short arguments' own size.
+    #[inline]
+    pub fn allocated_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| partial.args.capacity() * size_of::<Range<usize>>())
     }
 
     /// Parses an inline command.

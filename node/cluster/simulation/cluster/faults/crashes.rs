@@ -166,7 +166,7 @@ impl Cluster {
     pub(super) fn drop_buffered_replies(&mut self, host: usize) {
         let mut effects = Effects::default();
         if let Some(node) = self.nodes.node(host) {
-            node.memory().drop_buffered_replies(&mut effects);
+            node.memory().drop_buffered_replies(mizuya_cluster::Shedding::Any, &mut effects);
         }
         self.apply_effects(host, effects);
     }
