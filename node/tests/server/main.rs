@@ -7,6 +7,7 @@
 
 mod activity;
 mod client_access;
+mod client_memory;
 mod client_side_caching;
 mod cluster;
 mod cluster_clients;
