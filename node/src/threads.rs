@@ -331,7 +331,7 @@ mod tests {
             let _ = timeout(Duration::from_millis(1), each).await;
         }
         go.send(()).unwrap();
-        timeout(LIMIT, threads.all[0].handle.spawn(async {})).await.unwrap().unwrap();
+        timeout(LIMIT, threads.until_woken_tasks_ran()).await.unwrap();
         // The other thread may still have been busy with the first call when the next one came.
         assert!((2..=4).contains(&TURNS.load(Ordering::Relaxed)));
     }
