@@ -107,7 +107,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 .PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
-	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
+	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
 
 sim-operator: ## Simulate random histories of the operator. HISTORIES=n (100).
 	@OPERATOR_HISTORIES=$(or $(HISTORIES),100) scripts/cargo test $(CI_PROFILE) --workspace --test logic simulation::
@@ -179,7 +179,7 @@ kind-check: build ## Test the demo on kind without Docker: builds kind and its n
 	@$(BIN)/local-kubernetes kind-check
 
 ##@ Benchmarks
-.PHONY: bench bench-instructions bench-pods scale
+.PHONY: bench bench-instructions bench-pods bench-transfer scale
 
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
 scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
@@ -204,6 +204,9 @@ bench-instructions: ## Count the instructions of all nodes per command with call
 bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7).
 	@.ci/tools redis-server redis-cli=redis-tools
 	@scripts/with-servers $(BIN)/bench --pods --rounds $(or $(ROUNDS),7)
+
+bench-transfer: ## Measure how fast data moves between nodes, beside the full sync of a Valkey replica. FLAGS=--help lists the options.
+	@REDIS_SERVER=$$(scripts/conda-program valkey-server) scripts/cargo bench --package mizuya-node --bench moves -- $(FLAGS)
 
 scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
 	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))

@@ -94,6 +94,7 @@ spec:
                 factor: 2
                 memberCountQuorum: auto
                 readQuorum: 1
+                repairAfter: 10m
                 writeQuorum: 1
               scaleDown:
                 allowEviction: false
@@ -284,7 +285,7 @@ spec:
                 type: string
               leaveTimeout:
                 default: 5s
-                description: 'Timeout for a stopping node to hand over its partitions, at most `4m`. It then stops anyway, and keys without an in-sync copy on another node can be lost. A change causes a rolling restart. Default: `5s`.'
+                description: 'How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the volume saves the rest. A change causes a rolling restart. Default: `5s`.'
                 maxLength: 1024
                 type: string
               loads:
@@ -1595,6 +1596,7 @@ spec:
                   factor: 2
                   memberCountQuorum: auto
                   readQuorum: 1
+                  repairAfter: 10m
                   writeQuorum: 1
                 description: Replication factor and quorums. A change takes effect without a restart.
                 properties:
@@ -1605,13 +1607,18 @@ spec:
                     type: integer
                   memberCountQuorum:
                     default: auto
-                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). With more than five nodes, only five vote, and `auto` means three of those. Default: `auto`.'
+                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). With more than five nodes, only five vote, and `auto` means three of those. With `auto` and four nodes, three vote. Default: `auto`.'
                     x-kubernetes-int-or-string: true
                   readQuorum:
                     default: 1
                     description: 'Number of copies that must confirm a read, from 1 to `factor`. Default: `1`.'
                     format: int32
                     type: integer
+                  repairAfter:
+                    default: 10m
+                    description: 'How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don''t wait. Default: `10m`.'
+                    maxLength: 1024
+                    type: string
                   writeQuorum:
                     default: 1
                     description: 'Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused. Replication is synchronous even with `1`: a write waits for every in-sync copy. Default: `1`.'
@@ -1625,6 +1632,9 @@ spec:
                 - fieldPath: .writeQuorum
                   message: 'replication.writeQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.writeQuorum >= 1 && self.writeQuorum <= self.factor
+                - fieldPath: .repairAfter
+                  message: replication.repairAfter must be a duration such as 10m
+                  rule: self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')
                 - fieldPath: .readQuorum
                   message: 'replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.readQuorum >= 1 && self.readQuorum <= self.factor
@@ -1760,7 +1770,7 @@ spec:
                 properties:
                   allowEviction:
                     default: false
-                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a rolling restart while a pod is lost. Default: `false`.'
+                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed pod, or of a higher `replication.factor`, need their memory. Default: `false`.'
                     type: boolean
                   drainTimeout:
                     description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
@@ -1895,6 +1905,11 @@ spec:
                     - strict
                     - lossy
                     type: string
+                  restoreTimeout:
+                    default: 5m
+                    description: 'How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change restarts no pod, and also applies to a wait that has begun. Default: `5m`.'
+                    maxLength: 1024
+                    type: string
                   retention:
                     default:
                       whenDeleted: Delete
@@ -1946,6 +1961,9 @@ spec:
                 - fieldPath: .snapshotInterval
                   message: storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots
                   rule: self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')
+                - fieldPath: .restoreTimeout
+                  message: storage.restoreTimeout must be a duration such as 5m
+                  rule: self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
                 description: TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
@@ -2545,6 +2563,10 @@ spec:
                 - maxBytes
                 - memory
                 type: object
+              transfer:
+                description: The progress of the copies that are being built, such as `1.5Gi moved, 6Gi left, about 40 s`. Absent when no data moves.
+                maxLength: 1024
+                type: string
               unmatchedRules:
                 description: Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
                 items:

@@ -18,7 +18,7 @@ use clap::Parser;
 use mizuya_cluster::{
     NearCacheConfig, Node,
     codec::to_wire,
-    config::{Config, Identity},
+    config::{Config, Identity, RepairPolicy},
     effects::Effects,
     membership::{
         failure_detector::{Destination, FailureDetector, LivenessChange, Output},
@@ -153,6 +153,7 @@ fn planning(topology: &Topology) -> Row {
         ..CoordinatorInput::default()
     };
     let joiner = Joiner {
+        machine: String::new(),
         generation: Generation(9_999),
         client_port: 3320,
         peer_port: 3322,
@@ -423,6 +424,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
             environment: "lan".to_owned(),
             default_map: "default".to_owned(),
             zone: String::new(),
+            machine: String::new(),
             protocols: ProtocolRange::SUPPORTED,
         },
         hash_seed: 7,
@@ -434,12 +436,12 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         max_bytes: 1 << 30,
         eviction: Eviction::Auto,
         bootstrap_timeout: Duration::from_secs(5),
-        rejoin_timeout: Duration::from_mins(1),
+        repair: RepairPolicy::default(),
         restore: None,
         near_cache: NearCacheConfig::default(),
         total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
         is_disabled: false,
-        move_rate: 2 << 20,
+        min_transfer_rate: 2 << 20,
     }
 }

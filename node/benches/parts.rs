@@ -12,7 +12,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use mizuya_cluster::{
     codec::{from_wire, to_wire},
     flat::{Append, AppendsWriter, write_record},
-    membership::member::{Generation, Member, MemberId, MemberName, MemberState, ProtocolRange},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     message::Message,
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
@@ -121,6 +121,8 @@ fn store(criterion: &mut Criterion) {
 /// A topology in which all copies are in sync.
 fn topology() -> Topology {
     let member = |number: u32| Member {
+        machine: String::new(),
+        past: Past::default(),
         id: MemberId(number),
         name: MemberName::from(format!("sessions-{number}.sessions-peers.default.svc").as_str()),
         generation: Generation(u64::from(number) + 1),
@@ -133,6 +135,7 @@ fn topology() -> Topology {
     };
     first_topology(
         Topology {
+            queued_builds: 0,
             cluster: ClusterId(1),
             epoch: Epoch { counter: 1, proposer: 1 },
             hash_seed: 42,

@@ -1,7 +1,7 @@
 //! Compiles the protobuf of the admin service and of the peer stream with protox, so that no protoc is needed.
 
 /// Messages of the admin service that `/_stats` and `ACTIVITY` send as JSON.
-const JSON_MESSAGES: [&str; 16] = [
+const JSON_MESSAGES: [&str; 17] = [
     "BigKey",
     "CacheActivity",
     "ClientGroup",
@@ -18,6 +18,7 @@ const JSON_MESSAGES: [&str; 16] = [
     "SizingWindow",
     "SlowCommand",
     "Totals",
+    "Transfer",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

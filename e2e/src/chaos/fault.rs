@@ -119,7 +119,9 @@ impl<'a> FaultInjector<'a> {
                 format!("SIGKILL to {victim}")
             }
             Fault::Pause => {
-                let millis = self.random.random_range(100..4_000);
+                // After 25 s, the liveness probe may restart the pod.
+                let longest = if self.random.random() { 4_000 } else { 20_000 };
+                let millis = self.random.random_range(100..longest);
                 self.cache.pause_pod(&victim, Duration::from_millis(millis)).await?;
                 format!("{victim} was paused for {millis} ms")
             }

@@ -77,7 +77,7 @@ fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_
 fn machines_without_room_for_an_ended_pod_are_not_waited_for() {
     scenario("ended", LIMIT, async |scenario| {
         // Some keys had both copies on the two stopped pods.
-        scenario.ends_with(&["mizuya_lost_partitions_total"]);
+        scenario.ends_with(&["PartitionsLost", "mizuya_lost_partitions_total"]);
         let cache = create(scenario).await?;
         let kubernetes = &scenario.kubernetes;
         let nodes = kubernetes.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"]).await?;

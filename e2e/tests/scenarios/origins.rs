@@ -341,7 +341,7 @@ fn origins_use_tls_and_stay_reachable_through_their_service_without_a_quorum() {
         let printed = warm(scenario, &["web", "--origin", "shop", "--paths", &paths.display().to_string()]).await?;
         ensure!(printed.contains("stored 1 responses"), "{printed}");
 
-        scenario.ends_with(&["mizuya_lost_partitions_total"]);
+        scenario.ends_with(&["PartitionsLost", "mizuya_lost_partitions_total"]);
         // Outside the loop, which ignores errors.
         cache.kill_pod(&cache.pod(1)).await?;
         let outage = async {

@@ -25,7 +25,7 @@ fn proposals() -> Vec<(Value, &'static [&'static str], &'static str)> {
         (json!({ "replicas": 4 }), &["Live", "Move"], "from 3 to 4 nodes"),
         (json!({ "replicas": 2 }), &["Move", "Misses"], "evicted"),
         (json!({ "replicas": 0 }), &["Stop"], "all keys are lost"),
-        (json!({ "replicas": 2, "scaleDown": {} }), &["Blocked"], "scaleDown.allowEviction"),
+        (json!({ "replicas": 2, "scaleDown": {} }), &["Blocked", "Live"], "scaleDown.allowEviction"),
         (json!({ "partitions": 512 }), &["Blocked"], "partitions cannot be changed"),
         (json!({ "replcas": 4 }), &["Blocked"], r#"**: unknown field "spec.replcas""#),
     ]
@@ -44,7 +44,7 @@ fn plan_says_what_a_change_will_do_and_changes_nothing() {
         let mut wrong = Vec::new();
         for (fields, kinds, words) in proposals() {
             let printed = plan(scenario, &cache, &with(&spec, &fields)).await?;
-            let status = if kinds == ["Blocked"] { BLOCKED } else { 0 };
+            let status = if kinds.contains(&"Blocked") { BLOCKED } else { 0 };
             if printed.kinds() != kinds || !printed.text.contains(words) || printed.status != Some(status) {
                 wrong.push(format!("{fields}: {printed:?}"));
             }

@@ -39,6 +39,21 @@ fn pod_loss_by_two_crashes_one_after_the_other_loses_nothing_with_two_copies() {
     });
 }
 
+/// Some partitions have both copies on the paused pods, which the other three declare down.
+#[test]
+fn pod_loss_by_a_pause_of_two_pods_loses_nothing_and_restarts_neither() {
+    scenario("two-paused", LIMIT, async |scenario| {
+        let pause_two = async |cache: &Cache, pod: &str| {
+            let (other, pause) = (cache.pod(OTHER), Duration::from_secs(12));
+            tokio::try_join!(cache.pause_pod(pod, pause), cache.pause_pod(&other, pause))?;
+            cache.wait_for_recovery(5, READY_LIMIT).await?;
+            ensure!(cache.restart_count(pod).await? + cache.restart_count(&other).await? == 0, "a pod was restarted");
+            Ok(())
+        };
+        lose_pod(scenario, 5, json!({ "factor": 2 }), pause_two).await?.require_correct()
+    });
+}
+
 /// Five of the seven nodes are voters. Both crashed nodes are voters, and other nodes take over their votes.
 #[test]
 fn pod_loss_of_two_voters_among_seven_nodes_loses_nothing() {
@@ -98,7 +113,7 @@ fn pod_loss_of_the_only_pod_is_soon_told_by_the_condition_available() {
 #[test]
 fn pod_loss_by_a_crash_with_a_single_copy_is_found_by_the_load() {
     scenario("crash-control", LIMIT, async |scenario| {
-        scenario.ends_with(&["SingleCopyLost", "mizuya_lost_partitions_total"]);
+        scenario.ends_with(&["PartitionsLost", "mizuya_lost_partitions_total"]);
         let outcome = lose_pod(scenario, 3, json!({ "factor": 1 }), crash).await?;
         // A third of all keys is lost, but most of them are overwritten before they are read.
         ensure!(outcome.report.lost > 100, "the loss was not found: {}", outcome.report);

@@ -107,7 +107,7 @@ fn protection_can_be_rehearsed_by_a_drill_that_stops_at_its_limit() {
 fn protection_makes_a_cold_start_cost_one_query_for_each_key_and_few_at_once() {
     const QUERIES_AT_ONCE: u32 = 12;
     scenario("cold-start", LIMIT, async |scenario| {
-        scenario.ends_with(&["mizuya_delayed_fills_total", "mizuya_lost_partitions_total"]);
+        scenario.ends_with(&["mizuya_delayed_fills_total", "PartitionsLost", "mizuya_lost_partitions_total"]);
         let cache = scenario.cache("cold");
         let rules = json!([{ "prefix": "compared:", "compareOneIn": 3 }]);
         cache.apply(&json!({ "replicas": 3, "maxConcurrentFills": QUERIES_AT_ONCE, "rules": rules })).await?;
@@ -295,7 +295,7 @@ async fn fetch(connection: &mut Connection, key: &str, database: &Database) -> R
             "refresh" => {
                 database.query(0).await;
                 database.is_written(0);
-                connection.call(&["FILL", key, text(2), "row", "EX", "60"]).await?;
+                connection.call(&["FILL", key, text(2), "row", "EX", "600"]).await?;
                 return Ok(());
             }
             _ => sleep(Duration::from_millis(20)).await,

@@ -5,6 +5,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
+use mizuya_e2e::load::connection::{Connection, args};
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
 use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
@@ -23,6 +24,42 @@ fn roll_by_kubectl_rollout_restart_causes_no_client_errors() {
             scenario.kubectl(&["rollout", "restart", &format!("statefulset/{}", cache.name)]).await.map(drop)
         };
         rolled(scenario, restart).await.map(drop)
+    });
+}
+
+/// Every write needs two copies, and two pods can't hold two copies of the sessions.
+#[test]
+fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
+    scenario("roll-sessions", LIMIT, async |scenario| {
+        let cache = scenario.cache("sessions");
+        let spec = json!({
+            "replicas": 3,
+            "replication": { "writeQuorum": 2 },
+            "memory": { "maxMemory": "32Mi" },
+            "rules": [{ "prefix": "", "evictLast": true }],
+            "scaleDown": { "stabilization": "0s" },
+        });
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let value = "x".repeat(8000);
+        let keys: Vec<_> = (0..4400).map(|key| format!("session:{key}")).collect();
+        let mut connection = Connection::open(cache.service_address().await?).await?;
+        for batch in keys.chunks(100) {
+            connection.execute_all(&batch.iter().map(|key| args(["SET", key, &value])).collect::<Vec<_>>()).await?;
+        }
+        let load = RecordedLoad::start(&cache, Retries::Off).await?;
+        cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
+        cache.wait_for_pods(4, READY_LIMIT).await?;
+        cache.wait_until_ready(LIMIT).await?;
+        cache.wait_for_pods(3, READY_LIMIT).await?;
+        let outcome = load.finish(&cache).await?;
+        outcome.require_correct()?;
+        outcome.require_no_errors()?;
+        let mut connection = Connection::open(cache.service_address().await?).await?;
+        for key in &keys {
+            ensure!(connection.get(key).await?.is_some(), "{key} is lost");
+        }
+        Ok(())
     });
 }
 

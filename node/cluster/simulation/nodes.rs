@@ -29,6 +29,8 @@ pub(crate) struct Process {
     /// The real failure detector, or `None` if the simulated detector reports who is up.
     pub(crate) failure_detector: Option<Box<FailureDetector>>,
     pub(crate) is_paused: bool,
+    /// The process has announced its exit.
+    pub(crate) is_exiting: bool,
     /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
     /// The received bytes and the total size of each long reply, by request.

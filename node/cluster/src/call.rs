@@ -24,7 +24,7 @@ use crate::{
     peers::Outboxes,
     recent_reads::{Reads, RecentReads},
     replica::{ReadyReply, Replica},
-    topology::view::View,
+    topology::{memory_map::Size, view::View},
 };
 
 /// The state that `Control` and `Requests` share. It references neither of them, so code that has only `Shared` can't
@@ -98,11 +98,17 @@ impl Shared {
         MemberReport { stored, ..self.counters.heartbeat_report.lock().report }
     }
 
+    /// Returns the sizes of this member's primaries, cached like [`Shared::heartbeat_report`].
+    pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {
+        self.counters.heartbeat_report.lock().sizes.clone()
+    }
+
     pub(crate) fn refresh_heartbeat_report(&self, now: Millis) {
         if now >= self.counters.heartbeat_report.lock().expires {
             let report = self.report();
+            let sizes = self.partitions.primary_sizes();
             *self.counters.heartbeat_report.lock() =
-                CachedReport { report, expires: now + self.config.timing.heartbeat };
+                CachedReport { report, sizes, expires: now + self.config.timing.heartbeat };
         }
     }
 
@@ -141,6 +147,7 @@ pub(crate) struct Counters {
 struct CachedReport {
     report: MemberReport,
     expires: Millis,
+    sizes: Arc<[(Partition, Size)]>,
 }
 
 /// The context of one call from the server into the protocol: shared state, time, randomness and collected effects.

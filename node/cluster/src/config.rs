@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mizuya_wire::settings::{Eviction, Isolation, Restore, Timing};
+use mizuya_wire::settings::{Eviction, Isolation, Restore, Settings, Timing};
 
 use crate::{
     membership::{
@@ -33,16 +33,16 @@ pub struct Config {
     pub eviction: Eviction,
     /// How long the first peer waits for others before it starts a cluster alone.
     pub bootstrap_timeout: Duration,
-    /// How long the cluster waits for a restarting member before it rebuilds the member's copies elsewhere.
-    pub rejoin_timeout: Duration,
+    /// The value at the start. [`AdminApi::set_repair_policy`](crate::api::AdminApi::set_repair_policy) changes it.
+    pub repair: RepairPolicy,
     /// Which snapshots may be restored, or `None` if the node has no volume.
     pub restore: Option<Restore>,
     /// Near cache settings (rule C4, near cache).
     pub near_cache: NearCacheConfig,
     /// Bytes always reserved for replies from other members (rule M1, long replies).
     pub total_reply_credit: u64,
-    /// Rate limit per peer, in bytes per second, for transferring partitions that are only being moved.
-    pub move_rate: u64,
+    /// Bytes per second that transfers get even while clients keep the node busy (rule U7, transfers).
+    pub min_transfer_rate: u64,
     /// See rule X10, limits of isolation.
     pub isolation: Isolation,
     /// Mode `disabled`: every command works as on an empty cache.
@@ -70,6 +70,32 @@ impl Config {
     }
 }
 
+/// How long the cluster waits for a missing member, and what it may evict afterwards.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairPolicy {
+    /// Until then, the copies of a member that is away are not rebuilt (rule L1, leaving).
+    pub rejoin_timeout: Duration,
+    /// Until then, copies are rebuilt only into free memory (rule U1, spare copies).
+    pub repair_after: Duration,
+    /// Until then, a partition waits for the volume of its last holder (rule U3, last holders).
+    pub restore_timeout: Duration,
+    /// The copies of a removed member are rebuilt even if that evicts protected entries.
+    pub allows_eviction: bool,
+}
+
+impl RepairPolicy {
+    pub fn of(settings: &Settings) -> Self {
+        let Settings { rejoin_timeout, repair_after, restore_timeout, allow_eviction, .. } = *settings;
+        Self { rejoin_timeout, repair_after, restore_timeout, allows_eviction: allow_eviction }
+    }
+}
+
+impl Default for RepairPolicy {
+    fn default() -> Self {
+        Self::of(&Settings::default())
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub cluster_name: String,
@@ -84,6 +110,8 @@ pub struct Identity {
     pub default_map: String,
     /// Empty when unknown.
     pub zone: String,
+    /// The Kubernetes node or host. Empty when unknown.
+    pub machine: String,
     pub protocols: ProtocolRange,
 }
 

@@ -28,11 +28,14 @@ pub struct Effects {
     pub notices: Vec<Notice>,
     /// A new topology is committed: other peers may have to be dialled.
     pub topology_changed: bool,
-    /// Set to the reason if the cluster has continued without this generation. The process must then exit and restart.
+    /// Set to the reason if this generation can't rejoin its cluster. The process must then exit and restart.
     pub must_restart: Option<String>,
     pub persist: Option<Persist>,
     /// The server must delete the snapshot on the volume (rule S2, writes to the volume).
     pub erase: bool,
+    /// Partitions of the loaded snapshot have started empty. The server must keep that snapshot, with this topology,
+    /// which was on the volume (rule U8, reported losses).
+    pub keep_unserved: Option<Arc<Topology>>,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
     /// Estimated CPU time in nanoseconds, including the commands'

@@ -89,13 +89,17 @@ use crate::{
     partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
+    replica::CopyReports,
     requests::Requests,
-    topology::{Routing, view::View},
+    topology::{Routing, copy_report::Demotion, view::View},
 };
 pub use crate::{
     budget::headroom::{Headroom, Shedding},
     config::NearCacheConfig,
-    control::{departure::LeaveProgress, recovery::Recovery},
+    control::{
+        departure::{LeaveLimits, LeaveProgress},
+        recovery::Recovery,
+    },
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
     replica::PartitionSnapshot,
@@ -122,7 +126,7 @@ impl Node {
             shared: Shared {
                 view: View::default(),
                 partitions: Partitions::new(&config),
-                outboxes: Outboxes::new(config.partitions),
+                outboxes: Outboxes::new(config.partitions, config.min_transfer_rate),
                 counters: Counters::default(),
                 executor: Arc::new(Executor::new(&config)),
                 config,
@@ -242,7 +246,7 @@ impl Node {
         self.shared.record_recent_reads(clock.now);
         self.shared.refresh_heartbeat_report(clock.now);
         self.protection().tick(self.members(), clock, effects);
-        self.shared.outboxes.tick(self.shared.config.move_rate, clock, effects);
+        self.shared.outboxes.tick(clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
         self.events().tick(&self.shared.view, self.shared.config.timing.suspicion, clock.now, effects);
         self.answer_publishers(clock.now, effects);
@@ -300,6 +304,8 @@ impl Node {
             partitions.process_samples(topology, primaries, max_nodes, clock.now);
         }
         partitions.remove_expired(clock, outboxes, effects);
+        let shed = partitions.copies_to_shed(&self.shared.view.routing()).into_iter();
+        reports.push(CopyReports { lost: shed.map(|copy| (copy, Demotion::Shed)).collect(), ..CopyReports::default() });
         let mut eviction = EvictionContext { clock, random, outboxes, effects };
         partitions.evict_excess(&mut eviction);
         partitions.enforce_quotas(nonempty_partitions, &mut eviction);

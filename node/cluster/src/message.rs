@@ -36,6 +36,7 @@ use crate::{
         ClusterId, Epoch, LiveSettings, Topology,
         copy_report::{CopyId, Demotion},
         difference::Difference,
+        memory_map::Size,
         saved_state::SavedState,
     },
 };
@@ -60,7 +61,7 @@ pub struct Hello {
     pub zone: String,
     /// The committed topology on the sender.
     pub topology: Option<(ClusterId, Epoch)>,
-    /// The sender wants to become a member.
+    /// The sender wants to become a member or, if it has a topology, to rejoin.
     pub joining: bool,
     /// The protocol versions that the sender supports or, if it is a member, that all members support.
     pub protocols: ProtocolRange,
@@ -71,6 +72,12 @@ pub struct Hello {
     pub cluster_age: u64,
     /// The sender could answer commands in the last seconds.
     pub served_lately: bool,
+    /// Empty when unknown.
+    pub machine: String,
+    /// How often this generation has been declared down. Each time, `saved` changes (rule U2, rejoining).
+    pub rejoins: u32,
+    /// The sender is loading its snapshot, and will join afterwards.
+    pub loading: bool,
 }
 
 /// Why a `Hello` can't be accepted.
@@ -102,11 +109,13 @@ pub enum TopologyChange {
     SetState(MemberName, MemberState),
     /// Remove a member that is down and will not return, or that has left.
     Forget(MemberName),
+    /// Let all members leave for a restart, in one topology (rule V6, closed clusters).
+    Close,
     /// Change the live settings. Ignored unless their generation is higher than the current one.
     Settings(LiveSettings),
     /// A primary reports that a copy has confirmed every acknowledged write (rule W2, acknowledged writes).
     CopyInSync(CopyId),
-    /// A primary reports that a copy must not count as in sync any more.
+    /// A primary reports that a copy must not count as in sync any more, or a member sheds its own copy.
     CopyLost(CopyId, Demotion),
 }
 
@@ -210,6 +219,8 @@ pub enum Message {
         report: Box<MemberReport>,
         /// Members whose heartbeats the sender does not receive (rule T10, failure detection).
         silent: Vec<MemberId>,
+        /// The sizes of the sender's primaries.
+        sizes: Arc<[(Partition, Size)]>,
     },
     /// The response to `Heartbeat`. `confirms` is true if the responder's highest topology lists the heartbeat's sender
     /// as running, which renews that member's lease (rule W7, leases).

@@ -5,6 +5,7 @@
 //! themselves: they ask their primary.
 
 pub(crate) mod eviction;
+mod shedding;
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use mizuya_store::{
     clock::{Clock, Millis},
     commands::{Args, Database, command_table::Command, keyspace_events, max_value_bytes},
     entries::{
-        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op,
+        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op, Store,
         activity::{KeyStatistics, ReportScope},
         miniatures::{Capacity, Counts, Miniatures, Scale},
     },
@@ -36,7 +37,7 @@ use crate::{
     peers::Outboxes,
     protection::Protection,
     replica::{MAX_LOG_BYTES, Replica, ServingState},
-    topology::Topology,
+    topology::{Topology, memory_map::Size},
 };
 
 /// The number of partitions that one tick searches for expired entries, and the maximum number of entries per batch.
@@ -72,6 +73,7 @@ pub(crate) struct Partitions {
     /// `max_memory` was lowered, and the entries may not fit yet.
     is_shrinking: AtomicBool,
     pub(crate) eviction: EvictionState,
+    expendable: shedding::Expendable,
     /// Locked before a partition, never after one.
     miniatures: Mutex<Miniatures>,
     /// Locked after `miniatures` and before a partition.
@@ -145,6 +147,7 @@ impl Partitions {
             max_bytes: AtomicU64::new(config.max_bytes),
             is_shrinking: AtomicBool::new(false),
             eviction: EvictionState::new(config),
+            expendable: shedding::Expendable::default(),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),
             key_statistics: Mutex::default(),
             expiry: ExpiryState::default(),
@@ -418,6 +421,15 @@ impl Partitions {
     /// Yields the partitions of which this member is the primary, locking each in turn.
     fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, Replica>> {
         self.replicas.iter().map(Mutex::lock).filter(|replica| replica.is_primary())
+    }
+
+    pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {
+        let size = |store: &Store| Size {
+            bytes: store.bytes(),
+            protected_bytes: store.protected_bytes(),
+            keys: store.visible_len() as u64,
+        };
+        self.primaries().map(|replica| (replica.partition(), size(&replica.store))).collect()
     }
 
     pub(crate) fn key_activity(&self, now: Millis) -> KeyActivity {

@@ -1,15 +1,15 @@
 //! Diagnoses problems that need a person's attention, each with its remedy.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, ops::Add, time::Duration};
 
 use mizuya_store::clock::{Clock, Millis};
-use mizuya_wire::{Reason, admin::Problem};
+use mizuya_wire::{Reason, admin::Problem, settings::Restore};
 
 use crate::{
     call::Shared,
-    control::{Control, volume::Volume},
+    control::{Control, inventory::Loss, missing::MissingMembers, volume::Volume},
     membership::member::{Member, MemberName, MemberState},
-    topology::Topology,
+    topology::{Topology, memory_map::MemoryMap},
 };
 
 /// How long a copy may be silent before it is reported.
@@ -86,15 +86,83 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
                        TTL) are evicted; raise the memory limit or add nodes";
         problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message.to_owned()));
     }
-    let lost = shared.counters.lost_partitions.load(Ordering::Relaxed);
-    if lost > 0 && control.voter.committed().map_or(shared.config.live, |topology| topology.live).factor == 1 {
-        problems.push(Problem::new(
-            Reason::SingleCopyLost,
-            name,
-            format!("{lost} partitions were lost with their only copy; set replica_count (in a CacheCluster: replication.factor) to 2 or more"),
-        ));
-    }
+    problems.extend(control.inventory.recent_loss(now).map(|loss| partitions_lost(loss, shared)));
     problems
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a MemberName>) -> String {
+    names.into_iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+/// Rule U8, reported losses.
+fn partitions_lost(loss: &Loss, shared: &Shared) -> Problem {
+    let keys = if loss.keys > 0 { format!(", and about {} keys were lost", loss.keys) } else { String::new() };
+    let cause = match (loss.restarted.is_empty(), loss.missing.is_empty()) {
+        (false, true) => "restarted without a final snapshot",
+        (false, false) => "restarted without a final snapshot, or did not return in time",
+        (true, _) => "did not return in time",
+    };
+    let remedy = if loss.had_snapshot && shared.config.restore == Some(Restore::Strict) {
+        "Snapshots from before a crash or a backup are served only with restore: lossy; the volumes keep them in the \
+         folder unserved"
+    } else {
+        "To survive such a failure, raise replica_count (in a CacheCluster: replication.factor)"
+    };
+    let count = loss.partitions.len();
+    let all = shared.config.partitions;
+    let message =
+        format!("{count} of {all} partitions started empty{keys}: the nodes with their last copies {cause}. {remedy}");
+    Problem::new(Reason::PartitionsLost, list(loss.restarted.union(&loss.missing)), message)
+}
+
+/// Reports the missing members that partitions wait for (rule U3, last holders).
+pub(crate) fn awaited_holders(topology: &Topology, missing: &MissingMembers) -> Vec<Problem> {
+    // All members of a closed cluster are about to stop.
+    let waiting: Vec<_> =
+        topology.partitions.iter().filter(|each| !topology.closed && !topology.is_held(each)).collect();
+    let report = |member: &Member| {
+        let name = &member.name;
+        let count = waiting.iter().filter(|each| topology.holders(each).any(|holder| holder.id == member.id)).count();
+        let seconds = missing.until_given_up(member).as_secs();
+        let in_kubernetes =
+            if missing.awaits_volume(member) { "lower storage.restoreTimeout" } else { "delete the pod" };
+        let message = format!(
+            "{count} partitions are unavailable, because no running node has their keys. Unless this node returns \
+             within {seconds} s, they start empty. To give up earlier, {in_kubernetes}, or without Kubernetes run \
+             `mizuya-node forget {name}`"
+        );
+        (count > 0).then(|| Problem::new(Reason::WaitingForLastCopy, name.as_str(), message))
+    };
+    topology.members.iter().filter(|member| !member.state.is_live()).filter_map(report).collect()
+}
+
+/// Reports the partitions that stay under-replicated so that no key is evicted (rule U1, spare copies).
+pub(crate) fn copies_without_memory(
+    topology: &Topology,
+    memory: &MemoryMap,
+    missing: &MissingMembers,
+) -> Option<Problem> {
+    let lacking = || {
+        topology
+            .partitions
+            .iter()
+            .enumerate()
+            .filter(|(_, each)| each.lacks_memory && topology.is_under_replicated(each))
+    };
+    let mebibytes = lacking().map(|(partition, _)| memory.size(partition)).reduce(Add::add)?.bytes.div_ceil(1 << 20);
+    let absent = || topology.members.iter().filter(|member| !member.state.is_live());
+    let evicted = match absent().map(|member| missing.until_repair(member).as_secs()).max() {
+        Some(seconds @ 1..) if topology.live.write_quorum == 1 => {
+            format!("keys, which is allowed in {seconds} s (repairAfter), except for protected ones")
+        }
+        _ => "protected keys".to_owned(),
+    };
+    let message = format!(
+        "{} partitions lack a copy, because rebuilding them would evict {evicted}. They need {mebibytes} MiB: bring \
+         missing nodes back, or add nodes or memory",
+        lacking().count()
+    );
+    Some(Problem::new(Reason::NoMemoryForCopies, list(absent().map(|member| &member.name)), message))
 }
 
 fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
@@ -198,6 +266,7 @@ pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::member::Past;
     use crate::{
         membership::member::{Generation, MemberId, ProtocolRange},
         topology::{ClusterId, Epoch, LiveSettings},
@@ -219,6 +288,8 @@ mod tests {
             client_port: 3320,
             peer_port: 3322,
             zone: String::new(),
+            machine: String::new(),
+            past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };
         Topology {
@@ -231,6 +302,7 @@ mod tests {
             members: members.iter().enumerate().map(member).collect(),
             partitions: Vec::new(),
             closed: false,
+            queued_builds: 0,
         }
     }
 

@@ -144,7 +144,13 @@ pub(crate) fn receive_confirms(
         let mut replica = replica.lock();
         let more = replica.on_confirm(member, &confirm, cx.now(), &mut due);
         if has_chunks_under_way && !replica.awaits_chunk(member) {
-            outbox.pace(|pace| pace.answered(confirm.partition, cx.now()));
+            outbox.pace(|pace| {
+                if confirm.gap {
+                    pace.declined(confirm.partition, cx.now())
+                } else {
+                    pace.answered(confirm.partition, cx.now())
+                }
+            });
         }
         replica.release_events(cx.effects);
         partitions.evict_for_replicas(&mut replica, &mut cx.eviction_context());

@@ -7,8 +7,8 @@ use crate::{
     call::Shared,
     membership::member::MemberName,
     message::Message,
-    peers::pacing::{BuildReason, Frame, Pace},
-    replica::{CHUNK_BYTES, FrameLimit, Outgoing},
+    peers::pacing::Frame,
+    replica::{FrameLimit, Outgoing},
 };
 
 /// Takes about `max_bytes` of messages for a peer, or none if nothing is ready. Live changes, commands and all other
@@ -46,11 +46,9 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
     }
     let frame = if bytes >= max_bytes { Frame::Full } else { Frame::HasSpace };
     outbox.frame_taken(frame);
-    if frame == Frame::Full {
-        outbox.pace(Pace::on_congestion);
-    }
-    if let Some(partition) = outbox.next_building(frame, clock.now) {
-        let limit = FrameLimit { bytes: max_bytes, chunk: Some(CHUNK_BYTES.min(max_bytes)) };
+    let floor = &shared.outboxes.floor;
+    if let Some((partition, chunk_bytes)) = outbox.next_building(frame, floor, clock.now) {
+        let limit = FrameLimit { bytes: max_bytes, chunk: Some(chunk_bytes.min(max_bytes)) };
         let mut chunk = Outgoing::default();
         let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut chunk);
         if unsent.changes {
@@ -59,11 +57,7 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
         let sent = chunk.weight();
         messages.extend(chunk.into_messages(clock.now));
         if unsent.entries {
-            let routing = shared.view.routing();
-            let topology = routing.topology.as_ref();
-            let is_urgent = topology.is_some_and(|topology| topology.is_urgent(topology.assignment(partition)));
-            let purpose = if is_urgent { BuildReason::Urgent } else { BuildReason::Move };
-            outbox.pace(|pace| pace.sent(partition, sent, purpose, clock.now));
+            outbox.pace(|pace| pace.sent(partition, sent, &mut floor.lock(), clock.now));
         }
     }
     messages

@@ -78,6 +78,12 @@ pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<
 }
 
 fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String {
+    if control.volume.is_loading {
+        return "the node is loading its snapshot".to_owned();
+    }
+    if control.departure.is_rejoining() {
+        return "the node was declared down, and is waiting to rejoin the cluster".to_owned();
+    }
     if let Some(refusal) = control.handshakes.latest_refusal() {
         return format!("the node was refused: {}", refusal.message);
     }
@@ -210,6 +216,12 @@ impl ClusterView<'_> {
             contact.map_or(self.control.started, |contact| contact.heard.max(self.control.started))
         };
         reply.problems.extend(problems::lost_members(topology, last_heard, self.clock.now));
+        let Control { inventory, missing, reachability, .. } = self.control;
+        let memory = inventory.memory_map(topology, &reachability.heartbeats, self.shared);
+        reply.problems.extend(problems::awaited_holders(topology, missing));
+        reply.problems.extend(problems::copies_without_memory(topology, &memory, missing));
+        reply.partitions_lacking_memory = count(&|each| each.lacks_memory && topology.is_under_replicated(each));
+        reply.transfer = inventory.transfer(topology, &memory, self.clock.now);
         if let Some(me) = topology.named(&self.shared.config.identity.name) {
             reply.state = wire_state(me.state).into();
         }

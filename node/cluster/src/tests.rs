@@ -24,7 +24,7 @@ use mizuya_wire::{
 
 use crate::{
     NearCacheConfig, Node,
-    config::{Config, Identity},
+    config::{Config, Identity, RepairPolicy},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName, ProtocolRange},
     message::Message,
@@ -210,6 +210,7 @@ pub(crate) fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, 
             environment: "local".to_owned(),
             default_map: "map".to_owned(),
             zone: String::new(),
+            machine: String::new(),
             protocols: ProtocolRange::SUPPORTED,
         },
         hash_seed: 7,
@@ -221,13 +222,13 @@ pub(crate) fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, 
         max_bytes: 1 << 20,
         eviction: Eviction::Auto,
         bootstrap_timeout: Duration::from_secs(10),
-        rejoin_timeout: Duration::from_mins(1),
+        repair: RepairPolicy::default(),
         restore: None,
         near_cache: NearCacheConfig { ttl: Duration::from_millis(100), hot_reads: 2 },
         total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
         is_disabled: false,
-        move_rate: 2 << 20,
+        min_transfer_rate: 2 << 20,
     }
 }
 

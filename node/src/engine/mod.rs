@@ -65,7 +65,7 @@ pub struct Engine {
     volume: Option<VolumeQueue>,
     problems: Problems,
     has_events: Notify,
-    /// The cluster has continued without this node.
+    /// This process can't rejoin its cluster.
     must_restart: watch::Sender<bool>,
     /// The current `max_memory`, for tasks that size their own buffers by it.
     max_bytes: watch::Sender<u64>,
@@ -319,6 +319,9 @@ impl Engine {
             if let Some(topology) = effects.persist {
                 volume.write_topology(topology);
             }
+            if let Some(topology) = effects.keep_unserved {
+                volume.keep_unserved(topology);
+            }
             if effects.erase {
                 volume.erase_snapshot();
             }
@@ -365,7 +368,7 @@ impl Engine {
         if self.settings.mode == Mode::Disabled { Ok(()) } else { self.node.reports().ready(self.clock()) }
     }
 
-    /// Waits until the cluster has continued without this node, so that the process has to restart. The log says why.
+    /// Waits until this process can't rejoin its cluster, and has to restart. The log says why.
     pub async fn until_must_restart(&self) {
         // Fails only if the sender is gone, which lives as long as this engine.
         let _ = self.must_restart.subscribe().wait_for(|must_restart| *must_restart).await;

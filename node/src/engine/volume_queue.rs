@@ -1,11 +1,12 @@
 //! The queue of writes to the volume. The threads of `volume` consume it, so that no other thread blocks on the disk.
 
 use std::sync::{
-    atomic::{AtomicU64, Ordering},
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
     mpsc::{Receiver, Sender, channel},
 };
 
-use mizuya_cluster::Persist;
+use mizuya_cluster::{Persist, topology::Topology};
 use tokio::sync::oneshot;
 
 /// The sending side, which the engine owns. When the engine is dropped, the threads end.
@@ -13,6 +14,7 @@ pub struct VolumeQueue {
     topologies: Sender<Persist>,
     snapshots: Sender<SnapshotJob>,
     stats: VolumeStats,
+    is_stopping: AtomicBool,
 }
 
 /// Counters for the metrics.
@@ -31,6 +33,8 @@ pub(crate) enum SnapshotJob {
     WriteFinal(oneshot::Sender<()>),
     /// Remove the snapshot (rule S2, writes to the volume).
     Erase,
+    /// Keep the snapshot that was loaded with this topology, which the next one would replace.
+    KeepUnserved(Arc<Topology>),
 }
 
 /// The receiving side, for the threads of `volume`.
@@ -43,7 +47,7 @@ impl VolumeQueue {
     pub fn new() -> (Self, VolumeInbox) {
         let (topologies, topology_inbox) = channel();
         let (snapshots, snapshot_inbox) = channel();
-        let queue = Self { topologies, snapshots, stats: VolumeStats::default() };
+        let queue = Self { topologies, snapshots, stats: VolumeStats::default(), is_stopping: AtomicBool::new(false) };
         (queue, VolumeInbox { topologies: topology_inbox, snapshots: snapshot_inbox })
     }
 
@@ -56,6 +60,16 @@ impl VolumeQueue {
         let _ = self.snapshots.send(SnapshotJob::Erase);
     }
 
+    pub(super) fn keep_unserved(&self, topology: Arc<Topology>) {
+        let _ = self.snapshots.send(SnapshotJob::KeepUnserved(topology));
+    }
+
+    /// Whether the final snapshot is waiting. A periodic one must then give way, or the grace period would have to
+    /// cover both.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Requests a snapshot; does not wait for it.
     pub fn write_snapshot(&self) {
         let _ = self.snapshots.send(SnapshotJob::Write);
@@ -63,6 +77,7 @@ impl VolumeQueue {
 
     /// Writes the last snapshot of a node that no longer serves, and waits for it.
     pub async fn write_final_snapshot(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
         let (done, written) = oneshot::channel();
         let _ = self.snapshots.send(SnapshotJob::WriteFinal(done));
         let _ = written.await;

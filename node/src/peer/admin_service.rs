@@ -18,10 +18,10 @@ use mizuya_store::{
 };
 use mizuya_wire::{
     admin::{
-        ActivityRequest, ApplySettingsRequest, ChangeReply, ClockReading, ConfirmChangesRequest, CordonRequest,
-        DrainRequest, ForgetRequest, Intent as WireIntent, InvalidateReply, InvalidateRequest, NodeActivity, Problem,
-        ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply, TopologyRequest,
-        UncordonRequest, admin_server::Admin,
+        ActivityRequest, ApplySettingsRequest, ChangeReply, ClockReading, CloseRequest, ConfirmChangesRequest,
+        CordonRequest, DrainRequest, ForgetRequest, Intent as WireIntent, InvalidateReply, InvalidateRequest,
+        NodeActivity, Problem, ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply,
+        TopologyRequest, UncordonRequest, admin_server::Admin,
     },
     quorum::MemberQuorum,
 };
@@ -197,6 +197,11 @@ impl Admin for AdminService {
                 Err(wrong_state(&request.member, state, "only a running member can be drained; forget it instead"))
             }
         }
+    }
+
+    async fn close(&self, request: Request<CloseRequest>) -> Result<Response<ChangeReply>, Status> {
+        self.check_caller(&request)?;
+        self.request_change(TopologyChange::Close).await
     }
 
     async fn forget(&self, request: Request<ForgetRequest>) -> Result<Response<ChangeReply>, Status> {

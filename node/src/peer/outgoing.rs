@@ -3,15 +3,7 @@
 //! Heartbeats, leases and votes have their own stream, sent by a thread without clients, so that they never wait behind
 //! a large value (rule T13, heartbeats first). The two streams open and close together.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    panic::AssertUnwindSafe,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, io, net::SocketAddr, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt, SinkExt, StreamExt,
@@ -53,8 +45,6 @@ const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// A frame is sent after yielding this many times, or earlier if two consecutive yields added no message.
 const MAX_ROUNDS: usize = 16;
 const QUIET_ROUNDS: usize = 2;
-/// A task that oversleeps by more than this had to wait for a CPU. Timers have a resolution of a millisecond.
-const LATE: Duration = Duration::from_millis(2);
 
 /// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -304,15 +294,10 @@ impl PeerStreams {
     /// Waits until there may be something to send: the engine has signalled messages and no more are being added, or
     /// the poll interval has passed while full-sync chunks wait for the rate limit.
     async fn until_woken(&self) {
-        let asleep = Instant::now();
         let node = self.port.engine.node();
         tokio::select! {
             () = self.link.has_messages() => self.until_quiet().await,
-            () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {
-                if asleep.elapsed() > POLL_INTERVAL + LATE {
-                    node.peers().report_late_send(&self.name);
-                }
-            }
+            () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {}
         }
     }
 

@@ -101,6 +101,9 @@ pub struct Run {
     /// File to read the zone from if --zone is not set; startup waits up to 30 s for its content; `-` means no zone
     #[arg(long, value_name = "FILE", env = "MIZUYA_ZONE_FILE")]
     pub zone_file: Option<PathBuf>,
+    /// Machine that this member runs on; voters are chosen on different machines
+    #[arg(long, env = "MIZUYA_MACHINE", default_value = "")]
+    pub machine: String,
     /// single (one node), ha (a replicated cluster) or disabled (stores nothing)
     #[arg(long, value_parser = mode)]
     pub mode: Option<Mode>,
@@ -134,7 +137,7 @@ pub struct Run {
     /// Members that must be reachable to serve requests: a number, or auto
     #[arg(long, value_name = "N", value_parser = member_quorum)]
     pub member_count_quorum: Option<MemberQuorum>,
-    /// Timeout for handing over partitions after SIGTERM, such as 5s
+    /// How long the handover after SIGTERM may make no progress, such as 5s
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub leave_timeout: Option<Duration>,
     /// How long a new cluster waits for unreachable configured peers before it starts without them

@@ -1,10 +1,10 @@
 //! Turns the settings file into the configuration of the replication protocol.
 
-use std::{thread, time::Duration};
+use std::time::Duration;
 
 use mizuya_cluster::{
     NearCacheConfig,
-    config::{Config, Identity},
+    config::{Config, Identity, RepairPolicy},
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
@@ -13,13 +13,16 @@ use mizuya_wire::{
     settings::{Mode, Settings},
 };
 
-use crate::{engine::total_reply_credit, memory::limit::MemoryLimits};
+use crate::{engine::total_reply_credit, memory::limit::MemoryLimits, threads::usable_cores};
 
-/// Rebalancing bandwidth to one peer, in bytes per second and core: a small share of what a core can send.
-const MOVE_RATE_PER_CORE: u64 = 1 << 20;
+/// Bytes per second and core that transfers get on a busy node: about a quarter of what a core can send.
+const MIN_TRANSFER_RATE_PER_CORE: f64 = 48e6;
+/// However busy a node is, it can send all its entries in this many seconds.
+const LONGEST_TRANSFER: u64 = 600;
 
-/// Builds the protocol's configuration. `zone` is empty if unknown. Logs a warning if the memory budget is a guess.
-pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> Config {
+/// Builds the protocol's configuration. `zone` and `machine` are empty if unknown. Logs a warning if the memory budget
+/// is a guess.
+pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, machine: String) -> Config {
     let is_alone = !settings.is_clustered();
     let name = settings.name.clone().unwrap_or_else(host_name);
     let limits = MemoryLimits::read(settings.entries_limit());
@@ -36,6 +39,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
             environment: settings.environments().to_string(),
             default_map: settings.dmap_name.clone(),
             zone,
+            machine,
             protocols: ProtocolRange::SUPPORTED,
         },
         hash_seed: if is_alone && settings.hash_seed.is_none() { rand::random() } else { hash_seed },
@@ -53,13 +57,13 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
         max_bytes,
         eviction: settings.eviction,
         bootstrap_timeout: if is_alone { Duration::ZERO } else { settings.bootstrap_timeout },
-        rejoin_timeout: settings.rejoin_timeout,
+        repair: RepairPolicy::of(settings),
         restore: settings.data_dir.is_some().then_some(settings.restore),
         isolation: settings.isolation,
         is_disabled: settings.mode == Mode::Disabled,
         near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
         total_reply_credit: total_reply_credit(max_bytes),
-        move_rate: thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * MOVE_RATE_PER_CORE,
+        min_transfer_rate: ((usable_cores(1) * MIN_TRANSFER_RATE_PER_CORE) as u64).max(max_bytes / LONGEST_TRANSFER),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::{
     threads,
 };
 
-/// The exit code when the cluster has continued without this node. The supervisor must restart the process.
+/// The exit code when this process can't rejoin its cluster. The supervisor must restart the process.
 const RESTART: u8 = 75;
 
 /// Runs the subcommand, or a node until it ends.
@@ -123,6 +123,7 @@ async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>)
             settings,
             settings_file: run.config.clone(),
             zone,
+            machine: run.machine.clone(),
             owns_process: true,
             threads,
             log_filter,

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
 
-use mizuya_cluster::{ProcessUsage, membership::member::MemberName};
+use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
 use mizuya_wire::settings::{Mode, Settings};
 use nix::time::ClockId;
 use parking_lot::Mutex;
@@ -53,6 +53,8 @@ pub struct StartOptions {
     pub settings_file: Option<PathBuf>,
     /// Copies of a partition are placed in different zones; empty when unknown.
     pub zone: String,
+    /// Within a zone, voters are chosen on different machines; empty when unknown.
+    pub machine: String,
     /// True if the process only runs this node. Then entries are evicted when the process as a whole takes too much
     /// memory, and the allocator may be configured.
     pub owns_process: bool,
@@ -72,6 +74,7 @@ impl StartOptions {
             settings,
             settings_file: None,
             zone: String::new(),
+            machine: String::new(),
             owns_process: false,
             threads: Some(0),
             log_filter: None,
@@ -141,19 +144,27 @@ pub struct Server {
 impl Server {
     /// Starts a node on these sockets. Must be called in a Tokio runtime.
     pub fn start(options: StartOptions, listeners: Listeners) -> Result<Self, StartError> {
-        let StartOptions { settings, settings_file, zone, owns_process, threads, log_filter, max_memory_source } =
-            options;
+        let StartOptions {
+            settings,
+            settings_file,
+            zone,
+            machine,
+            owns_process,
+            threads,
+            log_filter,
+            max_memory_source,
+        } = options;
         let security = Arc::new(load_security(&settings)?);
         let access = Arc::new(Access::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
-        let config = node_config(&settings, security.hash_seed(&settings)?, zone);
+        let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
         let threads = start_threads(threads, config.max_bytes)?;
         let (queue, inbox) = settings.data_dir.is_some().then(VolumeQueue::new).unzip();
         let engine = Arc::new(Engine::new(settings, config, queue, clock));
         if let (Some(folder), Some(inbox)) = (&engine.settings().data_dir, inbox) {
             volume::start(folder.as_ref(), &engine, inbox).map_err(|error| match error {
                 volume::StartError::Key(reason) => StartError::DataKey(reason),
-                volume::StartError::Threads(source) => StartError::Threads { count: 2, source },
+                volume::StartError::Threads(source) => StartError::Threads { count: 3, source },
             })?;
         }
         let watchdog = owns_process.then(|| watch_ticks(&engine)).transpose()?;
@@ -248,6 +259,7 @@ impl Server {
             loads.loader.configure(settings.loads.as_ref());
             engine.set_rules(settings);
             engine.node().admin().set_sizing(settings.sizing);
+            engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
             if let Some(log_filter) = &log_filter {
                 log_filter.set(&settings.log);
             }

@@ -1,6 +1,6 @@
 //! The graceful shutdown on SIGTERM (rules L1 to L3, leaving and returning). The node:
 //!
-//! 1. hands its primaries over to in-sync replicas, for at most `leave_timeout`, and keeps serving;
+//! 1. hands its primaries over to in-sync replicas, as long as that makes progress, and keeps serving;
 //! 2. in a pod, waits until 5 s after the signal, because new connections still arrive until then;
 //! 3. closes client connections between two commands (see `client/draining.rs`);
 //! 4. announces that it has left, writes a snapshot if it has a volume, and exits.
@@ -9,7 +9,8 @@
 
 use std::{env, time::Duration};
 
-use mizuya_cluster::membership::member::Intent;
+use mizuya_cluster::{LeaveLimits, membership::member::Intent};
+use mizuya_wire::settings::Settings;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Instant, sleep, sleep_until, timeout},
@@ -34,7 +35,7 @@ pub enum ExitReason {
     Left,
     /// A second signal arrived before the node had left.
     Interrupted,
-    /// The cluster has continued without this node, so the process must restart.
+    /// The node can't rejoin its cluster, so the process must restart.
     MustRestart,
 }
 
@@ -83,16 +84,18 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     let began = Instant::now();
     let engine = server.engine().clone();
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
+    let Settings { leave_timeout, grace_period, .. } = *engine.settings();
+    let limits =
+        LeaveLimits { began: engine.clock().now, leave_timeout, grace_period, has_volume: engine.volume().is_some() };
     engine.node().admin().begin_leave(Intent::Restart, engine.clock());
     // The handover runs meanwhile. Check it afterwards, because a node that was still starting may have joined by then.
     sleep_until(began + settle).await;
-    let deadline = began + engine.settings().leave_timeout;
-    let left_behind = wait_for_handover(&engine, deadline).await;
+    let left_behind = wait_for_handover(&engine, limits).await;
     engine.node().requests().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     // The node may also have joined while its clients were draining.
-    until(deadline, || engine.node().admin().leave_progress().drained).await;
+    until_drained(&engine, limits).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
     until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;
@@ -105,11 +108,11 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
 }
 
 /// Returns the number of keys that no remaining member has.
-async fn wait_for_handover(engine: &Engine, deadline: Instant) -> u64 {
+async fn wait_for_handover(engine: &Engine, limits: LeaveLimits) -> u64 {
     let node = engine.node();
-    if !until(deadline, || node.admin().leave_progress().drained).await {
+    if !until_drained(engine, limits).await && !limits.has_volume {
         let primaries = node.admin().leave_progress().primaries;
-        tracing::error!(primaries, "timed out before all primaries were handed over; raise leave_timeout");
+        tracing::error!(primaries, "the handover made no progress for leave_timeout, or outlasted grace_period");
     }
     let keys = node.admin().unreplicated_keys();
     if keys > 0 && engine.volume().is_some() {
@@ -118,6 +121,17 @@ async fn wait_for_handover(engine: &Engine, deadline: Instant) -> u64 {
         tracing::warn!(keys, "some keys are lost: no remaining node has a copy");
     }
     keys
+}
+
+/// Returns false if the handover has timed out.
+async fn until_drained(engine: &Engine, limits: LeaveLimits) -> bool {
+    loop {
+        let progress = engine.node().admin().leave_progress();
+        if progress.drained || engine.clock().now >= limits.deadline(progress) {
+            return progress.drained;
+        }
+        sleep(CHECK_EVERY).await;
+    }
 }
 
 /// Polls `done` until the deadline, and returns whether it became true.

@@ -14,13 +14,14 @@ mod folder;
 mod outdated;
 mod snapshot_file;
 mod topology_file;
+mod unserved;
 
 use std::{
     io,
     path::Path,
     sync::{
         Arc, Weak,
-        mpsc::{Receiver, RecvTimeoutError},
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
     thread,
     time::{Duration, Instant},
@@ -61,6 +62,9 @@ const RETRY_LAST_FOR: Duration = Duration::from_secs(5);
 /// Polling interval while waiting for the other thread to write the last topology.
 const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(10);
 
+/// A process whose volume yields no section of its snapshot for this long exits, because its peers wait for it.
+const LOAD_STALLS_AFTER: Duration = Duration::from_mins(2);
+
 /// Why a node doesn't start.
 pub(crate) enum StartError {
     /// The snapshot's key is missing or invalid. The snapshot is left untouched.
@@ -68,38 +72,69 @@ pub(crate) enum StartError {
     Threads(io::Error),
 }
 
-/// Recovers the previous process's state from the folder, and starts the writer threads.
+/// Begins to recover the previous process's state from the folder, and starts the writer threads. A large snapshot
+/// takes minutes to load, so this returns after its first section: the node answers probes and peers meanwhile.
 pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> Result<(), StartError> {
-    let keys = Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Key)?;
+    let read_keys = || Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Key);
+    let thread = |name: &str| thread::Builder::new().name(name.to_owned());
+    let keys = read_keys()?;
     let folder = Arc::new(Folder::new(folder));
+    let (progress, loading) = mpsc::channel();
     match folder.claim_at_start() {
-        Ok(()) => recover(folder.path(), &keys, engine)?,
+        Ok(()) => {
+            let (path, keys, engine) = (folder.path().to_owned(), read_keys()?, engine.clone());
+            thread("volume-load")
+                .spawn(move || recover(&path, &keys, &engine, &progress))
+                .map_err(StartError::Threads)?;
+        }
         // Only log this: the first topology write fails too, and then the status reports it.
-        Err(error) => tracing::error!("data_dir {}: {error}", folder.path().display()),
+        Err(error) => {
+            drop(progress);
+            tracing::error!("data_dir {}: {error}", folder.path().display());
+        }
     }
+    loading.recv().unwrap_or(Ok(()))?;
     let topologies = TopologyWriter { folder: folder.clone(), engine: Arc::downgrade(engine), has_begun: false };
     let snapshots = SnapshotWriter { folder, engine: Arc::downgrade(engine), keys };
     let VolumeInbox { topologies: topology_inbox, snapshots: snapshot_inbox } = inbox;
-    let thread = |name: &str| thread::Builder::new().name(name.to_owned());
-    thread("volume-topologies").spawn(move || topologies.run(&topology_inbox)).map_err(StartError::Threads)?;
+    let write_topologies = move || {
+        wait_for_load(&loading, &topologies.engine);
+        topologies.run(&topology_inbox);
+    };
+    thread("volume-topologies").spawn(write_topologies).map_err(StartError::Threads)?;
     thread("volume-snapshots").spawn(move || snapshots.run(&snapshot_inbox)).map_err(StartError::Threads)?;
     Ok(())
 }
 
-fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError> {
+/// Returns when the snapshot is loaded. Ends the process if the load stalls or panics.
+fn wait_for_load(loading: &Receiver<Result<(), StartError>>, engine: &Weak<Engine>) {
+    while loading.recv_timeout(LOAD_STALLS_AFTER).is_ok() {}
+    if let Some(engine) = engine.upgrade().filter(|engine| engine.node().volume().is_loading()) {
+        let reason = "loading the snapshot makes no progress; check the volume".to_owned();
+        engine.apply(Effects { must_restart: Some(reason), ..Effects::default() });
+    }
+}
+
+/// Reports each section to `progress`, or instead that the key is missing.
+fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), StartError>>) {
+    let clock = engine.clock();
     let node = engine.node();
-    let mut recovery = node.volume().recover();
+    let mut recovery = node.volume().recover(clock);
     let mut unreadable = Vec::new();
-    let check_header = |header: &_| node.volume().recover().check_header(header);
+    let check_header = |header: &_| node.volume().recover(clock).check_header(header);
     let unusable = |reason: &dyn std::fmt::Display| format!("the snapshot on the volume can't be used: {reason}");
-    let take = |pass, section| match pass {
-        Pass::Check => recovery.measure(&section),
-        Pass::Load => recovery.take(section),
+    let take = |pass, section| {
+        let _ = progress.send(Ok(()));
+        match pass {
+            Pass::Check => recovery.measure(&section),
+            Pass::Load => recovery.take(section),
+        }
     };
-    match snapshot_file::read(folder, keys, engine.clock(), check_header, take) {
+    match snapshot_file::read(folder, keys, clock, check_header, take) {
         Ok(Found::Nothing | Found::Valid) => {}
         Ok(Found::Locked(reason)) => {
-            return Err(StartError::Key(format!("the snapshot in {}: {reason}", folder.display())));
+            let _ = progress.send(Err(StartError::Key(format!("the snapshot in {}: {reason}", folder.display()))));
+            return;
         }
         Ok(Found::Unusable(reason)) => unreadable.push(unusable(&reason)),
         Err(error) => unreadable.push(unusable(&error)),
@@ -121,7 +156,6 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
         tracing::error!("{what}");
         node.volume().report_unreadable(what);
     }
-    Ok(())
 }
 
 /// Whether the volume is a backup restored into another namespace. With its topology, the node would contact the
@@ -274,6 +308,12 @@ impl SnapshotWriter {
             let again = match job {
                 SnapshotJob::Erase => (!self.erase(&engine)).then_some(SnapshotJob::Erase),
                 SnapshotJob::Write => (!self.write(&engine, queue, Occasion::Periodic)).then_some(SnapshotJob::Write),
+                SnapshotJob::KeepUnserved(topology) => {
+                    if let Err(error) = unserved::keep(self.folder.path(), &topology) {
+                        tracing::error!("cannot keep the snapshot that was not served: {error}");
+                    }
+                    None
+                }
                 SnapshotJob::WriteFinal(done) => {
                     self.leave_everything(&engine, queue);
                     let _ = done.send(());
@@ -287,7 +327,11 @@ impl SnapshotWriter {
 
     /// Removes the snapshot, and returns whether that succeeded.
     fn erase(&self, engine: &Engine) -> bool {
-        let erased = self.folder.claim().and_then(|()| snapshot_file::erase(self.folder.path()));
+        let erased = self
+            .folder
+            .claim()
+            .and_then(|()| snapshot_file::erase(self.folder.path()))
+            .and_then(|()| unserved::remove(self.folder.path()));
         // A departing member doesn't wait for a failing volume: its peers know that it has left, and won't use its
         // snapshot.
         engine.node().volume().snapshot_erased();
@@ -309,6 +353,8 @@ impl SnapshotWriter {
         let clock = engine.clock();
         let folder = self.folder.path();
         let Some(sections) = sections(node, clock) else { return true };
+        let is_cancelled = || occasion == Occasion::Periodic && queue.is_stopping();
+        let sections = sections.take_while(|_| !is_cancelled());
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
             Ok(bytes) => {
                 queue.stats().count_snapshot(bytes);
@@ -316,6 +362,7 @@ impl SnapshotWriter {
                 tracing::info!(bytes, ms = engine.clock().now.since(clock.now), "wrote a snapshot");
                 true
             }
+            Err(_) if is_cancelled() => true,
             Err(error) => {
                 queue.stats().count_failure();
                 let reason = format!("cannot write a snapshot to {}: {error}", folder.display());
@@ -361,9 +408,9 @@ impl SnapshotWriter {
     }
 }
 
-/// Frees space on a full volume by removing the unreadable files that were kept for inspection.
+/// Frees space on a full volume by removing the unreadable and unserved files that were kept.
 fn free_disk_space(folder: &Path) {
-    if let Err(error) = atomic_file::remove_set_aside(folder) {
+    if let Err(error) = atomic_file::remove_set_aside(folder).and_then(|()| unserved::remove(folder)) {
         tracing::warn!("cannot free up space in {}: {error}", folder.display());
     }
 }

@@ -16,7 +16,7 @@ use super::{
     encryption::{BlockReader, BlockWriter, Keys, Undecrypted},
 };
 
-const FILE: &str = "partitions.snapshot";
+pub(super) const FILE: &str = "partitions.snapshot";
 /// Bytes per write.
 const BUFFER_BYTES: usize = 256 << 10;
 /// Limit on unsynced snapshot data. On many file systems, syncing a topology also waits for earlier writes.
@@ -36,7 +36,8 @@ pub(super) enum Found {
     Unusable(String),
 }
 
-/// Replaces the snapshot, and returns its new size. An error leaves the previous snapshot in place.
+/// Replaces the snapshot, and returns its new size. An error leaves the previous snapshot in place. It is `Interrupted`
+/// if the sections end early.
 pub(super) fn write(
     folder: &Path,
     keys: &Keys,
@@ -50,7 +51,9 @@ pub(super) fn write(
         let mut written = 0;
         let mut unsynced = 0;
         snapshot::write_start(&mut buffer);
+        let mut is_complete = false;
         for section in sections {
+            is_complete = matches!(section, Section::End { .. });
             snapshot::write(&section, clock, &mut buffer);
             if buffer.len() >= BUFFER_BYTES {
                 file.write(&buffer)?;
@@ -62,6 +65,9 @@ pub(super) fn write(
                 file.sync()?;
                 unsynced = 0;
             }
+        }
+        if !is_complete {
+            return Err(io::ErrorKind::Interrupted.into());
         }
         file.write(&buffer)?;
         Ok(written + buffer.len() as u64)

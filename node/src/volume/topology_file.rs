@@ -141,6 +141,7 @@ mod tests {
             members: Vec::new(),
             partitions: vec![Assignment::default(); 4],
             closed: false,
+            queued_builds: 0,
         }
     }
 

@@ -102,8 +102,8 @@ fn unread_replies_with_a_large_hash_cost_its_primary_little_cpu_time() {
         client.write(format!("HGETALL {key}\r\n").repeat(16).as_bytes());
         assert_eq!(client.answer(), Answer::Line("*200000"));
     }
-    let building = when_built - at_start;
-    let replying = cpu() - when_built;
+    let building = when_built.saturating_sub(at_start);
+    let replying = cpu().saturating_sub(when_built);
     // The replies have 1,600 times as many fields as were written.
     assert!(replying < 4 * building, "{replying:?} for the replies, {building:?} for the writes");
 }

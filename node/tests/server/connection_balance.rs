@@ -137,7 +137,7 @@ mod as_root {
     #[test]
     #[ignore = "needs root"]
     fn a_node_that_is_cut_off_sends_its_clients_away_until_it_can_answer_again() {
-        let mut cluster = Cluster::new(3).started();
+        let cluster = Cluster::new(3).started();
         let mut idle = cluster.client(3);
         let mut elsewhere = cluster.client(1);
         let split = Split::between(&cluster, 3, &[1, 2]);
@@ -146,8 +146,6 @@ mod as_root {
         cluster.until(3, "not ready", |status| !status.ready);
         cluster.voted_out(3);
         drop(split);
-        cluster.exited(3);
-        cluster.start(3);
         cluster.settled();
         fill(cluster.client(3), 0..100);
         assert_eq!(elsewhere.ask_text("PING"), "+PONG", "the others kept their clients");

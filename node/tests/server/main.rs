@@ -22,6 +22,7 @@ mod hostile_commands;
 mod http_cache;
 mod isolation;
 mod keyspace_events;
+mod late_pods;
 mod memory_limit;
 mod metrics;
 mod monitor;

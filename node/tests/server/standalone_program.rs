@@ -97,7 +97,7 @@ fn on_sigterm_a_node_hands_over_closes_connections_between_commands_and_exits_wi
     third.expect(&[("PING", "+PONG")]);
     fill(network.client(3), 0..100);
     nodes[2].stop();
-    assert!(!nodes[2].log().contains("raise leave_timeout"), "{}", nodes[2].log());
+    assert!(!nodes[2].log().contains("no progress for leave_timeout"), "{}", nodes[2].log());
     assert_eq!(third.rest(), b"", "the connection is closed, not reset in the middle of a reply");
     assert_eq!(count(network.client(1), 0..100), 100);
 }

@@ -34,6 +34,11 @@ impl MemberQuorum {
         }
     }
 
+    /// The number of voters while all of these members run (rule T11, five voters; rule U6, four members).
+    pub fn voters_among(self, members: u32) -> u32 {
+        if self == Self::Auto && members == 4 { 3 } else { members.min(MAX_VOTERS) }
+    }
+
     /// The protobuf form: 0 is auto.
     pub fn to_wire(self) -> u32 {
         match self {
@@ -128,12 +133,12 @@ pub struct Quorums {
 impl Quorums {
     /// The number of voters that must be reachable while all members run.
     pub fn member_quorum(&self) -> u32 {
-        self.member_count.resolve(self.members.min(MAX_VOTERS))
+        self.member_count.resolve(self.member_count.voters_among(self.members))
     }
 
     /// Whether both sides of a network split can have a quorum.
     fn allow_split_brain(&self) -> bool {
-        2 * self.member_quorum() <= self.members.min(MAX_VOTERS)
+        2 * self.member_quorum() <= self.member_count.voters_among(self.members)
     }
 
     /// Warnings about valid combinations that survive fewer failures than one would expect. Each says how to fix it.

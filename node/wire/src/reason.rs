@@ -140,6 +140,8 @@ pub enum Reason {
     QuorumWarning,
     /// All copies of some partitions are on one Kubernetes node.
     CopiesOnOneMachine,
+    /// Without one Kubernetes node, too few voters would be left for a quorum.
+    QuorumOnOneMachine,
     /// Every partition has copies in several zones.
     ZonesAssigned,
     /// All copies of some partitions are in one zone.
@@ -188,8 +190,12 @@ pub enum Reason {
     MemberLost,
     /// Two clusters with the same name have merged, and one of them has dropped its keys.
     ClustersMerged,
-    /// The only copy of a partition was lost.
-    SingleCopyLost,
+    /// Partitions started empty within the last hour, because no current copy was left.
+    PartitionsLost,
+    /// Partitions are unavailable until the pod with their only current copy returns.
+    WaitingForLastCopy,
+    /// Missing copies are not rebuilt, because that would evict keys.
+    NoMemoryForCopies,
     /// Replicas are not catching up.
     CopiesStalled,
     /// Entries with `evictLast` were evicted, because they alone fill a node.

@@ -161,9 +161,13 @@ pub struct Settings {
     /// Hash of the hot-reloaded settings. The node reports the revision that it has applied (rule O1, live settings).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub revision: String,
-    /// How long a node may take to hand over its primaries after SIGTERM, in seconds or as `5s`, `500ms`, `2m`.
+    /// How long the handover after SIGTERM may make no progress, or with `data_dir` take in all, in seconds or as `5s`,
+    /// `500ms`, `2m`.
     #[serde(with = "duration")]
     pub leave_timeout: Duration,
+    /// How long after SIGTERM the process is killed. The handover ends early enough (rule U5, handover).
+    #[serde(with = "duration")]
+    pub grace_period: Duration,
     /// How long a new cluster waits for unreachable configured peers before it starts without them (rule V3, a start
     /// without all).
     #[serde(with = "duration")]
@@ -172,6 +176,13 @@ pub struct Settings {
     /// L1, leaving).
     #[serde(with = "duration")]
     pub rejoin_timeout: Duration,
+    /// How long a member may be missing before ordinary entries are evicted to rebuild its copies (rule U1, spare
+    /// copies). A change takes effect without a restart.
+    #[serde(with = "duration")]
+    pub repair_after: Duration,
+    /// Whether protected entries may be evicted to rebuild the copies of a removed member, or to raise `replica_count`.
+    /// A change takes effect without a restart.
+    pub allow_eviction: bool,
     /// Number of partitions of a new cluster. It can't be changed later (rule T8, fixed settings).
     pub partitions: u16,
     /// Memory for all entries, in bytes or as `256Mi`. Default: 70 % of the container's memory limit,
@@ -197,6 +208,10 @@ pub struct Settings {
     pub snapshot_interval: Duration,
     /// Which snapshots are loaded after all members were down at the same time.
     pub restore: Restore,
+    /// How long partitions wait for a stopped member whose volume has their only current copy, before they start empty
+    /// (rule U3, last holders). A change takes effect without a restart.
+    #[serde(with = "duration")]
+    pub restore_timeout: Duration,
     /// TTL of the near cache for hot keys whose primary is another node; at most [`MAX_NEAR_CACHE_TTL`]. `GET` replies
     /// may be this stale. 0 disables the near cache (rule C4, near cache).
     #[serde(with = "duration")]
@@ -436,6 +451,10 @@ impl Default for Settings {
             leave_timeout: Duration::from_secs(5),
             bootstrap_timeout: Duration::from_secs(10),
             rejoin_timeout: Duration::from_mins(2),
+            grace_period: Duration::from_mins(5),
+            repair_after: Duration::from_mins(10),
+            allow_eviction: false,
+            restore_timeout: Duration::from_mins(5),
             partitions: 256,
             max_memory: None,
             memory_limit: None,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{
-    ClientTraffic, MemberState, MemberSummary, Problem, SizingWindow, StatusReply, TopologyReply, Totals,
+    ClientTraffic, MemberState, MemberSummary, Problem, SizingWindow, StatusReply, TopologyReply, Totals, Transfer,
 };
 
 /// Fields without a description are those of [`StatusReply`].
@@ -35,6 +35,7 @@ pub struct Stats {
     pub partitions_under_replicated: u32,
     pub partitions_unavailable: u32,
     pub partitions_moving: u32,
+    pub transfer: Option<Transfer>,
     pub problems: Vec<Problem>,
     pub members: Vec<Member>,
     /// The miss-ratio curve of the whole cluster over up to an hour. Null until a window has closed.
@@ -104,6 +105,7 @@ impl Stats {
             partitions_under_replicated: status.partitions_under_replicated,
             partitions_unavailable: status.partitions_unavailable,
             partitions_moving: status.partitions_moving,
+            transfer: status.transfer,
             problems: status.problems,
             members: status.members.into_iter().map(Member::new).collect(),
             sizing: SizingWindow::merged(&status.sizing_windows),

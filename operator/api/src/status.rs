@@ -89,6 +89,10 @@ pub struct CacheClusterStatus {
     /// The node that is being drained. Absent when there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
+    /// The progress of the copies that are being built, such as `1.5Gi moved, 6Gi left, about 40 s`. Absent when no
+    /// data moves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<String>,
     /// The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restarting_pod: Option<String>,

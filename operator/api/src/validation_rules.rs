@@ -123,6 +123,12 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.replication",
+        ".repairAfter",
+        "self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')",
+        "replication.repairAfter must be a duration such as 10m",
+    ),
+    rule(
+        "spec.replication",
         ".readQuorum",
         "self.readQuorum >= 1 && self.readQuorum <= self.factor",
         "replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor",
@@ -588,6 +594,12 @@ pub const RULES: &[Rule] = &[
         ".snapshotInterval",
         "self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')",
         "storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots",
+    ),
+    rule(
+        "spec.storage",
+        ".restoreTimeout",
+        "self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
+        "storage.restoreTimeout must be a duration such as 5m",
     ),
     rule(
         "spec",

@@ -6,9 +6,9 @@ use anyhow::Result;
 use clap::Args;
 use kube::ResourceExt;
 use mizuya_api::{QuorumStatus, SizingStatus, TlsMode};
-use mizuya_operator::logic::names::NO_ZONE;
+use mizuya_operator::logic::{names::NO_ZONE, quantity};
 use mizuya_wire::{
-    admin::Totals,
+    admin::{Totals, Transfer},
     stats::{Member, hit_ratio},
     wording::counted,
 };
@@ -64,6 +64,8 @@ struct Status {
     /// `None` if no pod has answered.
     usage: Option<Usage>,
     sizing: Option<SizingStatus>,
+    /// `None` unless data moves.
+    transfer: Option<Transfer>,
     pods: Vec<PodRow>,
 }
 
@@ -125,6 +127,7 @@ impl Status {
             quorum: status.quorum,
             usage: Usage::of(&snapshot.stats().map(|stats| stats.totals).collect::<Vec<_>>()),
             sizing: status.sizing,
+            transfer: snapshot.stats().find_map(|stats| stats.transfer),
             pods: snapshot.pods.iter().map(|pod| PodRow::of(snapshot, pod)).collect(),
         }
     }
@@ -170,6 +173,7 @@ impl Status {
             ("Image", self.image.clone()),
             ("Copies", self.quorum.as_ref().map(copies)),
             ("Data", usage.map(|usage| format!("{} keys, memory {}", units::count(usage.keys), usage.memory()))),
+            ("Moving", self.transfer.map(quantity::progress)),
             ("Hits", usage.and_then(|it| Some(format!("{} in the last five minutes", units::percent(it.hit_ratio?))))),
             ("Sizing", self.sizing.as_ref().map(|sizing| sizing.message.clone())),
             ("Advice", self.sizing.as_ref().map(|sizing| sizing.advice.clone())),

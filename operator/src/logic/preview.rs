@@ -22,9 +22,14 @@ use super::{
         step::{KubernetesWrite, NodeCall, SecretChange, Step},
         volume_changes::claim_templates_differ,
     },
-    quantity::human_readable,
+    quantity::{human_readable, rough_time},
 };
 use crate::crd::{ChangeKind, PlannedChange};
+
+/// Bytes per second that one node is assumed to send or receive. `make bench-transfer` measures the real rate.
+const TRANSFER_RATE: u64 = 100 << 20;
+/// Seconds for a pod to stop and start, apart from its data.
+const RESTART_SECONDS: u64 = 15;
 
 /// Returns the effects that the observed spec would have if it were not paused. Empty if the cache matches it.
 pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
@@ -161,8 +166,13 @@ impl Preview<'_> {
         let Environments { nearest, farthest } = environment::environments(self.observed);
         let times = if nearest == farthest { "" } else { " twice" };
         let keys = if kubernetes.is_clustered() { "no key is lost" } else { "each starts empty" };
+        let per_pod = RESTART_SECONDS + self.bytes() / u64::from(staying.max(1)) / TRANSFER_RATE;
+        let time = rough_time(per_pod * u64::from(pods) * if nearest == farthest { 1 } else { 2 });
         (pods > 0).then(|| {
-            change(ChangeKind::Roll, format!("replaces {}{times}, one at a time; {keys}", counted(pods, "pod")))
+            change(
+                ChangeKind::Roll,
+                format!("replaces {}{times}, one at a time; {keys}; takes {time}", counted(pods, "pod")),
+            )
         })
     }
 
@@ -188,11 +198,12 @@ impl Preview<'_> {
         let kept = f64::from(before.nodes.min(after.nodes)) * share(copies, before).min(share(new_copies, after));
         let moved = self.bytes() as f64 / f64::from(copies) * (f64::from(new_copies) - kept);
         let message = format!(
-            "goes from {} to {}, with {} of each key; moves about {}",
+            "goes from {} to {}, with {} of each key; moves about {} in {}",
             before.nodes,
             counted(after.nodes, "node"),
             counted(new_copies, "copy"),
-            human_readable(moved as u64)
+            human_readable(moved as u64),
+            rough_time(moved as u64 / TRANSFER_RATE)
         );
         Some(change(ChangeKind::Move, message))
     }

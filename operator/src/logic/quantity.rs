@@ -1,6 +1,7 @@
 //! Quantities of Kubernetes, such as `500m` CPUs or `1.5Gi` of memory.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use mizuya_wire::admin::Transfer;
 use serde_json::Value;
 
 /// Parses a quantity in a manifest, in thousandths.
@@ -20,6 +21,21 @@ pub fn bytes(quantity: &Quantity) -> Option<u64> {
 /// Parses a number of CPUs, in millicores.
 pub fn millicores(quantity: &Quantity) -> Option<u64> {
     u64::try_from(parse(&quantity.0)?).ok()
+}
+
+/// Describes a transfer, such as `1.5Gi moved, 6Gi left, about 40 s`.
+pub fn progress(Transfer { bytes_moved, bytes_left, seconds_left }: Transfer) -> String {
+    let time = seconds_left.map(|seconds| format!(", {}", rough_time(seconds))).unwrap_or_default();
+    format!("{} moved, {} left{time}", human_readable(bytes_moved), human_readable(bytes_left))
+}
+
+/// Rounds an estimate up, to `about 40 s` or `about 3 min`.
+pub fn rough_time(seconds: u64) -> String {
+    if seconds <= 90 {
+        format!("about {} s", seconds.max(1).next_multiple_of(10))
+    } else {
+        format!("about {} min", seconds.div_ceil(60))
+    }
 }
 
 /// Formats a size, such as `12Mi` or `1.4Gi`.

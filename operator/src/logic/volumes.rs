@@ -8,7 +8,7 @@ use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::api::
 use mizuya_wire::settings::parse_bytes;
 
 use super::{
-    children::pod_template::{DATA_VOLUME, memory_limit},
+    children::{pod_size::memory_limit, pod_template::DATA_VOLUME},
     names::Identity,
     quantity,
 };

@@ -108,6 +108,12 @@
 - name: leave-too-late
   spec: {leaveTimeout: 10m}
   refused: 'at most 4m, because a pod has 5 minutes to stop'
+- name: repair-later
+  spec: {replication: {repairAfter: later}}
+  refused: 'repairAfter must be a duration'
+- name: restore-later
+  spec: {storage: {restoreTimeout: later}}
+  refused: 'restoreTimeout must be a duration'
 - name: stabilization-later
   spec: {scaleDown: {stabilization: later}}
   refused: 'scaleDown.stabilization must be a duration such as 5m'

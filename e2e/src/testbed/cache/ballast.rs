@@ -33,7 +33,7 @@ impl Ballast {
     }
 
     /// Like [`Self::spec`], with less memory and no scale-down stabilization. For tests that wait for re-replication
-    /// several times, which runs at 1 MB/s on a busy machine.
+    /// several times.
     pub fn small_spec(spec: Value) -> Value {
         let mut spec = Self::spec(spec);
         spec["memory"]["maxMemory"] = "20Mi".into();

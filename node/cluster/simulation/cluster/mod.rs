@@ -12,11 +12,11 @@ mod streams;
 mod tasks;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use mizuya_cluster::{event::Delivery, membership::member::ProtocolRange};
+use mizuya_cluster::{config::RepairPolicy, event::Delivery, membership::member::ProtocolRange};
 use mizuya_store::resp::Reply;
-use mizuya_wire::settings::Isolation;
+use mizuya_wire::settings::{Isolation, MapSettings};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::faults::Faults;
@@ -48,6 +48,10 @@ pub(crate) struct Cluster {
     pub(crate) newest_protocol: u32,
     /// The isolation setting of the processes that start now.
     pub(crate) isolation: Isolation,
+    /// Further settings of the processes that start now. Hosts get the zones in turn.
+    pub(crate) repair: RepairPolicy,
+    pub(crate) maps: Vec<MapSettings>,
+    pub(crate) zones: &'static [&'static str],
     /// Whether every message passes through the protobuf codec. Most random histories save that time.
     pub(crate) encodes_messages: bool,
     /// The replies to the scenario's commands.
@@ -73,6 +77,9 @@ impl Cluster {
             faults: Faults::new(spec.members),
             newest_protocol: ProtocolRange::SUPPORTED.newest,
             isolation: Isolation::Auto,
+            repair: RepairPolicy { rejoin_timeout: Duration::from_mins(1), ..RepairPolicy::default() },
+            maps: Vec::new(),
+            zones: &[""],
             encodes_messages: true,
             answers: Vec::new(),
             recorded_deliveries: BTreeMap::new(),

@@ -9,7 +9,7 @@ use mizuya_cluster::{
     membership::member::{Generation, ProtocolRange},
     topology::LiveSettings,
 };
-use mizuya_store::clock::Clock;
+use mizuya_store::{clock::Clock, rules::Rules};
 use mizuya_wire::settings::Eviction;
 use rand::RngExt;
 
@@ -40,6 +40,9 @@ impl Cluster {
         self.world.log(|| format!("start node-{host} {:x} {skew:?}", generation.0));
         let failure_detector = self.spec.gossip.then(|| self.new_failure_detector(&config, clock));
         let node = Node::new(config, clock);
+        if !self.maps.is_empty() {
+            node.protection().set_rules(Rules::new(&self.maps, MAPS[0]));
+        }
         self.restore(host, &node, clock);
         let process = Process {
             node,
@@ -47,6 +50,7 @@ impl Cluster {
             clock: skew,
             failure_detector,
             is_paused: false,
+            is_exiting: false,
             inbox: Vec::new(),
             long_replies: BTreeMap::new(),
             pipelines: Pipelines::default(),
@@ -80,7 +84,8 @@ impl Cluster {
                 peer_port: PEER_PORT,
                 environment: spec.environments(host).to_string(),
                 default_map: MAPS[0].to_owned(),
-                zone: String::new(),
+                zone: self.zones[host % self.zones.len()].to_owned(),
+                machine: String::new(),
                 protocols: ProtocolRange { oldest: 1, newest: self.newest_protocol },
             },
             hash_seed: spec.hash_seed(),
@@ -98,11 +103,11 @@ impl Cluster {
             max_bytes: spec.max_bytes,
             eviction: Eviction::Auto,
             bootstrap_timeout: Duration::from_millis(if spec.members == 1 { 500 } else { 10_000 }),
-            rejoin_timeout: Duration::from_mins(1),
+            repair: self.repair,
             restore: self.world.disks.restore,
             near_cache: NearCacheConfig { ttl: Duration::from_millis(near_cache_ttl), hot_reads: 1 },
             total_reply_credit: spec.total_reply_credit,
-            move_rate: 2 << 20,
+            min_transfer_rate: 2 << 20,
             isolation: self.isolation,
             is_disabled: false,
         }
@@ -153,6 +158,7 @@ impl Cluster {
         process.is_paused = true;
         let generation = process.generation;
         self.world.log(|| format!("pause node-{host} for {millis} ms"));
+        self.monitor.paused_for(generation, millis);
         self.world.schedule(self.world.now + millis, Event::Resume(host, generation));
     }
 

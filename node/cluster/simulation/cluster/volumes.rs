@@ -31,7 +31,10 @@ impl Cluster {
             return;
         }
         let disk = &self.world.disks.hosts[host];
-        let mut recovery = node.volume().recover();
+        let mut recovery = node.volume().recover(clock);
+        if disk.is_slow {
+            return;
+        }
         let mut reader = Reader::new(clock);
         reader.push(disk.snapshot.as_deref().unwrap_or_default());
         let sections: Vec<Section> = std::iter::from_fn(|| reader.next_section().ok().flatten()).collect();
@@ -46,6 +49,15 @@ impl Cluster {
         for notice in effects.notices {
             self.world.log(|| format!("node-{host}: {}", notice.text));
         }
+    }
+
+    /// Lets a node that started with a slow disk finish loading it.
+    pub(crate) fn finish_loading(&mut self, host: usize) {
+        self.world.disks.hosts[host].is_slow = false;
+        let clock = self.clock(host);
+        let process = self.nodes.remove(host).expect("the node runs");
+        self.restore(host, &process.node, clock);
+        self.nodes.insert(host, *process);
     }
 
     /// Performs a node's writes and erasures on its volume.

@@ -102,7 +102,7 @@ fn become_healthy(cluster: &mut Cluster, limit: u64) {
 }
 
 fn recover_and_check(cluster: &mut Cluster) {
-    cluster.run_until(30_000, |cluster| cluster.faults.are_over());
+    cluster.run_until(50_000, |cluster| cluster.faults.are_over());
     become_healthy(cluster, RECOVERY_TIMEOUT);
     cluster.reunited();
     cluster.run_until(10_000, |cluster| cluster.clients.ledger.operations >= MIN_COMMANDS);

@@ -10,6 +10,7 @@ pub(crate) mod messages_arrive_unchanged;
 pub(crate) mod monotonic_reads;
 pub(crate) mod no_acknowledged_write_lost;
 pub(crate) mod no_foreign_value;
+pub(crate) mod no_needless_loss;
 pub(crate) mod no_stale_read;
 pub(crate) mod one_primary_per_epoch;
 pub(crate) mod one_topology;

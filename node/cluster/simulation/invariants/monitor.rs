@@ -21,6 +21,7 @@ use super::{
     former_primary_is_silent::AnsweredEpochs,
     memory_and_queues_are_bounded,
     no_acknowledged_write_lost::{self, CompleteCopies},
+    no_needless_loss::{Holders, TOO_LATE},
     one_primary_per_epoch::Primaries,
     planned_changes_lose_nothing,
 };
@@ -47,6 +48,7 @@ pub(crate) struct Monitor {
     forwards: BTreeMap<(usize, u64), (usize, bool, u32)>,
     primaries: Primaries,
     complete_copies: CompleteCopies,
+    holders: Holders,
     answered_epochs: AnsweredEpochs,
     /// So few members remember the newest topology that an older topology, or a new cluster, may replace it. Two sides
     /// may then each have a valid history.
@@ -66,6 +68,7 @@ impl Monitor {
             forwards: BTreeMap::new(),
             primaries: Primaries::default(),
             complete_copies: CompleteCopies::default(),
+            holders: Holders::default(),
             answered_epochs: AnsweredEpochs::default(),
             has_amnesia: false,
             reunited: None,
@@ -74,6 +77,10 @@ impl Monitor {
 
     pub(crate) fn members_have_volumes(&mut self) {
         self.has_volumes = true;
+    }
+
+    pub(crate) fn paused_for(&mut self, process: Generation, millis: u64) {
+        self.holders.too_late.extend((millis >= TOO_LATE).then_some(process));
     }
 
     pub(crate) fn cluster_reunited(&mut self, now: u64) {
@@ -219,7 +226,8 @@ impl Monitor {
             .map(|(partition, _)| partition)
             .collect();
         statistics.emptied_partitions += emptied.len() as u64;
-        let lost = self.complete_copies.check_topology(topology, &emptied).filter(|_| !self.has_amnesia);
+        let needless = self.holders.check(&before, &emptied, nodes);
+        let lost = self.complete_copies.check_topology(topology, &emptied).or(needless).filter(|_| !self.has_amnesia);
         let forbidden = emptied.first().filter(|_| !self.has_amnesia).and_then(|partition| match self.fault_model {
             FaultModel::PlannedOnly => {
                 Some(planned_changes_lose_nothing::partition_emptied(topology.epoch.counter, *partition))
@@ -260,5 +268,6 @@ fn count_changes(before: &Topology, topology: &Topology, statistics: &mut Statis
         statistics.moved_votes += u64::from(former.is_some_and(|former| former.has_vote && !member.has_vote));
         let is_cancelled = matches!(was, Some(MemberState::Leaving(_))) && member.state == MemberState::Active;
         statistics.cancelled_drains += u64::from(is_cancelled);
+        statistics.rejoins += u64::from(former.is_none() && member.past.rejoins > 0);
     }
 }

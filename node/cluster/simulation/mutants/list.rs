@@ -2,8 +2,8 @@
 
 use crate::invariants::{
     copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable, memory_and_queues_are_bounded,
-    messages_arrive_unchanged, monotonic_reads, no_acknowledged_write_lost, no_foreign_value, no_stale_read,
-    one_primary_per_epoch, one_topology, planned_changes_hide_no_key, planned_changes_lose_nothing,
+    messages_arrive_unchanged, monotonic_reads, no_acknowledged_write_lost, no_foreign_value, no_needless_loss,
+    no_stale_read, one_primary_per_epoch, one_topology, planned_changes_hide_no_key, planned_changes_lose_nothing,
     planned_changes_refuse_nothing,
 };
 
@@ -19,6 +19,38 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 }
 
 pub(crate) const MUTANTS: &[Mutant] = &[
+    // U1 to U8: late members
+    mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
+    mutant("missing_member_loses_its_place", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("spare_copies_are_never_dropped", "scenarios::late_pods::writes_drop_spare_copies_before_they_evict"),
+    mutant("member_that_was_down_offers_nothing", no_needless_loss::NAME),
+    mutant(
+        "events_forget_a_member_that_is_down",
+        "scenarios::late_pods::subscribers_of_a_node_that_has_rejoined_get_their_messages",
+    ),
+    mutant(
+        "bootstrap_forgets_absent_holders",
+        "scenarios::late_pods::a_stopped_cache_waits_for_the_volume_of_its_last_node",
+    ),
+    mutant("loading_counts_as_absence", "scenarios::late_pods::a_stopped_cache_waits_for_the_volume_of_its_last_node"),
+    mutant(
+        "partition_is_restored_to_a_node_that_never_joined",
+        "scenarios::late_pods::a_last_holder_that_is_terminated_as_it_rejoins_keeps_its_partitions",
+    ),
+    mutant("only_one_snapshot_is_restored", "scenarios::late_pods::a_crash_just_after_a_clean_start_loses_nothing"),
+    mutant(
+        "handover_ends_despite_progress",
+        "scenarios::late_pods::nodes_stay_as_long_as_their_handover_makes_progress",
+    ),
+    mutant("all_of_four_members_vote", "scenarios::late_pods::four_nodes_survive_the_zone_with_two_of_them"),
+    mutant("transfers_have_no_floor", "peers::pacing::tests::under_full_load_all_streams_share_the_floor"),
+    mutant(
+        "transfers_ignore_delays",
+        "peers::pacing::tests::slow_chunks_bring_a_node_down_to_its_floor_and_it_recovers",
+    ),
+    mutant("full_member_takes_chunks", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("loss_is_not_reported", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     // W10: changes of elements
     mutant(
         "elements_are_added_to_another_version",
@@ -423,6 +455,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "control::heartbeats::tests::an_answer_to_another_process_has_no_time_here",
     ),
     mutant("late_topology_ends_a_handover", "replica::tests::what_was_handed_over_stays_at_rest"),
+    mutant(
+        "copy_is_in_sync_before_a_repeated_first_chunk",
+        "replica::tests::a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it",
+    ),
     mutant(
         "copy_is_in_sync_before_everything_is_confirmed",
         "replica::tests::a_copy_is_reported_in_sync_only_when_it_has_every_entry",

@@ -125,12 +125,12 @@ fn sigterm_while_a_stopped_cluster_starts_loses_no_key() {
 
 #[test]
 fn sigterm_while_pods_form_a_new_cluster_reports_no_lost_partitions() {
-    for seed in 0..120 {
+    for seed in 0..240 {
         let rng = StdRng::seed_from_u64(seed);
         let mut cluster = Cluster::new(FaultModel::PlannedOnly, spec_for(seed), rng, Trace::recorded());
         cluster.add_volumes(Restore::Strict);
         cluster.faults.no_automatic_restarts = true;
-        cluster.start_with(Interruptions::new(seed, POD_SETTLE));
+        cluster.start_with(Interruptions::new(seed, if seed / 12 % 2 == 0 { 0 } else { POD_SETTLE }));
         assert_eq!(cluster.world.statistics.emptied_partitions, 0, "{}", cluster.trace());
     }
 }

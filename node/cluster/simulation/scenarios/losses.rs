@@ -190,10 +190,13 @@ fn a_minority_starts_no_cluster() {
     assert!(cluster.nodes.topology().is_none(), "{}", cluster.trace());
 }
 
-/// Two of four nodes can't know whether the others are still running.
+/// Two of four voters can't know whether the others are still running.
 #[test]
 fn half_of_a_cluster_does_not_go_on() {
-    let mut cluster = Cluster::healthy(ClusterSpec { members: 4, ..ClusterSpec::THREE_NODES }, 951);
+    let mut cluster = Cluster::healthy(
+        ClusterSpec { members: 4, member_quorum: MemberQuorum::Fixed(3), ..ClusterSpec::THREE_NODES },
+        951,
+    );
     for host in [0, 1] {
         cluster.cut_off(host, &[2, 3]);
     }
@@ -210,6 +213,19 @@ fn half_of_a_cluster_does_not_go_on() {
     }
     cluster.wait_until_healthy();
     cluster.assert_kept();
+}
+
+/// Rule U6, four members.
+#[test]
+fn two_restarted_nodes_of_four_start_no_cluster_beside_two_voters() {
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 4, ..ClusterSpec::THREE_NODES }, 953);
+    for host in [0, 3] {
+        cluster.cut_off(host, &[1, 2]);
+        cluster.crash(host);
+    }
+    cluster.run_for(2 * SILENCE_LIMIT);
+    assert!(cluster.answers(), "{}", cluster.trace());
+    assert!([0, 3].iter().all(|host| cluster.nodes.node(*host).is_some_and(|node| node.epoch() == 0)));
 }
 
 /// One of three nodes is lost, and loses its vote. Two voters are left, but the cluster still has three members.

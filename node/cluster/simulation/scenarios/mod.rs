@@ -7,6 +7,7 @@ mod eviction;
 mod failures;
 mod interrupted_starts;
 mod isolation;
+mod late_pods;
 mod load;
 mod losses;
 mod pauses;

@@ -42,9 +42,7 @@ fn pause_nodes(seed: u64, longest: u64, trace: Trace) -> Option<String> {
     }
     cluster.run_for(suspicion_time() * 3);
     cluster.run_until(3000, Cluster::is_healthy);
-    // A node restarts when it was declared down.
-    let restarts = cluster.world.statistics.starts - members as u64;
-    let is_fine = cluster.world.violation.is_none() && cluster.is_healthy() && restarts == 0;
+    let is_fine = cluster.world.violation.is_none() && cluster.is_healthy() && cluster.world.statistics.rejoins == 0;
     (!is_fine).then(|| format!("{:?}\n{}", cluster.world.violation, cluster.trace()))
 }
 

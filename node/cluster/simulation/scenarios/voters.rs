@@ -132,6 +132,9 @@ fn former_voters_give_no_lease() {
         split(&mut cluster, &[1, 2], &[0, 3, 4]);
         cluster.run_for(4000);
         heal(&mut cluster, &[1, 2, 5], &[0, 3, 4]);
+        // The drains may still be requested.
+        cluster.run_for(10_000);
+        cluster.reconcile();
         cluster.wait_until_healthy();
         cluster.check();
     }

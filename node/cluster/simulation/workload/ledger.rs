@@ -97,7 +97,7 @@ impl Entry {
         let after = |w: &&Write| w.outcome != Outcome::Refused && w.invoked <= by && w.latest() >= write.invoked;
         rules.evicts
             || expired(write)
-            || self.emptied.iter().any(|at| *at <= by)
+            || self.emptied.iter().any(|at| (write.invoked..=by).contains(at))
             || self.writes.iter().filter(after).any(|w| w.value.is_none() || expired(w))
     }
 

@@ -14,6 +14,8 @@ pub(crate) struct Disk {
     pub(crate) snapshot: Option<Vec<u8>>,
     /// Nothing can be written. Files can be removed.
     pub(crate) is_full: bool,
+    /// A node that starts keeps loading until its scenario lets it finish.
+    pub(crate) is_slow: bool,
 }
 
 #[derive(Default)]

@@ -12,6 +12,7 @@ pub(crate) struct Statistics {
     pub(crate) replays: u64,
     pub(crate) expired_leases: u64,
     pub(crate) cancelled_drains: u64,
+    pub(crate) rejoins: u64,
     pub(crate) moved_votes: u64,
     pub(crate) starts: u64,
     pub(crate) topologies: u64,
@@ -42,6 +43,7 @@ impl Statistics {
         self.replays += other.replays;
         self.expired_leases += other.expired_leases;
         self.cancelled_drains += other.cancelled_drains;
+        self.rejoins += other.rejoins;
         self.moved_votes += other.moved_votes;
         self.starts += other.starts;
         self.topologies += other.topologies;
@@ -67,7 +69,7 @@ impl Statistics {
     }
 
     /// Returns the events that a run of many histories must cover at least once, with their counts.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 14] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 15] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -77,6 +79,7 @@ impl Statistics {
             ("replays", self.replays),
             ("expired leases", self.expired_leases),
             ("cancelled drains", self.cancelled_drains),
+            ("members that rejoined with their entries", self.rejoins),
             ("votes that moved to another member", self.moved_votes),
             ("reads answered by the near cache", self.near_cache_reads),
             ("replies that another node held", self.fetched_replies),

@@ -5,9 +5,10 @@ use mizuya_wire::settings::Sizing;
 
 use crate::{
     Node,
+    config::RepairPolicy,
     control::{change_requests::is_committed_in, departure::LeaveProgress},
     effects::Effects,
-    membership::member::{Generation, Intent, MemberName, MemberState},
+    membership::member::{Generation, Intent, MemberName},
     message::TopologyChange,
 };
 
@@ -39,6 +40,11 @@ impl AdminApi<'_> {
         self.node.sizing.lock().configure(settings);
     }
 
+    /// Replaces [`Config::repair`](crate::config::Config::repair), also for members that are missing already.
+    pub fn set_repair_policy(self, policy: RepairPolicy) {
+        self.node.control.lock().missing.policy = policy;
+    }
+
     /// Starts the handover or the drain that `intent` requires. A running drain continues.
     pub fn begin_leave(self, intent: Intent, clock: Clock) {
         self.node.control.lock().begin_leave(intent, &self.node.shared, clock.now);
@@ -60,10 +66,9 @@ impl AdminApi<'_> {
     pub fn unreplicated_keys(self) -> u64 {
         let routing = self.node.shared.view.routing();
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return 0 };
-        let stays =
-            |id| topology.member(id).is_some_and(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned));
+
         let unreplicated = self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
-            assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && stays(copy))
+            assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && topology.stays(copy))
         });
         unreplicated.map(|(replica, _)| replica.lock().store.len() as u64).sum()
     }

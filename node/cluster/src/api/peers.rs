@@ -13,7 +13,6 @@ use crate::{
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName},
     message::{Forward, Lane, Message},
-    peers::pacing::Pace,
     receiving,
     requests::MIN_PREFETCH_BATCH,
     sending,
@@ -71,7 +70,7 @@ impl PeersApi<'_> {
     }
 
     /// Whether existing entries for a peer wait for the rate limit. If so, call [`Self::take_messages`] every
-    /// [`POLL_INTERVAL`](crate::POLL_INTERVAL) until it returns nothing: unused rate-limit tokens do not accumulate.
+    /// [`POLL_INTERVAL`](crate::POLL_INTERVAL) until it returns nothing.
     pub fn is_building_copies_for(self, peer: &MemberName) -> bool {
         self.node.shared.outboxes.outbox(peer).is_building_copies()
     }
@@ -82,12 +81,6 @@ impl PeersApi<'_> {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
         let builds = |copy: &Copy| copy.member == me && copy.sync_state == SyncState::Building;
         topology.partitions.iter().any(|assignment| assignment.copies.iter().any(builds))
-    }
-
-    /// Reports that the task that sends to a peer had to wait for a core. Clients wait too, so partition moves slow
-    /// down.
-    pub fn report_late_send(self, peer: &MemberName) {
-        self.node.shared.outboxes.outbox(peer).pace(Pace::on_congestion);
     }
 
     /// Returns the names and peer ports of the members, the configured peers and the nodes that have sent a hello.
@@ -154,7 +147,10 @@ impl PeersApi<'_> {
         match message {
             Message::Appends(appends) => receiving::receive_appends(from, &appends, &mut cx),
             Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
-                if partitions.change(chunk.partition, |replica| replica.apply_chunk(&chunk)) {
+                let is_full = partitions.far_over_budget() && !mutant!("full_member_takes_chunks");
+                if partitions.change(chunk.partition, |replica| {
+                    is_full && replica.decline_chunk() || replica.apply_chunk(&chunk)
+                }) {
                     cx.schedule_send(from, chunk.partition);
                 }
             }

@@ -13,9 +13,16 @@ pub struct VolumeApi<'a> {
 }
 
 impl<'a> VolumeApi<'a> {
-    /// Begins to restore the state from the volume. Call this before anything else.
-    pub fn recover(self) -> Recovery<'a> {
-        Recovery::new(&self.node.control, &self.node.shared)
+    /// Begins to restore the state from the volume. Call this before anything else. The node may run meanwhile: it
+    /// tells its peers to wait, and joins after [`Recovery::finish`].
+    pub fn recover(self, clock: Clock) -> Recovery<'a> {
+        self.node.control.lock().volume.is_loading = true;
+        Recovery::new(&self.node.control, &self.node.shared, clock.now)
+    }
+
+    /// Whether a recovery has begun and not finished.
+    pub fn is_loading(self) -> bool {
+        self.node.control.lock().volume.is_loading
     }
 
     /// Reports that a topology is on disk. Returns false if the volume has been declared failed meanwhile. Then the

@@ -35,9 +35,9 @@ impl LoadPlan {
         *self.remaining(candidate.priority) += candidate.bytes;
     }
 
-    /// Whether the whole snapshot fits. Valid between the two passes.
-    pub(crate) fn fits(&self) -> bool {
-        self.protected + self.ordinary <= self.tolerated()
+    /// Whether the whole snapshot fits, with `uncounted` more bytes. Valid between the two passes.
+    pub(crate) fn fits(&self, uncounted: u64) -> bool {
+        self.protected + self.ordinary + uncounted <= self.tolerated()
     }
 
     /// Decides in the second pass whether to load an entry, given that `loaded` bytes are in memory. Call it once per

@@ -26,8 +26,7 @@ use crate::{
     forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName},
     message::{Hello, MemberReport, Message, Refusal},
-    topology::Epoch,
-    topology::saved_state::SavedState,
+    topology::{Epoch, memory_map::Size, saved_state::SavedState},
 };
 
 /// Why a message from a peer cannot be used. Only this message is dropped.
@@ -47,13 +46,17 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Hello(hello) => Kind::Hello(Box::new(hello_out(*hello))),
         Message::Welcome(hello) => Kind::Welcome(Box::new(hello_out(*hello))),
         Message::Refused(Refusal { code, message }) => Kind::Refused(wire::Refusal { code, message }),
-        Message::Heartbeat { sent, accepted, committed, report, silent } => {
+        Message::Heartbeat { sent, accepted, committed, report, silent, sizes } => {
             Kind::Heartbeat(Box::new(wire::Heartbeat {
                 sent,
                 accepted: Some(epoch_out(accepted)),
                 committed: Some(epoch_out(committed)),
                 report: Some(report_out(&report)),
                 silent: silent.into_iter().map(|member| member.0).collect(),
+                sizes: sizes
+                    .iter()
+                    .flat_map(|(partition, size)| [partition.0.into(), size.bytes, size.protected_bytes, size.keys])
+                    .collect(),
             }))
         }
         Message::HeartbeatAck { sent, confirms } => Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms }),
@@ -113,6 +116,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             committed: epoch_in(need(beat.committed, "committed")?),
             report: Box::new(report_in(beat.report.unwrap_or_default())),
             silent: beat.silent.into_iter().map(MemberId).collect(),
+            sizes: beat.sizes.as_chunks().0.iter().map(size_in).collect::<Result<_, _>>()?,
         },
         Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms }) => {
             Message::HeartbeatAck { sent, confirms: confirms || mutant!("codec_confirms_every_heartbeat") }
@@ -181,6 +185,11 @@ fn partition_in(value: u32) -> Result<Partition, Malformed> {
     small(value, "partition").map(Partition)
 }
 
+fn size_in(&[partition, bytes, protected_bytes, keys]: &[u64; 4]) -> Result<(Partition, Size), Malformed> {
+    let partition = u16::try_from(partition).map_err(|_| Malformed::Range("partition", partition))?;
+    Ok((Partition(partition), Size { bytes, protected_bytes, keys }))
+}
+
 fn epoch_out(epoch: Epoch) -> wire::Epoch {
     wire::Epoch { counter: epoch.counter, proposer: epoch.proposer }
 }
@@ -229,6 +238,9 @@ fn hello_out(hello: Hello) -> wire::Hello {
         saved: (hello.saved != SavedState::default()).then(|| topology::saved_out(&hello.saved)),
         cluster_age: hello.cluster_age,
         served_lately: hello.served_lately,
+        machine: hello.machine,
+        rejoins: hello.rejoins,
+        loading: hello.loading,
     }
 }
 
@@ -254,6 +266,9 @@ fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
         saved: hello.saved.map(topology::saved_in).transpose()?.unwrap_or_default(),
         cluster_age: hello.cluster_age,
         served_lately: hello.served_lately,
+        machine: hello.machine,
+        rejoins: hello.rejoins,
+        loading: hello.loading,
     })
 }
 

@@ -16,7 +16,7 @@ use super::*;
 use crate::{
     event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
     forward_batch::ForwardBatch,
-    membership::member::{Intent, Member, MemberId, MemberState, ProtocolRange},
+    membership::member::{Intent, Member, MemberId, MemberState, Past, ProtocolRange},
     message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
@@ -130,6 +130,9 @@ fn hello() -> impl Strategy<Value = Hello> {
                 factor,
                 partitions,
                 zone: text,
+                machine: String::new(),
+                rejoins: 0,
+                loading: false,
                 topology,
                 joining,
                 protocols: ProtocolRange { oldest, newest },
@@ -145,6 +148,8 @@ fn saved() -> impl Strategy<Value = SavedState> {
     let kept = vec((version(), option::of(any::<u32>())), 0..3).prop_map(|kept| {
         let kept = kept.into_iter().enumerate();
         kept.map(|(number, (last, final_of))| SavedPartition {
+            digest: final_of.map(u64::from),
+            keys: last.sequence,
             partition: Partition(number as u16),
             last,
             final_of: final_of.map(MemberId),
@@ -168,21 +173,20 @@ fn topology() -> impl Strategy<Value = Topology> {
             client_port,
             peer_port,
             zone: "z".into(),
+            machine: format!("machine-{id}"),
+            past: Past { ids: vec![MemberId(oldest)], rejoins: newest, has_left: may_vote },
             protocols: ProtocolRange { oldest, newest },
         },
     );
     let mark = prop_oneof![Just(SyncState::InSync), Just(SyncState::Eligible), Just(SyncState::Building)];
-    let copy = (any::<(u32, u64)>(), mark).prop_map(|((member, since), mark)| Copy {
-        member: MemberId(member),
-        sync_state: mark,
-        since,
-    });
+    let copy = (any::<(u32, u64)>(), mark).prop_map(|((member, since), mark)| Copy::new(MemberId(member), mark, since));
     let assignment = (any::<(u64, u64)>(), vec(copy, 0..4), option::of(any::<u32>()));
     let assignment = assignment.prop_map(|((epoch, empty_since), copies, from)| Assignment {
         epoch: PartitionEpoch(epoch),
         empty_since,
         copies,
         former_primary: from.map(MemberId),
+        ..Assignment::default()
     });
     let numbers = any::<(u128, u64, u32, u32, bool)>();
     (epoch(), live(), numbers, vec(member, 0..4), vec(assignment, 1..6)).prop_map(
@@ -198,6 +202,7 @@ fn topology() -> impl Strategy<Value = Topology> {
                 members,
                 partitions,
                 closed,
+                queued_builds: 0,
             }
         },
     )
@@ -236,7 +241,8 @@ fn control() -> impl Strategy<Value = Message> {
                     miniatures: Counts { misses: [keys; 6], ..Counts::default() },
                     ..MemberReport::default()
                 });
-                Message::Heartbeat { sent, accepted, committed, report, silent }
+                let sizes = [(Partition(3), Size { bytes: sent, protected_bytes: 2, keys: 1 })].into();
+                Message::Heartbeat { sent, accepted, committed, report, silent, sizes }
             }
         ),
         any::<(u64, bool)>().prop_map(|(sent, confirms)| Message::HeartbeatAck { sent, confirms }),
@@ -433,12 +439,12 @@ fn a_kind_from_a_newer_version_is_ignored_and_a_malformed_message_is_an_error() 
 
 #[test]
 fn a_topology_of_an_older_version_shows_by_its_primaries_when_partitions_began() {
-    let copies = vec![Copy { member: MemberId(1), sync_state: SyncState::InSync, since: 7 }];
+    let copies = vec![Copy::new(MemberId(1), SyncState::InSync, 7)];
     let assignment = |epoch, began| Assignment {
         epoch: PartitionEpoch(epoch),
         empty_since: began,
         copies: copies.clone(),
-        former_primary: None,
+        ..Assignment::default()
     };
     let topology = Topology {
         cluster: ClusterId(1),
@@ -450,6 +456,7 @@ fn a_topology_of_an_older_version_shows_by_its_primaries_when_partitions_began()
         members: Vec::new(),
         partitions: vec![assignment(7, 7), assignment(9, 7)],
         closed: false,
+        queued_builds: 0,
     };
     let Some(Kind::Propose(mut sent)) = to_wire(Message::Propose(Arc::new(topology.clone())), NOW).kind else {
         panic!("a topology")

@@ -7,10 +7,10 @@ use mizuya_wire::{peer as wire, quorum::MemberQuorum};
 
 use super::{Malformed, epoch_in, epoch_out, need, partition_in, small, version_in, version_out};
 use crate::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     message::TopologyChange,
     topology::{
-        Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
+        Assignment, ClusterId, Copy, LiveSettings, Purpose, SyncState, Topology,
         copy_report::{CopyId, Demotion},
         difference::Difference,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
@@ -36,6 +36,7 @@ pub fn topology_out(topology: &Topology) -> wire::Topology {
         members: topology.members.iter().map(member_out).collect(),
         partitions: topology.partitions.iter().map(assignment_out).collect(),
         closed: topology.closed,
+        queued_builds: topology.queued_builds,
     }
 }
 
@@ -74,6 +75,7 @@ fn parts_in(topology: wire::Topology) -> Result<Topology, Malformed> {
         members: topology.members.into_iter().map(member_in).collect::<Result<_, _>>()?,
         partitions: topology.partitions.into_iter().map(assignment_in).collect(),
         closed: topology.closed,
+        queued_builds: topology.queued_builds,
     })
 }
 
@@ -82,6 +84,8 @@ pub(super) fn saved_out(saved: &SavedState) -> wire::SavedState {
         partition: u32::from(kept.partition.0),
         last: Some(version_out(kept.last)),
         final_of: kept.final_of.map(|id| id.0),
+        digest: kept.digest,
+        keys: kept.keys,
     };
     wire::SavedState {
         topology: saved.topology.as_deref().map(topology_out),
@@ -96,6 +100,8 @@ pub(super) fn saved_in(saved: wire::SavedState) -> Result<SavedState, Malformed>
             partition: partition_in(kept.partition)?,
             last: version_in(need(kept.last, "last")?),
             final_of: kept.final_of.map(MemberId),
+            digest: kept.digest,
+            keys: kept.keys,
         })
     };
     let mut partitions = saved.snapshot.into_iter().map(partition).collect::<Result<Vec<_>, Malformed>>()?;
@@ -117,6 +123,10 @@ fn member_out(member: &Member) -> wire::Member {
         zone: member.zone.clone(),
         protocols: Some(protocols_out(member.protocols)),
         without_vote: !member.has_vote,
+        machine: member.machine.clone(),
+        past_ids: member.past.ids.iter().map(|id| id.0).collect(),
+        rejoins: member.past.rejoins,
+        has_left: member.past.has_left,
     }
 }
 
@@ -132,6 +142,12 @@ fn member_in(member: wire::Member) -> Result<Member, Malformed> {
         peer_port: small(member.peer_port, "peer_port")?,
         zone: member.zone,
         protocols: protocols_in(member.protocols)?,
+        machine: member.machine,
+        past: Past {
+            ids: member.past_ids.into_iter().map(MemberId).collect(),
+            rejoins: member.rejoins,
+            has_left: member.has_left,
+        },
     })
 }
 
@@ -175,12 +191,16 @@ fn assignment_out(assignment: &Assignment) -> wire::Assignment {
         in_sync: copy.in_sync(),
         since: copy.since,
         eligible: copy.sync_state == SyncState::Eligible,
+        stands_in: copy.purpose != Purpose::Home,
+        may_evict: copy.purpose == Purpose::Repair,
     };
     wire::Assignment {
         epoch: assignment.epoch.0,
         empty_since: Some(assignment.empty_since),
         copies: assignment.copies.iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(|member| member.0),
+        reserved_for: assignment.reserved.iter().map(|member| member.0).collect(),
+        lacks_memory: assignment.lacks_memory,
     }
 }
 
@@ -194,12 +214,22 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
     // was added in it.
     let started_with_epoch = || assignment.copies.first().is_some_and(|primary| primary.since == assignment.epoch);
     let empty_since = assignment.empty_since.unwrap_or_else(|| if started_with_epoch() { assignment.epoch } else { 0 });
-    let copy = |copy: wire::Copy| Copy { member: MemberId(copy.member), sync_state: mark(&copy), since: copy.since };
+    let purpose = |copy: &wire::Copy| match (copy.stands_in, copy.may_evict) {
+        (false, _) => Purpose::Home,
+        (true, false) => Purpose::Spare,
+        (true, true) => Purpose::Repair,
+    };
+    let copy = |copy: wire::Copy| Copy {
+        purpose: purpose(&copy),
+        ..Copy::new(MemberId(copy.member), mark(&copy), copy.since)
+    };
     Assignment {
         epoch: PartitionEpoch(assignment.epoch),
         empty_since,
         copies: assignment.copies.into_iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(MemberId),
+        reserved: assignment.reserved_for.into_iter().map(MemberId).collect(),
+        lacks_memory: assignment.lacks_memory,
     }
 }
 
@@ -232,6 +262,8 @@ pub(super) fn change_out(change: TopologyChange) -> wire::TopologyChange {
         TopologyChange::Forget(member) => Kind::Forget(member.as_str().to_owned()),
         TopologyChange::Settings(live) => Kind::Settings(live_out(live)),
         TopologyChange::CopyInSync(claim) => Kind::CopyInSync(claim_out(claim)),
+        TopologyChange::Close => Kind::Close(true),
+        TopologyChange::CopyLost(claim, Demotion::Shed) => Kind::CopyShed(claim_out(claim)),
         TopologyChange::CopyLost(claim, lost) => {
             Kind::CopyLost(wire::Claim { keeps: lost == Demotion::Silent, ..claim_out(claim) })
         }
@@ -248,6 +280,8 @@ pub(super) fn change_in(change: wire::TopologyChange) -> Result<Option<TopologyC
         Kind::Forget(member) => TopologyChange::Forget(MemberName::from(member.as_str())),
         Kind::Settings(live) => TopologyChange::Settings(live_in(live)),
         Kind::CopyInSync(claim) => TopologyChange::CopyInSync(claim_in(claim)?),
+        Kind::Close(_) => TopologyChange::Close,
+        Kind::CopyShed(claim) => TopologyChange::CopyLost(claim_in(claim)?, Demotion::Shed),
         Kind::CopyLost(claim) => {
             let lost = if claim.keeps { Demotion::Silent } else { Demotion::Diverged };
             TopologyChange::CopyLost(claim_in(claim)?, lost)

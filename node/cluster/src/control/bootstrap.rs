@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, version::Version};
 use mizuya_wire::{Reason, settings::Environments};
 
 use crate::{
@@ -43,6 +43,7 @@ pub(crate) fn joiner(hello: &Hello) -> Joiner {
         client_port: hello.client_port,
         peer_port: hello.peer_port,
         zone: hello.zone.clone(),
+        machine: hello.machine.clone(),
         protocols: hello.protocols,
     }
 }
@@ -113,7 +114,7 @@ pub(crate) struct Bootstrap<'a> {
 }
 
 impl Bootstrap<'_> {
-    /// Returns a node's recent hello. A node that is leaving before it has joined counts as missing.
+    /// Returns a node's recent hello. A node that is loading, or leaving before it has joined, counts as missing.
     fn fresh(&self, name: &MemberName) -> Option<&Hello> {
         let hello = &self.hellos.get(name).filter(|received| received.is_fresh(self.now))?.hello;
         let is_leaving = !hello.joining && hello.topology.is_none();
@@ -152,15 +153,21 @@ impl Bootstrap<'_> {
     }
 
     /// Returns the highest topology on any founder's volume. The new cluster continues from it.
-    pub(crate) fn remembered(founders: &[&Hello]) -> Option<Arc<Topology>> {
+    pub(crate) fn remembered(&self, founders: &[&Hello]) -> Option<Arc<Topology>> {
         let topologies = founders.iter().filter_map(|hello| hello.saved.topology.as_ref());
-        topologies.max_by_key(|topology| topology.epoch).cloned()
+        let highest = topologies.max_by_key(|topology| topology.epoch)?;
+        // The founders of a first topology that was never committed have nothing to lose.
+        let mut saved = founders.iter().flat_map(|hello| &hello.saved.snapshot.partitions).peekable();
+        let is_unused = saved.peek().is_some() && saved.all(|kept| kept.last == Version::default());
+        let never_ran = highest.is_first() && self.missing().is_empty() && is_unused;
+        (!never_ran).then(|| highest.clone())
     }
 
     /// Builds the entry of a configured peer that has not appeared yet. It counts toward the cluster's size (rules V1
     /// and V3, how a cluster comes back).
     fn absent(&self, id: MemberId, name: &MemberName) -> Member {
-        let unknown = Joiner { generation: Generation(0), zone: String::new(), ..joiner(self.own) };
+        let unknown =
+            Joiner { generation: Generation(0), zone: String::new(), machine: String::new(), ..joiner(self.own) };
         unknown.member(id, name, MemberState::Down)
     }
 
@@ -194,10 +201,18 @@ impl Bootstrap<'_> {
             members,
             partitions: vec![Assignment::default(); usize::from(self.own.partitions)],
             closed: false,
+            queued_builds: 0,
         };
         let Some(former) = former else { return first_topology(topology, self.max_voters) };
         topology.cluster = former.cluster.restarted(self.own.generation.0);
         topology.hash_seed = former.hash_seed;
+        for member in topology
+            .members
+            .iter_mut()
+            .filter(|member| member.state.is_live() || !mutant!("bootstrap_forgets_absent_holders"))
+        {
+            member.past = former.named(&member.name).map(Member::legacy).unwrap_or_default();
+        }
         if former.live.generation > topology.live.generation {
             topology.live = former.live;
         }

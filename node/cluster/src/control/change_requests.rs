@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use mizuya_store::clock::Millis;
 
 use crate::{
-    membership::member::{MemberId, MemberName, MemberState},
+    membership::member::{Intent, MemberId, MemberName, MemberState},
     message::TopologyChange,
     replica::CopyReports,
     topology::{
@@ -44,7 +44,8 @@ impl OwnRequests {
         let same_subject = |known: &TopologyChange| match (known, &change) {
             (TopologyChange::SetState(a, _), TopologyChange::SetState(b, _))
             | (TopologyChange::Forget(a), TopologyChange::Forget(b)) => a == b,
-            (TopologyChange::Settings(_), TopologyChange::Settings(_)) => true,
+            (TopologyChange::Settings(_), TopologyChange::Settings(_))
+            | (TopologyChange::Close, TopologyChange::Close) => true,
             _ => false,
         };
         self.changes.retain(|(known, _)| !same_subject(known));
@@ -88,6 +89,7 @@ pub(crate) fn is_committed_in(topology: &Topology, change: &TopologyChange) -> b
                 || !member.state.is_live()
         }),
         TopologyChange::Forget(name) => topology.named(name).is_none(),
+        TopologyChange::Close => topology.all_restart(),
         TopologyChange::Settings(live) => topology.live.generation >= live.generation,
         TopologyChange::CopyInSync(_) | TopologyChange::CopyLost(..) => true,
     }
@@ -112,6 +114,11 @@ impl ReceivedRequests {
                 if let Some(member) = committed.named(&name).filter(|member| member.state.is_live()) {
                     self.states.insert(member.id, (state, until));
                 }
+            }
+            TopologyChange::Close => {
+                let leaving = (MemberState::Leaving(Intent::Restart), until);
+                let staying = committed.live().filter(|member| member.state != leaving.0);
+                self.states.extend(staying.map(|member| (member.id, leaving)));
             }
             TopologyChange::Forget(name) if self.forget.len() < MAX_KEPT => {
                 self.forget.insert(name, until);

@@ -24,8 +24,10 @@ use super::{
     bootstrap::Bootstrap,
     change_requests::ReceivedRequests,
     handshake::Handshakes,
+    inventory::Inventory,
     liveness::Liveness,
     loopback::Loopback,
+    missing::MissingMembers,
     reachability::Reachability,
     volume::Volume,
 };
@@ -33,13 +35,15 @@ use crate::{
     call::CallContext,
     config::Config,
     effects::Level,
-    membership::member::{MemberId, MemberName, MemberState},
+    membership::member::{Member, MemberId, MemberName, MemberState},
     message::{Hello, Message},
     topology::{
-        Assignment, ClusterId, Epoch, Topology,
+        ClusterId, Epoch, Topology,
         difference::Difference,
-        next_topology::{BaseState, CoordinatorInput, Restoring, next_topology},
+        memory_map::MemoryMap,
+        next_topology::{BaseState, CoordinatorInput, next_topology},
         proposer::{HandedOver, Proposer},
+        saved_state::SnapshotIndex,
         voter::Voter,
     },
 };
@@ -51,6 +55,8 @@ pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum interval between topologies that only continue a rebalancing, in milliseconds. Each costs every member work
 /// and delays commands.
 pub(super) const MOVE_INTERVAL: u64 = 250;
+/// Interval at which copies that lack memory are planned again, in milliseconds.
+const MEMORY_INTERVAL: u64 = 1000;
 /// Number of counters to skip after a quorum has lost its state: more than it can have used unnoticed.
 const FORGOTTEN_COUNTERS: u64 = 1000;
 
@@ -67,6 +73,8 @@ pub(super) struct LocalState<'a> {
     pub(super) volume: &'a Volume,
     pub(super) handshakes: &'a Handshakes,
     pub(super) absences: &'a Absences,
+    pub(super) missing: &'a MissingMembers,
+    pub(super) inventory: &'a Inventory,
     pub(super) reachability: &'a mut Reachability,
     pub(super) received_requests: &'a mut ReceivedRequests,
     pub(super) loopback: &'a mut Loopback,
@@ -83,20 +91,26 @@ impl LocalState<'_> {
     }
 
     /// Collects the snapshot indexes of the live members, but only while some partition has no live copy.
-    fn restoring(&self, topology: &Topology, config: &Config) -> Option<Restoring> {
-        let restore = config.restore?;
-        let is_held = |assignment: &Assignment| assignment.copies.iter().any(|copy| topology.is_live(copy.member));
-        let mut returned = BTreeMap::new();
-        if !topology.partitions.iter().all(is_held) {
-            for member in topology.live() {
-                let own = member.name == config.identity.name;
-                let received = self.handshakes.of(member).map(|received| &received.hello.saved.snapshot);
-                if let Some(snapshot) = if own { Some(&self.volume.saved.snapshot) } else { received } {
-                    returned.insert(member.id, snapshot.clone());
-                }
-            }
+    fn returned(&self, topology: &Topology, config: &Config) -> BTreeMap<MemberId, Arc<SnapshotIndex>> {
+        if topology.partitions.iter().all(|assignment| topology.is_held(assignment)) {
+            return BTreeMap::new();
         }
-        Some(Restoring { lossy: restore == Restore::Lossy, returned })
+        let kept = |member: &Member| {
+            if member.name == config.identity.name {
+                return Some(&self.volume.saved.snapshot);
+            }
+            // A node may exit between its hello and its first topology. Its partitions must wait for its next start.
+            let has_joined = self.reachability.heartbeats.committed(member) != Epoch::default()
+                || mutant!("partition_is_restored_to_a_node_that_never_joined");
+            self.handshakes.kept_by(member).filter(|index| has_joined || index.partitions.is_empty())
+        };
+        topology.live().filter_map(|member| Some((member.id, kept(member)?.clone()))).collect()
+    }
+
+    fn rejoining(&self, topology: &Topology, now: Millis) -> BTreeSet<MemberId> {
+        let asks =
+            |member: &&Member| self.handshakes.asks_to_rejoin(member, now) && self.reachability.reaches(member, now);
+        topology.in_state(MemberState::Down).filter(asks).map(|member| member.id).collect()
     }
 }
 
@@ -118,8 +132,8 @@ pub(crate) struct Coordinator {
     nothing_to_do: Option<(Epoch, CoordinatorInput)>,
     /// The input of the last proposal, without sync progress, and its time.
     last_proposal: Option<(CoordinatorInput, Millis)>,
-    /// When this coordinator first saw each member in the state `Away`.
-    away_since: BTreeMap<MemberId, Millis>,
+    /// The sizes that plans are based on, and when they were collected.
+    memory: (Arc<MemoryMap>, Millis),
 }
 
 impl Coordinator {
@@ -131,7 +145,7 @@ impl Coordinator {
             left_out_by: None,
             nothing_to_do: None,
             last_proposal: None,
-            away_since: BTreeMap::new(),
+            memory: (Arc::default(), now),
         }
     }
 
@@ -150,11 +164,9 @@ impl Coordinator {
             && base.partitions.iter().all(is_writable)
     }
 
-    /// Returns the members that left for a restart and didn't return within `limit`.
-    fn overdue(&mut self, topology: &Topology, limit: Duration, now: Millis) -> BTreeSet<MemberId> {
-        let away: BTreeSet<MemberId> = topology.in_state(MemberState::Away).map(|member| member.id).collect();
-        self.away_since.retain(|id, _| away.contains(id));
-        away.into_iter().filter(|id| now >= *self.away_since.entry(*id).or_insert(now) + limit).collect()
+    fn collect_sizes(&mut self, topology: &Topology, local: &LocalState<'_>, cx: &CallContext<'_>) {
+        self.memory =
+            (Arc::new(local.inventory.memory_map(topology, &local.reachability.heartbeats, cx.shared)), cx.now());
     }
 
     /// Whether a proposal is in either of its two rounds.
@@ -187,13 +199,17 @@ impl Coordinator {
             quorum_lost: false,
             joiners,
             caught_up: local.reachability.caught_up(topology),
-            overdue: self.overdue(topology, config.rejoin_timeout, now),
+            rejoining: local.rejoining(topology, now),
+            overdue: local.missing.overdue(topology),
             states: requests.states.iter().map(|(id, (state, _))| (*id, *state)).collect(),
             forget: requests.forget.keys().filter(|name| has_successor || *name != own_name).cloned().collect(),
             live: requests.live,
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
-            restoring: local.restoring(topology, config),
+            restore: config.restore,
+            returned: local.returned(topology, config),
+            memory: self.memory.0.clone(),
+            allows_eviction: local.missing.policy.allows_eviction,
             recently_started: local.handshakes.recently_started(topology, config.timing.longest_lease, now),
             max_voters: config.max_voters,
             votes_may_move: now >= local.reachability.voters_since + config.timing.longest_lease
@@ -230,7 +246,7 @@ impl Coordinator {
     fn consider_proposal(&mut self, local: &mut LocalState<'_>, cx: &mut CallContext<'_>) {
         let Some(base) = local.voter.committed().cloned() else { return };
         let Some(accepted) = local.voter.accepted().cloned() else { return };
-        if !local.liveness().is_coordinator(&base, cx) {
+        if !local.liveness().is_coordinator(&base, cx) || local.reachability.is_too_new_to_take_over(&base, cx.now()) {
             return;
         }
         let identity = &cx.shared.config.identity;
@@ -239,9 +255,16 @@ impl Coordinator {
         // A topology that others have accepted may be committed without this member's knowledge. Until that is
         // resolved, they don't confirm the lease of a member that it excludes.
         let heard = local.reachability.highest_accepted(&base, cx.now());
-        let seen = [self.highest_seen, local.voter.promised().counter, heard.counter];
-        let counter = seen.into_iter().fold(accepted.epoch.counter, u64::max) + 1;
+        // Sizes change with every write, so they cause a new plan only while copies wait for memory.
+        if cx.now().since(self.memory.1) >= MEMORY_INTERVAL && base.partitions.iter().any(|each| each.lacks_memory) {
+            self.collect_sizes(&base, local, cx);
+        }
         let input = self.collect_input(&base, local, cx);
+        // A member that was absent at the bootstrap may have known higher topologies than the founders.
+        let indexes = input.returned.values().filter(|index| index.cluster.is_same_cluster(base.cluster));
+        let saved = indexes.flat_map(|index| &index.partitions).map(|kept| kept.last.epoch.0);
+        let seen = [self.highest_seen, local.voter.promised().counter, heard.counter];
+        let counter = seen.into_iter().chain(saved).fold(accepted.epoch.counter, u64::max) + 1;
         let unfinished = accepted.epoch.max(heard) > base.epoch;
         if !unfinished {
             if self.can_wait(&base, &input, cx.now()) {
@@ -281,9 +304,12 @@ impl Coordinator {
             self.proposer = Proposer::Idle;
             return;
         }
-        let known =
-            accepted.iter().chain([highest]).find_map(|topology| topology.with_generation(from.name, from.generation));
-        let Some(id) = known.map(|member| member.id) else { return };
+        // A member that has rejoined has another ID in the higher topology.
+        let ids = accepted
+            .iter()
+            .chain([highest])
+            .filter_map(|topology| topology.with_generation(from.name, from.generation));
+        let Some(id) = ids.map(|member| member.id).max() else { return };
         let replaced = local.liveness().replaced(highest, cx);
         let Some((base, complete)) = self.proposer.promised(id, asked, accepted, &replaced) else { return };
         self.highest_seen = self.highest_seen.max(base.epoch.counter);
@@ -313,6 +339,7 @@ impl Coordinator {
             (_, true) => BaseState::HighestOfAll,
             (_, false) => BaseState::MayBeCommitted,
         };
+        self.collect_sizes(&base, local, cx);
         let input = CoordinatorInput { quorum_lost, ..self.collect_input(&base, local, cx) };
         self.propose_after(&base, known, input, asked, local, cx);
     }
@@ -420,7 +447,7 @@ impl Coordinator {
         from: Sender<'_>,
         epoch: Epoch,
         promised: Epoch,
-        handed_over: HandedOver,
+        handed_over: &HandedOver,
         local: &LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) -> Option<Committed> {
@@ -433,12 +460,15 @@ impl Coordinator {
             self.proposer = Proposer::Idle;
             return None;
         }
-        let known =
-            [topology].into_iter().chain(base).find_map(|known| known.with_generation(from.name, from.generation));
-        let id = known?.id;
+        // A member that rejoins votes under both of its IDs: it is the same process, and remembers its promises.
+        let listed =
+            [topology].into_iter().chain(base).filter_map(|known| known.with_generation(from.name, from.generation));
+        let ids: BTreeSet<MemberId> = listed.map(|member| member.id).collect();
         let former = base.iter().chain(local.voter.committed());
         let replaced = former.flat_map(|topology| local.liveness().replaced(topology, cx)).collect();
-        self.proposer.accepted(id, epoch, handed_over);
+        for id in ids {
+            self.proposer.accepted(id, epoch, handed_over.clone());
+        }
         let known = local.voter.committed().map(AsRef::as_ref);
         let (topology, handed_over) = self.proposer.committed(&replaced, known)?;
         let Proposer::Proposing { base, .. } = std::mem::take(&mut self.proposer) else { return None };
@@ -484,7 +514,7 @@ impl Coordinator {
         };
         let Some(founders) = bootstrap.founders() else { return };
         let cluster = ClusterId::new(cx.random, own.generation.0);
-        let former = Bootstrap::remembered(&founders);
+        let former = bootstrap.remembered(&founders);
         let topology =
             bootstrap.topology(&founders, former.as_deref(), cluster, cx.clock.wall / 1000, config.hash_seed);
         let names: Vec<&str> = topology.members.iter().map(|member| member.name.as_str()).collect();
@@ -497,7 +527,13 @@ impl Coordinator {
 
 /// Clears the inputs that change during an ordinary rebalancing, so that `can_wait` can compare the rest.
 fn without_progress(input: CoordinatorInput) -> CoordinatorInput {
-    CoordinatorInput { in_sync: BTreeSet::new(), votes_may_move: false, quorum_lost: false, ..input }
+    CoordinatorInput {
+        in_sync: BTreeSet::new(),
+        memory: Arc::default(),
+        votes_may_move: false,
+        quorum_lost: false,
+        ..input
+    }
 }
 
 /// Returns all members of the proposal and of its base. Members that are declared down are included: they still count

@@ -1,11 +1,14 @@
 //! This member's departure: for a restart, or permanently (rules L1 and L2, leaving and returning).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+use mizuya_store::clock::Millis;
 
 use super::volume::Volume;
 use crate::{
     call::{CallContext, Shared},
-    membership::member::{Intent, MemberState},
+    effects::Level,
+    membership::member::{Intent, Member, MemberId, MemberState},
     message::TopologyChange,
     topology::{Routing, Topology, next_topology::drained},
 };
@@ -18,6 +21,12 @@ pub(crate) struct Departure {
     said_goodbye: bool,
     /// The committed topology no longer lists this member as live.
     removed: bool,
+    /// Since when this member has known that it is down, and waits to rejoin (rule U2, rejoining).
+    down_since: Option<Millis>,
+    /// Equals the topology's [`rejoins`](crate::membership::member::Past::rejoins) once this member runs again.
+    pub(super) rejoins: u32,
+    /// What changes as long as the handover advances, and when it last changed (rule U5, handover).
+    last_advance: Option<((u64, u64), Millis)>,
 }
 
 /// The progress of a leaving member in handing over its partitions.
@@ -31,6 +40,33 @@ pub struct LeaveProgress {
     pub drained: bool,
     /// The committed topology no longer lists the member as live, or no other member is live.
     pub gone: bool,
+    /// When a topology was last committed or entries were last moved, since the member began to leave.
+    pub advanced: Option<Millis>,
+}
+
+/// The time limits of a handover after SIGTERM (rule U5, handover).
+#[derive(Clone, Copy, Debug)]
+pub struct LeaveLimits {
+    /// When the signal arrived.
+    pub began: Millis,
+    /// The longest time without progress.
+    pub leave_timeout: Duration,
+    /// The time from the signal until the process is killed.
+    pub grace_period: Duration,
+    pub has_volume: bool,
+}
+
+impl LeaveLimits {
+    /// Closing the client connections and announcing the exit take at most this long.
+    const FAREWELL: Duration = Duration::from_secs(5);
+
+    /// Returns when the member stops waiting for its handover, unless that advances first.
+    pub fn deadline(&self, progress: LeaveProgress) -> Millis {
+        // A snapshot saves everything, and may need all of a grace period that is shorter than announced.
+        let advanced = progress.advanced.filter(|_| !self.has_volume && !mutant!("handover_ends_despite_progress"));
+        let latest = self.began + self.grace_period.saturating_sub(Self::FAREWELL).max(self.grace_period / 2);
+        (advanced.unwrap_or(self.began) + self.leave_timeout).min(latest)
+    }
 }
 
 impl Departure {
@@ -87,36 +123,74 @@ impl Departure {
         Some(change)
     }
 
-    /// Stops serving, because the committed topology excludes this member. Requests a restart unless it meant to leave.
-    pub(super) fn removed_from_topology(&mut self, topology: &Arc<Topology>, cx: &mut CallContext<'_>) {
+    /// Stops serving, because the committed topology excludes this member. Returns its ID if it is to rejoin. A member
+    /// that is no longer listed must restart, unless it meant to leave.
+    pub(super) fn removed_from_topology(
+        &mut self,
+        topology: &Arc<Topology>,
+        cx: &mut CallContext<'_>,
+    ) -> Option<MemberId> {
         cx.shared.view.set_lease(None);
         cx.shared.view.publish(topology, None);
-        if self.has_begun() {
+        let own = cx.shared.config.identity.in_topology(topology).filter(|own| own.state == MemberState::Down);
+        let is_last_holder = |own: &Member| topology.partitions.iter().any(|assignment| assignment.holds(own.id));
+        if self.said_goodbye || self.has_begun() && !own.is_some_and(is_last_holder) && !self.is_rejoining() {
             self.removed = true;
-        } else {
-            cx.effects.must_restart = Some(format!(
-                "the cluster continued without {} (the node was unreachable for longer than the suspicion timeout, or \
-                 was removed); restarting to rejoin",
-                cx.own_name()
-            ));
+            return None;
+        }
+        let Some(own) = own else {
+            cx.effects.must_restart =
+                Some(format!("{} is no longer a member of the cluster; restarting to join it again", cx.own_name()));
+            return None;
+        };
+        if self.down_since.is_none() {
+            self.down_since = Some(cx.now());
+            cx.log(Level::Warn, "the cluster declared this node down, because it was paused or unreachable; rejoining");
+        }
+        self.rejoins = own.past.rejoins + 1;
+        Some(own.id)
+    }
+
+    /// Records that the committed topology lists this member as running. Returns whether it has just rejoined.
+    pub(super) fn runs_as(&mut self, own: &Member) -> bool {
+        self.rejoins = own.past.rejoins;
+        self.down_since.take().is_some()
+    }
+
+    /// Returns since when this member has waited to rejoin.
+    pub(super) fn rejoining_since(&self) -> Option<Millis> {
+        self.down_since.filter(|_| !self.said_goodbye)
+    }
+
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.rejoining_since().is_some()
+    }
+
+    /// Notes whether the handover has advanced. `moved_bytes` is the sum over all members, because a leaving replica
+    /// waits for the transfers of others.
+    pub(super) fn watch_handover(&mut self, epoch: u64, moved_bytes: u64, now: Millis) {
+        if self.last_advance.is_none_or(|(known, _)| known != (epoch, moved_bytes)) {
+            self.last_advance = Some(((epoch, moved_bytes), now));
         }
     }
 
     /// `awaits_commit` is true if this node has accepted its first topology, which may be committed at any moment.
     pub(super) fn progress(&self, routing: &Routing, volume: &Volume, awaits_commit: bool) -> LeaveProgress {
+        let advanced = self.last_advance.map(|(_, at)| at);
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else {
-            let drained = !awaits_commit || mutant!("founder_exits_before_the_commit");
-            return LeaveProgress { drained, gone: true, ..LeaveProgress::default() };
+            let drained = (!awaits_commit || mutant!("founder_exits_before_the_commit")) && !self.is_rejoining();
+            return LeaveProgress { drained, gone: true, advanced, ..LeaveProgress::default() };
         };
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
-        let must_wait = volume.works() && topology.all_restart() && !topology.closed;
+        let must_wait = volume.works() && topology.all_restart() && !topology.closed || is_vote_needed(topology, me);
         LeaveProgress {
             primaries: holdings.primaries,
             replicas: holdings.replicas,
             drained: (drained(topology, me) && !must_wait) || !others,
             gone: self.removed || !others,
+            advanced,
         }
     }
 
@@ -130,4 +204,12 @@ impl Departure {
             }
         }
     }
+}
+
+/// Whether other members that are leaving need this member's vote to finish their handovers.
+fn is_vote_needed(topology: &Topology, me: MemberId) -> bool {
+    let staying = topology.voters().filter(|voter| topology.stays(voter.id)).count();
+    staying < topology.quorum as usize
+        && topology.voters().any(|voter| voter.id == me)
+        && topology.in_state(MemberState::Leaving(Intent::Restart)).any(|member| !drained(topology, member.id))
 }

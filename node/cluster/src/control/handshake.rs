@@ -17,7 +17,7 @@ use super::{
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName},
     message::{Hello, Refusal},
-    topology::{Topology, next_topology::Joiner},
+    topology::{Topology, next_topology::Joiner, saved_state::SnapshotIndex},
 };
 
 /// Interval between the hellos of a node that has not joined yet, in milliseconds.
@@ -80,6 +80,28 @@ impl Handshakes {
     /// The hello of exactly this generation of a member.
     pub(crate) fn of(&self, member: &Member) -> Option<&ReceivedHello> {
         self.hellos.get(&member.name).filter(|received| received.hello.generation == member.generation)
+    }
+
+    /// Returns what a member has kept of its earlier memberships, or `None` if its last hello is older than that.
+    pub(super) fn kept_by(&self, member: &Member) -> Option<&Arc<SnapshotIndex>> {
+        let hello = &self.of(member)?.hello;
+        (hello.rejoins == member.past.rejoins && !hello.loading).then_some(&hello.saved.snapshot)
+    }
+
+    /// Whether a member has learned that it is down, and has stopped serving its entries (rule U2, rejoining).
+    pub(super) fn asks_to_rejoin(&self, member: &Member, now: Millis) -> bool {
+        self.of(member).is_some_and(|ReceivedHello { hello, at, .. }| {
+            hello.joining && hello.rejoins == member.past.rejoins + 1 && now.since(*at) <= JOINER_FRESH
+        })
+    }
+
+    pub(super) fn is_loading(&self, name: &MemberName, now: Millis) -> bool {
+        self.hellos.get(name).is_some_and(|received| received.hello.loading && received.is_fresh(now))
+    }
+
+    /// Returns since when the longest-waiting node without a topology has asked to join.
+    pub(super) fn joiner_waits_since(&self, now: Millis) -> Option<Millis> {
+        self.joiners(now).keys().filter_map(|name| Some(self.hellos.get(name)?.since)).min()
     }
 
     pub(crate) fn refusals(&self) -> impl Iterator<Item = (&MemberName, &Refusal)> {
@@ -192,12 +214,17 @@ impl Handshakes {
             }
         }
         for (name, received) in &mut self.hellos {
-            received.hello.joining &= topology.with_generation(name, received.hello.generation).is_none();
+            let hello = &mut received.hello;
+            hello.joining &= topology
+                .with_generation(name, hello.generation)
+                .is_none_or(|member| member.past.rejoins < hello.rejoins);
         }
     }
 
     pub(super) fn joiners(&self, now: Millis) -> BTreeMap<MemberName, Joiner> {
-        let wants = |received: &&ReceivedHello| received.hello.joining && now.since(received.at) <= JOINER_FRESH;
+        let wants = |received: &&ReceivedHello| {
+            received.hello.joining && received.hello.topology.is_none() && now.since(received.at) <= JOINER_FRESH
+        };
         let wanting = self.hellos.iter().filter(|(_, received)| wants(received));
         wanting.map(|(name, received)| (name.clone(), joiner(&received.hello))).collect()
     }

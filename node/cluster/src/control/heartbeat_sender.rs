@@ -42,6 +42,7 @@ impl HeartbeatSender {
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
         let accepted = voter.accepted_epoch();
         let report = Box::new(cx.shared.heartbeat_report());
+        let sizes = cx.shared.primary_sizes();
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
         let own_name = cx.own_name();
         // A member that hears only the voters can't tell whether the others are silent.
@@ -49,7 +50,10 @@ impl HeartbeatSender {
         let silent = if hears_all { reachability.silent(topology, cx.now()) } else { Vec::new() };
         // If no voter is reachable, the non-voters must find each other (rule T11, five voters).
         let is_alone = reachability.coordinator(topology, cx.now()).is_none();
-        let to_all = topology.all_vote() || is_alone || cx.now() >= self.next_report;
+        let to_all = topology.all_vote()
+            || topology.size() <= cx.shared.config.max_voters.0
+            || is_alone
+            || cx.now() >= self.next_report;
         if to_all {
             self.next_report = cx.now() + REPORT_INTERVAL;
         }
@@ -60,7 +64,10 @@ impl HeartbeatSender {
             let committed = topology.epoch;
             let report = report.clone();
             let silent = silent.clone();
-            cx.send(&member.name, Message::Heartbeat { sent, accepted, committed, report, silent });
+            cx.send(
+                &member.name,
+                Message::Heartbeat { sent, accepted, committed, report, silent, sizes: sizes.clone() },
+            );
         }
     }
 }

@@ -241,6 +241,7 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::member::Past;
     use crate::{
         membership::member::{Intent, ProtocolRange},
         topology::{Assignment, ClusterId, Copy, LiveSettings, SyncState},
@@ -259,9 +260,11 @@ mod tests {
             client_port: 3320,
             peer_port: 3322,
             zone: String::new(),
+            machine: String::new(),
+            past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };
-        let copy = Copy { member: MemberId(2), sync_state: SyncState::InSync, since: 1 };
+        let copy = Copy::new(MemberId(2), SyncState::InSync, 1);
         Topology {
             cluster: ClusterId(1),
             epoch: Epoch::default(),
@@ -274,9 +277,10 @@ mod tests {
                 epoch: PartitionEpoch(1),
                 empty_since: 1,
                 copies: vec![copy],
-                former_primary: None,
+                ..Assignment::default()
             }],
             closed: false,
+            queued_builds: 0,
         }
     }
 

@@ -6,8 +6,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use mizuya_store::clock::Millis;
+
 use super::{
-    absent::Absences,
+    absent::{Absences, SILENCE_LIMIT},
     bootstrap::{ReceivedHello, replaces},
     change_requests::ReceivedRequests,
     handshake::Handshakes,
@@ -74,14 +76,15 @@ impl Liveness<'_> {
         coordinator.map_or_else(|| self.stands_in(topology, cx), |name| name == cx.own_name())
     }
 
-    /// Whether this non-voter acts as coordinator because all voters have exited. The reachable non-voter that joined
-    /// first takes that role, and makes the voters' new generations voters (rule T11, five voters).
+    /// Whether this non-voter acts as coordinator because all voters have exited, or wait to rejoin. The reachable
+    /// non-voter that joined first takes that role, and makes the voters' new generations voters (rule T11, five
+    /// voters).
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
         let first = others.find(|member| self.reachability.reaches(member, cx.now()));
         let replaced = self.replaced(topology, cx);
         first.is_some_and(|first| first.name == *cx.own_name())
-            && topology.voters().all(|m| replaced.contains(&m.id))
+            && topology.voters().all(|m| replaced.contains(&m.id) || self.handshakes.asks_to_rejoin(m, cx.now()))
             && !mutant!("nobody_stands_in_for_lost_voters")
     }
 
@@ -101,6 +104,20 @@ impl Liveness<'_> {
         };
         let may_have_decided = topology.voters().filter(may_have_decided).count();
         may_have_decided >= topology.quorum as usize && !mutant!("survivor_is_never_outdated")
+    }
+
+    /// Whether this member, which has been down since `since`, only keeps restarted nodes from starting a cluster: no
+    /// member is left that could admit any of them (rule U2, rejoining).
+    pub(super) fn waits_in_vain(&self, topology: &Topology, since: Millis, cx: &CallContext<'_>) -> bool {
+        let Some(joiner_since) = self.handshakes.joiner_waits_since(cx.now()) else { return false };
+        let replaced = self.replaced(topology, cx);
+        let is_restarted = |member: &Member| {
+            self.handshakes.joiners(cx.now()).contains_key(&member.name) && self.handshakes.of(member).is_none()
+        };
+        let are_all_gone = topology.live().all(|member| {
+            member.state == MemberState::Joining || replaced.contains(&member.id) || is_restarted(member)
+        });
+        are_all_gone || since.max(joiner_since) + SILENCE_LIMIT + FORGOTTEN_AFTER <= cx.now()
     }
 
     /// Whether this member is still joining and all voters have exited, so that no member can admit it.

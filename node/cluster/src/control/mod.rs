@@ -19,10 +19,12 @@
 //! | [`change_requests`] | `OwnRequests`, `ReceivedRequests` | members ask the coordinator for changes |
 //! | [`reachability`] | `Reachability` | heartbeats and the failure detector show which members are down |
 //! | [`absent`] | `Absences` | the survivors of a lost quorum wait for the silent voters |
+//! | [`missing`] | `MissingMembers` | the deadlines of members that are away or down pass |
+//! | [`inventory`] | `Inventory` | members learn the sizes of the partitions |
 //! | [`liveness`] | `Liveness` | members conclude which peers have exited, and which one coordinates |
 //! | [`cluster_merge`] | `ClusterMerge` | two clusters of the same name merge |
 //! | [`volume`] | `Volume` | topologies and snapshots are stored on this member's volume |
-//! | [`departure`] | `Departure` | this member leaves |
+//! | [`departure`] | `Departure` | this member leaves, or rejoins |
 
 pub(crate) mod absent;
 pub(crate) mod bootstrap;
@@ -33,8 +35,10 @@ pub(crate) mod departure;
 pub(crate) mod handshake;
 mod heartbeat_sender;
 mod heartbeats;
+pub(crate) mod inventory;
 mod liveness;
 mod loopback;
+pub(crate) mod missing;
 mod pending_accept;
 pub(crate) mod reachability;
 pub(crate) mod recovery;
@@ -44,7 +48,7 @@ mod transition;
 pub(crate) mod volume;
 mod voting;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::{Clock, Millis};
 
@@ -58,8 +62,10 @@ use self::{
     handshake::{HELLO_INTERVAL, Handshakes, MEMBER_HELLO_INTERVAL},
     heartbeat_sender::HeartbeatSender,
     heartbeats::{Heartbeat, sent_at},
+    inventory::Inventory,
     liveness::Liveness,
     loopback::Loopback,
+    missing::MissingMembers,
     pending_accept::PendingAccept,
     reachability::{Reachability, Verdict},
     volume::{SavedParts, Volume},
@@ -68,12 +74,15 @@ use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Level,
-    membership::member::{Generation, Intent, MemberName},
+    membership::member::{Generation, Intent, Member, MemberName, MemberState},
     message::{Hello, Message, Refusal, TopologyChange},
     replica::{CopyReports, ReadyReply},
     snapshot::Header,
-    topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
+    topology::{Epoch, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
 };
+
+/// Within this time, a running coordinator repeats its proposal or sends the committed topology.
+const ABANDONED_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) struct Control {
     /// When this generation started.
@@ -81,10 +90,14 @@ pub(crate) struct Control {
     pub(crate) handshakes: Handshakes,
     pub(crate) reachability: Reachability,
     pub(crate) absences: Absences,
+    pub(crate) missing: MissingMembers,
+    pub(crate) inventory: Inventory,
     pub(crate) cluster_merge: ClusterMerge,
     pub(crate) voter: Voter,
     /// An accepted topology that has not been acknowledged to the coordinator yet.
     pending_accept: Option<PendingAccept>,
+    /// When the accepted topology was last proposed, unless its proposer has given up since.
+    proposed_lately: Option<Millis>,
     coordinator: Coordinator,
     /// The versions from which the committed topology's new primaries start.
     handed_over: HandedOver,
@@ -110,9 +123,12 @@ impl Control {
             handshakes: Handshakes::new(now),
             reachability: Reachability::new(config.identity.name.clone(), config.timing, now),
             absences: Absences::default(),
+            missing: MissingMembers::new(config, now),
+            inventory: Inventory::default(),
             cluster_merge: ClusterMerge::default(),
             voter: Voter::default(),
             pending_accept: None,
+            proposed_lately: None,
             coordinator: Coordinator::new(now),
             handed_over: HandedOver::new(),
             own_requests: OwnRequests::new(now),
@@ -131,6 +147,8 @@ impl Control {
             volume: &self.volume,
             handshakes: &self.handshakes,
             absences: &self.absences,
+            missing: &self.missing,
+            inventory: &self.inventory,
             reachability: &mut self.reachability,
             received_requests: &mut self.received_requests,
             loopback: &mut self.loopback,
@@ -167,7 +185,11 @@ impl Control {
             Message::Hello(hello) => self.hello_from(from.name, *hello, cx),
             Message::Welcome(hello) => self.record_hello(from.name, *hello, cx),
             Message::Refused(refusal) => self.refused(from.name, &refusal, None, cx),
-            Message::Heartbeat { sent, accepted, committed, report, silent } => {
+            Message::Heartbeat { sent, accepted, committed, report, silent, sizes } => {
+                // A member that has missed topologies may report partitions that it no longer has.
+                if self.voter.committed().is_none_or(|topology| topology.epoch <= committed) {
+                    self.inventory.record(&sizes);
+                }
                 if !self.handshakes.is_replaced(from.name, from.generation, cx.now()) {
                     let heartbeat = Heartbeat { accepted, committed, report: *report, silent };
                     self.reachability.heartbeats.heartbeat(from.name, from.generation, heartbeat, cx.now());
@@ -195,7 +217,7 @@ impl Control {
             }
             Message::Accepted { epoch, promised, handed_over } => {
                 let (coordinator, local) = self.coordinator();
-                if let Some(committed) = coordinator.accepted(from, epoch, promised, handed_over, &local, cx) {
+                if let Some(committed) = coordinator.accepted(from, epoch, promised, &handed_over, &local, cx) {
                     self.commit(&committed.topology, committed.handed_over, cx);
                 }
             }
@@ -243,12 +265,20 @@ impl Control {
             partitions: config.partitions,
             zone: identity.zone.clone(),
             topology: topology.map(|topology| (topology.cluster, topology.epoch)),
-            joining: topology.is_none() && !self.departure.has_begun(),
+            joining: self.wants_to_join(),
+            machine: identity.machine.clone(),
+            rejoins: self.departure.rejoins,
+            loading: self.volume.is_loading,
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
             saved: self.volume.saved_state(saved_parts),
             cluster_age: self.cluster_merge.age(now),
             served_lately: self.cluster_merge.served_lately(now),
         }
+    }
+
+    fn wants_to_join(&self) -> bool {
+        let is_new = self.voter.committed().is_none() && !self.departure.has_begun() && !self.volume.is_loading;
+        is_new || self.departure.is_rejoining()
     }
 
     /// Sends a hello on a newly opened stream.
@@ -259,8 +289,7 @@ impl Control {
 
     /// Until this node is a member, asks every reachable peer to admit it.
     fn say_hello(&mut self, cx: &mut CallContext<'_>) {
-        let member_or_leaving = self.voter.committed().is_some() || self.departure.has_begun();
-        if member_or_leaving || !self.handshakes.is_due(cx.now(), HELLO_INTERVAL) {
+        if !(self.wants_to_join() || self.volume.is_loading) || !self.handshakes.is_due(cx.now(), HELLO_INTERVAL) {
             return;
         }
         let hello = self.hello(&cx.shared.config, cx.now());
@@ -269,7 +298,8 @@ impl Control {
         }
     }
 
-    /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster.
+    /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster, and to
+    /// members whose last hello is out of date.
     fn greet_unreached_peers(&mut self, cx: &mut CallContext<'_>) {
         let now = cx.now();
         let Some(topology) = self.voter.committed().cloned() else { return };
@@ -277,7 +307,9 @@ impl Control {
             return;
         }
         let is_reached = |name: &MemberName| {
-            topology.named(name).is_some_and(|member| self.reachability.is_up(&topology, member, now))
+            topology.named(name).is_some_and(|member| {
+                self.reachability.is_up(&topology, member, now) && self.handshakes.kept_by(member).is_some()
+            })
         };
         let unreached: Vec<MemberName> =
             cx.shared.outboxes.names().into_iter().filter(|name| !is_reached(name)).collect();
@@ -313,7 +345,7 @@ impl Control {
 
     /// Starts a cluster if this node has none, isn't leaving, and is the node that must start it.
     fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
-        if self.voter.committed().is_some() || self.coordinator.has_proposal() || self.departure.has_begun() {
+        if self.voter.committed().is_some() || self.coordinator.has_proposal() || !self.wants_to_join() {
             return;
         }
         let own = self.hello(&cx.shared.config, cx.now());
@@ -382,6 +414,12 @@ impl Control {
         let Some(topology) = self.voter.committed() else { return };
         self.reachability.watch_quorum(topology, &cx.shared.view, cx.now());
         self.absences.watch(topology, &self.handshakes, &self.reachability, cx.now());
+        let ended = self.absences.ended(topology, &self.handshakes, &self.reachability, cx);
+        let uses_volume = |member: &Member| {
+            let is_saving = member.state == MemberState::Away && self.reachability.reaches(member, cx.now());
+            is_saving || self.handshakes.is_loading(&member.name, cx.now())
+        };
+        self.missing.tick(topology, &ended, uses_volume, cx);
     }
 
     /// Returns the silent voters and the remaining wait for them: see [`Absences::awaited`].
@@ -461,8 +499,17 @@ impl Control {
         self.request(change, now);
     }
 
+    fn watch_handover(&mut self, cx: &CallContext<'_>) {
+        self.proposed_lately.take_if(|at| *at + ABANDONED_AFTER <= cx.now());
+        let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
+        let others = topology.live().filter_map(|member| Some(self.reachability.heartbeats.get(&member.name)?.report));
+        let moved = others.chain([cx.shared.heartbeat_report()]).map(|report| report.totals.moved_bytes);
+        self.departure.watch_handover(topology.epoch.counter, moved.fold(0, u64::wrapping_add), cx.now());
+    }
+
     pub(crate) fn leave_progress(&self, shared: &Shared) -> LeaveProgress {
-        let accepted = self.voter.accepted().filter(|_| self.voter.committed().is_none());
+        let accepted =
+            self.voter.accepted().filter(|_| self.voter.committed().is_none() && self.proposed_lately.is_some());
         let awaits_commit = accepted.is_some_and(|topology| self.departure.may_join(topology, shared));
         self.departure.progress(&shared.view.routing(), &self.volume, awaits_commit)
     }
@@ -478,9 +525,19 @@ impl Control {
             cx.effects.must_restart =
                 Some("all voters of the cluster stopped while this node was joining; restarting".to_owned());
         }
+        if let Some(since) = self.departure.rejoining_since() {
+            if !self.departure.has_begun() && self.liveness().waits_in_vain(topology, since, cx) {
+                cx.effects.must_restart = Some(
+                    "the members that declared this node down have stopped; restarting to join the others".to_owned(),
+                );
+            }
+            return;
+        }
         // A member without a quorum may learn from the volumes of restarted nodes that the cluster continued without
         // it. Its copies are then stale, so it restarts with the others (rule S1, restored snapshots).
-        if self.reachability.without_lease.is_none() || self.departure.has_begun() {
+        if self.reachability.without_lease.is_none_or(|since| cx.now() < since + ABANDONED_AFTER)
+            || self.departure.has_begun()
+        {
             return;
         }
         let Some(accepted) = self.voter.accepted() else { return };
@@ -495,9 +552,17 @@ impl Control {
 
     // ---- snapshots
 
+    /// Returns the topology that a snapshot belongs to. A founder that stops before the first commit saves its empty
+    /// partitions, or the next start would report them as lost.
+    fn topology_to_save(&self) -> Option<&Arc<Topology>> {
+        let stops_empty = self.departure.has_said_goodbye() && self.volume.saved == SavedState::default();
+        self.voter.committed().or(self.voter.accepted().filter(|topology| stops_empty && topology.is_first()))
+    }
+
     /// Makes the last snapshot final: see [`Volume::retire`].
     pub(crate) fn retire(&mut self, shared: &Shared) -> Vec<ReadyReply> {
-        self.volume.retire(self.voter.committed(), shared)
+        let topology = self.topology_to_save().cloned();
+        self.volume.retire(topology.as_ref(), shared)
     }
 
     /// Returns `None` if no snapshot should be written now: see [`Volume::snapshot_header`].
@@ -507,7 +572,7 @@ impl Control {
         shared: &Shared,
         clock: Clock,
     ) -> Option<Header> {
-        self.volume.snapshot_header(self.voter.committed()?, recovering_partitions, shared, clock)
+        self.volume.snapshot_header(self.topology_to_save()?, recovering_partitions, shared, clock)
     }
 
     // ---- time
@@ -521,6 +586,7 @@ impl Control {
         self.renew_lease(cx.shared);
         self.cluster_merge.note_service(cx);
         self.watch_quorum(cx);
+        self.watch_handover(cx);
         if self.volume.is_stuck(cx.now()) {
             self.volume_failed("a write timed out after 3 s", cx);
         }

@@ -18,7 +18,10 @@ use std::{
 use mizuya_store::clock::Millis;
 use mizuya_wire::settings::Timing;
 
-use super::{handshake::Handshakes, heartbeats::Heartbeats};
+use super::{
+    handshake::Handshakes,
+    heartbeats::{Heartbeats, MISSED_HEARTBEATS},
+};
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     topology::{Epoch, Topology, view::View},
@@ -181,6 +184,13 @@ impl Reachability {
     pub(crate) fn coordinator<'a>(&self, topology: &'a Topology, now: Millis) -> Option<&'a MemberName> {
         let mut voters = topology.live().filter(|member| member.has_vote);
         voters.find(|member| self.reaches(member, now)).map(|member| &member.name)
+    }
+
+    /// Whether this member has only just joined, so that an earlier voter may seem unreachable although it coordinates.
+    /// With a quorum of 1, both would commit.
+    pub(super) fn is_too_new_to_take_over(&self, topology: &Topology, now: Millis) -> bool {
+        now < self.listens_since + self.timing.heartbeat * MISSED_HEARTBEATS
+            && topology.coordinator().is_some_and(|first| first.name != self.own_name)
     }
 
     /// Joining members that have a committed topology.

@@ -3,7 +3,11 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use mizuya_store::entries::{Cause, Database, Groups, Op, Record, mix};
+use mizuya_store::{
+    clock::Millis,
+    entries::{Cause, Database, Groups, Op, Record, mix},
+    partition::Partition,
+};
 use mizuya_wire::settings::Restore;
 use parking_lot::Mutex;
 
@@ -13,9 +17,8 @@ use crate::{
     call::Shared,
     effects::{Effects, Level},
     replica::Recovered,
-    snapshot::{Header, Section},
-    topology::Topology,
-    topology::saved_state::{SavedPartition, SnapshotIndex},
+    snapshot::{Header, LONG_AGO, Section},
+    topology::{Topology, saved_state::SnapshotIndex},
 };
 
 /// Loads a snapshot in two passes. [`Recovery::measure`] gets every section, and once the file is known to be intact,
@@ -30,18 +33,23 @@ pub struct Recovery<'a> {
     plan: Option<LoadPlan>,
     /// Whether entries were skipped for lack of memory.
     is_partial: bool,
+    /// When the file's deadlines were converted.
+    now: Millis,
+    /// Expired entries are loaded if everything fits. Otherwise members that start at different times would have
+    /// different entries (rule U4, equal snapshots).
+    expired_bytes: u64,
 }
 
 /// The partition that is being read.
 struct OpenPartition {
-    saved: SavedPartition,
-    exact: bool,
+    partition: Partition,
+    recovered: Recovered,
     /// Number of entries read so far.
     entries: u64,
 }
 
 impl<'a> Recovery<'a> {
-    pub(crate) fn new(control: &'a Mutex<Control>, shared: &'a Shared) -> Self {
+    pub(crate) fn new(control: &'a Mutex<Control>, shared: &'a Shared, now: Millis) -> Self {
         Self {
             control,
             shared,
@@ -50,6 +58,8 @@ impl<'a> Recovery<'a> {
             groups: shared.partitions.protection.quotas().groups(),
             plan: Some(LoadPlan::new(shared.partitions.budget())),
             is_partial: false,
+            now,
+            expired_bytes: 0,
         }
     }
 
@@ -68,7 +78,9 @@ impl<'a> Recovery<'a> {
         let Section::Entries(records) = section else { return };
         for record in records {
             let candidate = self.candidate(record);
-            if let Some(plan) = &mut self.plan {
+            if self.has_expired(record) {
+                self.expired_bytes += candidate.bytes;
+            } else if let Some(plan) = &mut self.plan {
                 plan.count(&candidate);
             }
         }
@@ -94,11 +106,26 @@ impl<'a> Recovery<'a> {
         self.shared.config.restore == Some(Restore::Lossy) && record.op.entry().is_some_and(is_row)
     }
 
+    fn has_expired(&self, record: &Record) -> bool {
+        deadline(record).is_some_and(|deadline| deadline < self.now)
+    }
+
+    /// Whether `serveStale` would serve an entry although it is unknown how long ago the entry expired.
+    fn may_be_too_stale(&self, record: &Record) -> bool {
+        let is_served = |(map, key): (&Bytes, &Bytes)| {
+            self.now < self.shared.partitions.protection.rules().stale_until(map, key, LONG_AGO)
+        };
+        deadline(record) == Some(LONG_AGO) && record.op.entry().is_some_and(is_served)
+    }
+
     /// Loads an entry if the plan admits it.
     fn load(&mut self, record: Record) {
         let partitions = &self.shared.partitions;
-        if self.may_be_outdated_row(&record) {
-            self.open.iter_mut().for_each(|open| open.exact = false);
+        if self.may_be_outdated_row(&record)
+            || self.may_be_too_stale(&record)
+            || self.plan.is_some() && self.has_expired(&record)
+        {
+            self.open.iter_mut().for_each(|open| open.recovered.exact = false);
             return;
         }
         let candidate = self.plan.is_some().then(|| self.candidate(&record));
@@ -106,7 +133,7 @@ impl<'a> Recovery<'a> {
         let is_admitted = planned.is_none_or(|(plan, candidate)| plan.admits(&candidate, partitions.bytes()));
         let Some(open) = &mut self.open else { return };
         self.is_partial |= !is_admitted;
-        open.exact &= is_admitted || mutant!("partly_loaded_snapshot_counts_as_exact");
+        open.recovered.exact &= is_admitted || mutant!("partly_loaded_snapshot_counts_as_exact");
         let record = match record.op {
             _ if is_admitted => record,
             // Remove the partly loaded collection. The store then ignores its later pieces.
@@ -115,7 +142,7 @@ impl<'a> Recovery<'a> {
             }
             _ => return,
         };
-        partitions.change(open.saved.partition, |replica| replica.recover_entries(&[record]));
+        partitions.change(open.partition, |replica| replica.recover_entries(&[record]));
         // Free removed collections here, because no tick runs yet.
         partitions.take_discarded(&mut Effects::default());
     }
@@ -126,11 +153,11 @@ impl<'a> Recovery<'a> {
         match section {
             Section::Header(header) => {
                 self.index.cluster = header.cluster;
-                self.plan.take_if(|plan| plan.fits());
+                self.plan.take_if(|plan| plan.fits(self.expired_bytes));
             }
             Section::Partition { partition, last, final_of, exact } => {
                 self.open =
-                    Some(OpenPartition { saved: SavedPartition { partition, last, final_of }, exact, entries: 0 });
+                    Some(OpenPartition { partition, recovered: Recovered { last, final_of, exact }, entries: 0 });
             }
             Section::Entries(records) => {
                 let Some(open) = &mut self.open else { return };
@@ -141,11 +168,10 @@ impl<'a> Recovery<'a> {
                 }
             }
             Section::PartitionEnd { entries } => {
-                let Some(OpenPartition { saved, exact, entries: came }) = self.open.take() else { return };
-                let recovered =
-                    Recovered { last: saved.last, final_of: saved.final_of, exact: exact && came == entries };
-                partitions.lock(saved.partition).finish_recovery(recovered);
-                self.index.partitions.push(saved);
+                let Some(OpenPartition { partition, recovered, entries: came }) = self.open.take() else { return };
+                let mut replica = partitions.lock(partition);
+                replica.finish_recovery(Recovered { exact: recovered.exact && came == entries, ..recovered });
+                self.index.partitions.extend(replica.saved());
             }
             Section::End { .. } => {}
         }
@@ -153,16 +179,17 @@ impl<'a> Recovery<'a> {
 
     /// Completes the recovery. `topology` is the highest one on the volume.
     pub fn finish(mut self, topology: Option<Topology>, effects: &mut Effects) {
-        if let Some(OpenPartition { saved, .. }) = self.open.take() {
+        if let Some(OpenPartition { partition, recovered, .. }) = self.open.take() {
             // The disk failed while the partition was read.
-            self.shared.partitions.change(saved.partition, |replica| {
-                replica.finish_recovery(Recovered { last: saved.last, final_of: None, exact: false });
+            self.shared.partitions.change(partition, |replica| {
+                replica.finish_recovery(recovered);
                 replica.drop_recovered();
             });
         }
         let count = self.index.partitions.len();
         if count > 0 {
-            effects.log(Level::Info, format!("loaded {count} partitions from the snapshot"));
+            let keys: u64 = self.index.partitions.iter().map(|saved| saved.keys).sum();
+            effects.log(Level::Info, format!("loaded {count} partitions from the snapshot, with {keys} keys"));
         }
         if self.is_partial {
             let loaded = self.shared.partitions.bytes() >> 20;
@@ -173,6 +200,10 @@ impl<'a> Recovery<'a> {
         let topology = topology.filter(|topology| topology.partition_count() == self.shared.config.partitions);
         self.control.lock().volume.recover(topology, self.index);
     }
+}
+
+fn deadline(record: &Record) -> Option<Millis> {
+    if let Op::Put { expires, .. } | Op::Edit { expires, .. } = &record.op { *expires } else { None }
 }
 
 /// Whether a record is a further piece of a large collection.

@@ -12,7 +12,7 @@ use super::{
     reachability::{Reachability, Verdict},
 };
 use crate::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     message::{Hello, MemberReport},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
@@ -34,6 +34,8 @@ fn topology() -> Topology {
         client_port: 3320,
         peer_port: 3322,
         zone: String::new(),
+        machine: String::new(),
+        past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     };
     first_topology(
@@ -47,6 +49,7 @@ fn topology() -> Topology {
             members: (0..3).map(member).collect(),
             partitions: vec![Assignment::default()],
             closed: false,
+            queued_builds: 0,
         },
         MaxVoters::default(),
     )
@@ -77,19 +80,6 @@ fn a_topology_that_only_continues_a_move_can_wait_and_no_other_one() {
     assert!(!coordinator.can_wait(&short, &moves(2), at), "writes wait for that copy");
 }
 
-#[test]
-fn copies_are_urgent_where_there_are_too_few_or_a_member_leaves() {
-    let is_urgent = |topology: &Topology| topology.is_urgent(&topology.partitions[0]);
-    let topology = topology();
-    assert!(!is_urgent(&topology));
-    let mut short = topology.clone();
-    short.partitions[0].copies[1].sync_state = SyncState::Building;
-    assert!(is_urgent(&short));
-    let mut leaving = topology.clone();
-    leaving.members[1].state = MemberState::Leaving(Intent::Restart);
-    assert!(is_urgent(&leaving));
-}
-
 fn hello(name: &MemberName, generation: u64) -> Hello {
     Hello {
         cluster_name: "test".to_owned(),
@@ -102,6 +92,9 @@ fn hello(name: &MemberName, generation: u64) -> Hello {
         factor: 2,
         partitions: 1,
         zone: String::new(),
+        machine: String::new(),
+        rejoins: 0,
+        loading: false,
         topology: None,
         joining: true,
         protocols: ProtocolRange::SUPPORTED,

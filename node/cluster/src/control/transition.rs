@@ -10,7 +10,7 @@ use crate::{
     effects::{Effects, Level},
     membership::member::{Intent, MemberId, MemberState},
     replica::{HANDOVER_TIMEOUT, RoleChange, ServeFrom},
-    topology::{Assignment, Topology, proposer::HandedOver},
+    topology::{Topology, proposer::HandedOver},
 };
 
 /// The step from one committed topology to the next, for a member that is live in the new one.
@@ -55,7 +55,7 @@ impl Transition<'_> {
         for (number, assignment) in topology.partitions.iter().enumerate() {
             let partition = Partition(number as u16);
             let former = before.map(|before| &before.partitions[number]);
-            lost += u64::from(former.is_some_and(|former| was_lost(former, assignment)));
+            lost += u64::from(former.is_some_and(|former| assignment.is_emptied_since(former)));
             let caught_up =
                 |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
             let change = RoleChange {
@@ -66,7 +66,8 @@ impl Transition<'_> {
                 serve_from: versions.get(&partition).map_or(ServeFrom::Now, caught_up),
                 write_quorum: topology.live.write_quorum,
                 read_quorum: topology.live.read_quorum,
-                complete: topology.running(assignment).count() >= topology.live.factor as usize,
+                may_get_copy: !topology.is_held(assignment)
+                    || assignment.reserved.iter().any(|id| topology.heir_of(*id).is_some_and(|heir| heir.id == me)),
                 hands_over: topology.closed
                     || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
             };
@@ -94,10 +95,6 @@ impl Transition<'_> {
 
 fn add(counter: &std::sync::atomic::AtomicU64, more: u64) {
     counter.fetch_add(more, std::sync::atomic::Ordering::Relaxed);
-}
-
-fn was_lost(former: &Assignment, now: &Assignment) -> bool {
-    !former.copies.is_empty() && (former.empty_since < now.empty_since || now.copies.is_empty())
 }
 
 fn word(state: MemberState) -> &'static str {

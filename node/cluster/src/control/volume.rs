@@ -11,12 +11,12 @@ use mizuya_store::clock::{Clock, Millis};
 use crate::{
     call::{CallContext, Shared},
     effects::{Effects, Level, Persist},
-    membership::member::{Intent, MemberId, MemberState},
+    membership::member::{Intent, Member, MemberId, MemberState},
     replica::{ReadyReply, Recovered, Replica},
     snapshot::Header,
     topology::{
         Assignment, Topology,
-        saved_state::{SavedState, SnapshotIndex},
+        saved_state::{SavedPartition, SavedState, SnapshotIndex},
     },
 };
 
@@ -47,7 +47,10 @@ pub(crate) struct Volume {
     last_asked: Option<Arc<Topology>>,
     /// When the pending topology write began.
     writing: Option<Millis>,
-    /// The state that the previous generation saved on the volume.
+    /// The snapshot is being read, so `saved` is not known yet.
+    pub(crate) is_loading: bool,
+    /// The state that the previous generation saved on the volume, or the entries that this one kept when it was
+    /// declared down.
     pub(crate) saved: SavedState,
     retired: bool,
 }
@@ -115,16 +118,62 @@ impl Volume {
 
     /// Ends this member's role in every partition, so that its last snapshot is final. It executes and confirms nothing
     /// afterwards. Returns the replies for commands that can no longer complete.
-    pub(super) fn retire(&mut self, committed: Option<&Arc<Topology>>, shared: &Shared) -> Vec<ReadyReply> {
+    pub(super) fn retire(&mut self, topology: Option<&Arc<Topology>>, shared: &Shared) -> Vec<ReadyReply> {
         let mut due = Vec::new();
-        let own = committed.and_then(|topology| shared.config.identity.in_topology(topology));
-        if let Some(me) = own.map(|member| member.id) {
+        if let Some(topology) = topology
+            && let Some(me) = shared.config.identity.in_topology(topology)
+        {
             self.retired = true;
-            for replica in shared.partitions.iter() {
-                replica.lock().retire(me, &mut due);
+            for (replica, assignment) in shared.partitions.iter().zip(&topology.partitions) {
+                replica.lock().retire(me.id, assignment, &mut due);
             }
         }
         due
+    }
+
+    /// Turns the entries of a member that was declared down into a final snapshot in memory (rule U2, rejoining). After
+    /// a split brain, both sides may have used the same versions, so only the partitions that the winning side has not
+    /// served are kept.
+    pub(super) fn keep_in_memory(
+        &mut self,
+        me: MemberId,
+        before: Option<&Topology>,
+        topology: &Topology,
+        cx: &mut CallContext<'_>,
+    ) {
+        let was_split = before.is_some_and(|before| {
+            let went_on_without = |member: &Member| before.named(&member.name).is_some_and(|it| !it.state.is_live());
+            !(before.needs_majority() && topology.needs_majority()) && topology.live().any(went_on_without)
+        });
+        let _interrupt = cx.shared.executor.interrupt.request();
+        let mut due = Vec::new();
+        let mut partitions = Vec::new();
+        for (replica, assignment) in cx.shared.partitions.iter().zip(&topology.partitions) {
+            let mut replica = replica.lock();
+            replica.retire(me, assignment, &mut due);
+            let is_awaited = |saved: &SavedPartition| saved.final_of.is_some_and(|id| assignment.vouches_for(id));
+            match replica.saved().filter(is_awaited).filter(|_| !mutant!("member_that_was_down_offers_nothing")) {
+                Some(saved) => partitions.push(saved),
+                None if was_split => cx.shared.partitions.accounted(&mut replica, Replica::drop_recovered),
+                None => {}
+            }
+        }
+        self.saved =
+            SavedState { topology: None, snapshot: Arc::new(SnapshotIndex { cluster: topology.cluster, partitions }) };
+        cx.reply_all(due);
+    }
+
+    /// Asks the server to keep the loaded snapshot if a topology empties one of its partitions (rule U8, reported
+    /// losses). Call this before the partitions get their roles.
+    pub(super) fn keep_if_unserved(&mut self, topology: &Topology, cx: &mut CallContext<'_>) {
+        let is_unserved = |saved: &SavedPartition| {
+            saved.keys > 0
+                && saved.last.epoch.0 < topology.assignment(saved.partition).empty_since
+                && cx.shared.partitions.lock(saved.partition).recovered().is_some()
+        };
+        if self.saved.topology.is_some() && self.saved.snapshot.partitions.iter().any(is_unserved) {
+            cx.effects.keep_unserved = self.saved.topology.take();
+        }
     }
 
     /// Whether this generation is writing its last snapshot, and accepts no further topology.
@@ -163,6 +212,7 @@ impl Volume {
 
     /// Stores the topology and the snapshot index that the previous generation left on the volume.
     pub(crate) fn recover(&mut self, topology: Option<Topology>, snapshot: SnapshotIndex) {
+        self.is_loading = false;
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
     }
 
@@ -199,8 +249,7 @@ impl Restored {
     /// `former` is its previous assignment.
     pub(crate) fn count(&mut self, recovered: Option<Recovered>, former: Option<&Assignment>) {
         let Some(recovered) = recovered else { return };
-        let held =
-            |id: MemberId| former.is_none_or(|former| former.copies.iter().any(|c| c.has_all() && c.member == id));
+        let held = |id: MemberId| former.is_none_or(|former| former.vouches_for(id));
         self.partitions += 1;
         self.lossy += u64::from(!recovered.final_of.is_some_and(held));
     }
@@ -233,6 +282,7 @@ mod tests {
             members: Vec::new(),
             partitions: Vec::new(),
             closed: false,
+            queued_builds: 0,
         })
     }
 

@@ -60,6 +60,7 @@ impl Control {
                 self.loopback.deliver(from, message, cx);
             }
             Acceptance::Accepted => {
+                self.proposed_lately = Some(cx.now());
                 let handing_over = prepare_partitions(self.voter.committed().map(AsRef::as_ref), topology, cx);
                 let epoch = topology.epoch.counter;
                 tracing::debug!(epoch, coordinator = %from, ?handing_over, "accepted a topology");
@@ -131,9 +132,26 @@ impl Control {
         self.handshakes.admitted(before.as_deref(), topology, cx.now());
         cx.effects.topology_changed = true;
         cx.effects.has_events |= cx.shared.partitions.events.has_prefixes();
-        let Some(me) = own.filter(|member| member.state.is_live()).map(|member| member.id) else {
-            return self.departure.removed_from_topology(topology, cx);
+        if let Some(before) = &before {
+            let others = self.handshakes.hellos().values().map(|received| &received.hello.saved);
+            let snapshots: Vec<_> = others.chain([&self.volume.saved]).map(|saved| &*saved.snapshot).collect();
+            self.inventory.record(&cx.shared.primary_sizes());
+            self.inventory.observe(before, topology, &snapshots, cx.now());
+        }
+        let Some(own) = own.filter(|member| member.state.is_live()) else {
+            if let Some(me) = self.departure.removed_from_topology(topology, cx) {
+                self.volume.keep_in_memory(me, before.as_deref(), topology, cx);
+                self.handshakes.hurry(cx.now());
+            }
+            return;
         };
+        let me = own.id;
+        let has_joined = self.departure.runs_as(own) || before.is_none();
+        if has_joined {
+            self.heartbeat_sender.hurry(cx.now());
+            self.reachability.restart_listening(cx.now());
+        }
+        self.volume.keep_if_unserved(topology, cx);
         let transition = Transition {
             before: before.as_deref(),
             topology,
@@ -144,7 +162,7 @@ impl Control {
         transition.log_changes(cx.effects);
         transition.assign_roles(cx);
         cx.shared.view.publish(topology, Some(me));
-        if let Some(change) = self.departure.request(cx.shared).filter(|_| before.is_none()) {
+        if let Some(change) = self.departure.request(cx.shared).filter(|_| has_joined) {
             self.request(change, cx.now());
         }
         let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);

@@ -170,6 +170,13 @@ impl Feed {
         Taken { position, events, follows_loss: std::mem::take(&mut queue.has_dropped) }
     }
 
+    /// Drops the queued events, so that the member detects a gap, and holds back no publisher for them.
+    pub(super) fn interrupt(&self) {
+        let mut queue = self.queue.lock();
+        queue.drop_all();
+        queue.delivered = queue.start;
+    }
+
     pub(super) fn set_delivered(&self, position: u64) {
         let mut queue = self.queue.lock();
         queue.delivered = position.clamp(queue.delivered, queue.start);

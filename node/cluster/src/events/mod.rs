@@ -435,10 +435,10 @@ impl Events {
         if has_lost_lease && !state.is_leaving && !mutant!("lost_lease_makes_no_gap") {
             state.note(Continuity::Gap, effects);
         }
-        let known = state.peers.len();
-        state.remove_gone(topology, suspicion_time, now, effects);
-        if state.peers.len() < known {
+        for feed in state.follow_members(topology, suspicion_time, now, effects) {
+            // In this order, so that the gap covers every change for which no event was made.
             self.summarize(&state);
+            feed.interrupt();
         }
         state.check_members(&routing, suspicion_time, now, effects);
         state.wake_waiting(effects);

@@ -64,6 +64,9 @@ pub(super) struct Peer {
     reported: u64,
     /// Counter of a topology in which the process was a member.
     pub(super) member_at: Option<u64>,
+    /// The process was declared down. It gets no events, but keeps its positions, because it may rejoin (rule U2,
+    /// rejoining).
+    pub(super) is_dormant: bool,
     created: Millis,
     /// When the peer's last batch arrived.
     last_heard: Millis,
@@ -91,6 +94,7 @@ impl Peer {
             delivered: 0,
             reported: 0,
             member_at: None,
+            is_dormant: false,
             created: now,
             last_heard: now,
             next_keepalive: now,
@@ -248,6 +252,11 @@ impl Peer {
         // After a planned leave, the topology may overtake the last batch.
         let may_finish = self.source == Source::Open && state != Some(MemberState::Down);
         self.received.is_empty() && (!may_finish || now >= *self.gone_since.get_or_insert(now) + suspicion_time)
+    }
+
+    pub(super) fn fall_dormant(&mut self) {
+        self.is_dormant = true;
+        self.source = Source::Broken;
     }
 
     /// Decides whether the end of the process is a new gap. It is, unless the process has sent its last event or the

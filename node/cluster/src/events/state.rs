@@ -65,7 +65,7 @@ impl EventsState {
 
     /// The interests of each member with its feed, this member first.
     pub(super) fn members(&self) -> impl Iterator<Item = (&InterestTable, &Arc<Feed>)> {
-        let peers = self.peers.values().map(|peer| (&peer.interests, &peer.feed));
+        let peers = self.peers.values().filter(|peer| !peer.is_dormant).map(|peer| (&peer.interests, &peer.feed));
         std::iter::once((&self.interests, &self.feed)).chain(peers)
     }
 
@@ -104,7 +104,7 @@ impl EventsState {
     pub(super) fn confirmed_by_all(&self, topology: &Topology, routing: &Routing) -> u64 {
         let others = topology.live().filter(|member| Some(member.id) != routing.me);
         let live = others.map(|member| self.peers.get(&(member.name.clone(), member.generation)));
-        let known = self.peers.values().filter(|peer| peer.member_at.is_some()).map(Some);
+        let known = self.peers.values().filter(|peer| peer.member_at.is_some() && !peer.is_dormant).map(Some);
         let awaited = live.chain(known).filter(|peer| !peer.is_some_and(Peer::is_finished));
         awaited.map(|peer| peer.map_or(0, |peer| peer.confirmed)).fold(self.version, u64::min)
     }
@@ -135,23 +135,36 @@ impl EventsState {
         messages
     }
 
-    /// Forgets the processes that are no longer members.
-    pub(super) fn remove_gone(
+    /// Forgets the processes that are no longer members, and suspends those that are down. Returns the feeds of all
+    /// processes whose interests have stopped or begun to count.
+    pub(super) fn follow_members(
         &mut self,
         topology: &Topology,
         suspicion_time: Duration,
         now: Millis,
         effects: &mut Effects,
-    ) {
-        let is_gone = |(name, generation): &Process, peer: &mut Peer| {
+    ) -> Vec<Arc<Feed>> {
+        let mut changed = Vec::new();
+        let mut endings = Vec::new();
+        self.peers.retain(|(name, generation), peer| {
             let state = topology.with_generation(name, *generation).map(|member| member.state);
-            !state.is_some_and(member::MemberState::is_live)
-                && peer.is_gone(state, topology.epoch.counter, suspicion_time, now)
-        };
-        let endings: Vec<_> = self.peers.extract_if(.., is_gone).map(|(_, peer)| peer.ending(self.promised)).collect();
+            let may_rejoin = state == Some(member::MemberState::Down);
+            if state.is_some_and(member::MemberState::is_live) {
+                changed.extend(std::mem::take(&mut peer.is_dormant).then(|| peer.feed.clone()));
+                return true;
+            }
+            if may_rejoin && peer.is_dormant || !peer.is_gone(state, topology.epoch.counter, suspicion_time, now) {
+                return true;
+            }
+            endings.push(peer.ending(self.promised));
+            changed.push(peer.feed.clone());
+            peer.fall_dormant();
+            may_rejoin && !mutant!("events_forget_a_member_that_is_down")
+        });
         for ending in endings {
             self.note(ending, effects);
         }
+        changed
     }
 
     /// Sends the table again to members that don't confirm it, and reports a gap for primaries that lack it. Also

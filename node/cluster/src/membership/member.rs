@@ -29,7 +29,8 @@ impl fmt::Display for MemberName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
-/// Number that a generation gets when it joins. Later joiners have higher ones (rules T5 and T6, the topology).
+/// Number that a generation gets when it joins or rejoins. Later joiners have higher ones (rules T5 and T6, the
+/// topology).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u32);
 
@@ -118,4 +119,30 @@ pub struct Member {
     /// The failure domain across which copies are spread. Empty if unknown.
     pub zone: String,
     pub protocols: ProtocolRange,
+    /// The Kubernetes node or host, across which voters are spread within a zone. Empty if unknown.
+    pub machine: String,
+    pub past: Past,
+}
+
+/// What the topology remembers of a member's earlier memberships (rules U2 and U3, late members).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Past {
+    /// Earlier IDs of this name that some partition still lists as a last holder.
+    pub ids: Vec<MemberId>,
+    /// How often this generation has rejoined after it was declared down.
+    pub rejoins: u32,
+    /// The member was leaving when it stopped, so its volume may have a final snapshot.
+    pub has_left: bool,
+}
+
+impl Member {
+    /// Whether the member is stopping or has stopped in order, which includes a final snapshot if it has a volume.
+    pub(crate) fn may_have_saved(&self) -> bool {
+        self.past.has_left || matches!(self.state, MemberState::Leaving(_))
+    }
+
+    /// Returns the past of the next generation of this name.
+    pub(crate) fn legacy(&self) -> Past {
+        Past { ids: self.past.ids.iter().copied().chain([self.id]).collect(), ..Past::default() }
+    }
 }

@@ -93,12 +93,13 @@ impl Partitions {
         self.account.missing(self.needed(args)) == 0 && !self.eviction.is_deal_due(self.account.bytes())
     }
 
-    /// Evicts enough for a write, unless the write could never fit. Call this without holding a partition lock.
+    /// Evicts enough for a write, unless the write could never fit. Returns false if the write must wait until spare
+    /// copies are dropped. Call this without holding a partition lock.
     #[cold]
-    pub(crate) fn evict_for_write(&self, args: &Args<'_>, cx: &mut EvictionContext<'_>) {
+    pub(crate) fn evict_for_write(&self, args: &Args<'_>, cx: &mut EvictionContext<'_>) -> bool {
         let needed = self.needed(args);
         if needed > self.account.budget() || mutant!("victims_come_from_the_partition_that_is_written") {
-            return;
+            return true;
         }
         let missing = self.account.missing(needed).min(needed + WRITE_FREES);
         // Unprotected entries may have been written since the last tick.
@@ -107,8 +108,12 @@ impl Partitions {
         if self.eviction.is_deal_due(self.account.bytes()) || would_evict_protected {
             self.deal_tickets(cx);
         }
+        if self.waits_for_shedding(needed) {
+            return false;
+        }
         self.request_eviction(missing, cx);
         self.free(missing, MAX_EMPTY_DRAWS_OF_WRITE, cx);
+        true
     }
 
     /// Applies a command's changes and returns the last change's sequence number. The added bytes are charged only once
@@ -133,7 +138,7 @@ impl Partitions {
         self.account.charge_or_free(delta(replica), |over| {
             random = random.wrapping_add(1);
             // Only new tickets prove that no other partition has an unprotected entry, and dealing needs their locks.
-            let victims = self.eviction.plan().own.min(Victims::Unprotected);
+            let victims = self.allowed(self.eviction.plan().own.min(Victims::Unprotected))?;
             (self.evict(replica, over.min(most), victims, random).entries > 0).then(|| delta(replica))
         });
         self.collect_discarded(replica);
@@ -145,7 +150,7 @@ impl Partitions {
     /// Returns which of the plan's `victims` may be evicted now. Protected entries may exceed the budget slightly, so
     /// that they survive a burst of other writes that a later tick evicts.
     fn allowed(&self, victims: Victims) -> Option<Victims> {
-        (victims != Victims::Any || self.far_over_budget()).then_some(victims)
+        ((victims != Victims::Any || self.far_over_budget()) && !self.sheds_instead_of(victims)).then_some(victims)
     }
 
     /// Evicts about this many bytes from this member's primaries, and makes a new plan whenever the current one runs

@@ -16,10 +16,10 @@ use mizuya_store::{
     partition::Partition,
     resp::{OutputBuffer, Reply},
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use self::outbox::Outbox;
+use self::{outbox::Outbox, pacing::Floor};
 use crate::{
     budget::headroom::Shedding,
     effects::Effects,
@@ -37,11 +37,13 @@ const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10
 pub(crate) struct Outboxes {
     partitions: u16,
     by_peer: RwLock<BTreeMap<MemberName, Arc<Outbox>>>,
+    /// Locked after an outbox.
+    pub(crate) floor: Mutex<Floor>,
 }
 
 impl Outboxes {
-    pub(crate) fn new(partitions: u16) -> Self {
-        Self { partitions, by_peer: RwLock::default() }
+    pub(crate) fn new(partitions: u16, min_transfer_rate: u64) -> Self {
+        Self { partitions, by_peer: RwLock::default(), floor: Mutex::new(Floor::new(min_transfer_rate)) }
     }
 
     /// Returns a peer's outbox, and creates a closed one on first use.
@@ -179,12 +181,12 @@ impl Outboxes {
         }
     }
 
-    /// Adjusts each stream's rate limit, and wakes the streams that may send chunks.
-    pub(crate) fn tick(&self, move_rate: u64, clock: Clock, effects: &mut Effects) {
+    /// Times out lost chunks, and wakes the streams that may send chunks.
+    pub(crate) fn tick(&self, clock: Clock, effects: &mut Effects) {
         let outboxes = self.by_peer.read();
         outboxes.values().for_each(|outbox| outbox.mark_stalled_replies(clock.now));
         let waits = outboxes.iter().filter(|(_, outbox)| {
-            outbox.pace(|pace| pace.tick(move_rate, clock.now));
+            outbox.pace(|pace| pace.tick(clock.now));
             outbox.is_building_copies()
         });
         waits.for_each(|(name, _)| effects.wake_peer(name));

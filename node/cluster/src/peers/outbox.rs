@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use mizuya_store::{clock::Millis, partition::Partition, resp::OutputBuffer};
 use parking_lot::Mutex;
 
-use super::pacing::{Frame, Pace};
+use super::pacing::{Floor, Frame, Pace};
 use crate::{
     budget::headroom::Shedding,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
@@ -235,13 +235,14 @@ impl Outbox {
         self.inner.lock().building.insert(partition);
     }
 
-    /// Removes and returns the next partition for which the rate limit allows a chunk.
-    pub(crate) fn next_building(&self, frame: Frame, now: Millis) -> Option<Partition> {
+    /// Removes the next partition that may send a chunk, and returns it with the chunk's size in bytes.
+    pub(crate) fn next_building(&self, frame: Frame, floor: &Mutex<Floor>, now: Millis) -> Option<(Partition, usize)> {
         let mut inner = self.inner.lock();
         let Inner { building, pace, .. } = &mut *inner;
-        let next = building.iter().copied().find(|partition| pace.allows(*partition, frame, now))?;
+        let next = building.iter().copied().find(|partition| !pace.is_under_way(*partition))?;
+        let bytes = pace.next_chunk(frame, &mut floor.lock(), now)?;
         building.remove(&next);
-        Some(next)
+        Some((next, bytes))
     }
 
     /// Runs `change` on the rate limiter for full-sync chunks to this peer, under the lock.

@@ -1,11 +1,10 @@
-//! Rate limit for building replicas: a background transfer that yields to all other traffic, as in LEDBAT (RFC 6817).
+//! Paces the chunks that build replicas: a transfer takes the capacity that clients leave (rule U7, transfers).
 //!
-//! Each stream has two limits. A window bounds the bytes in flight, so that later messages arrive soon. The rate is
-//! adjusted in every tick, by additive increase and multiplicative decrease. It is halved on congestion: a chunk took
-//! longer than the fastest ones, live messages filled a frame, or the sender had to wait for a core.
+//! As in LEDBAT (RFC 6817), delay is the sign of congestion. A chunk waits for the same cores, cgroup quotas and links
+//! as a command, at both ends, so a slow round trip means that clients wait too.
 //!
-//! Urgent copies (`Topology::is_urgent`) have a higher maximum rate than rebalancing (`Config::move_rate`), which puts
-//! no data at risk and blocks nothing.
+//! - Without congestion, only a window limits a stream. The window bounds how long a command waits behind chunks.
+//! - After congestion, the stream backs off for a while, and sends only what the node's [`Floor`] guarantees.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,39 +12,29 @@ use mizuya_store::{clock::Millis, partition::Partition};
 
 use crate::replica::CHUNK_TIMEOUT;
 
-/// Minimum and initial rate of rebalancing, in bytes per second.
-const SLOWEST: i64 = 1 << 20;
-/// Lowest and highest rate for urgent copies.
-const URGENT: (i64, i64) = (4 << 20, 32 << 20);
-/// Milliseconds for which a stream keeps the urgent rate limits after an urgent chunk.
-const STAYS_URGENT: u64 = 1000;
-/// Rate increase per tick without congestion.
-const STEP: i64 = 64 << 10;
-/// Interval of the checks whether chunks may be sent. Short, because commands wait while a core reads or applies a
-/// chunk.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The token bucket's capacity, in milliseconds of the rate: one poll interval, plus one because timers are late.
-const BURST: i64 = POLL_INTERVAL.as_millis() as i64 + 1;
+/// Interval of the checks whether a stream that backs off may send.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Milliseconds of the floor that may accumulate: one period of a cgroup's quota.
+const BURST: u64 = 100;
 /// The window, in bytes, at zero round-trip time. The bandwidth-delay product is added to it.
-const WINDOW: usize = 128 << 10;
-/// Largest window.
-const WIDEST: usize = 4 << 20;
+const WINDOW: u64 = 128 << 10;
+const WIDEST: u64 = 2 << 20;
+/// The bandwidth that the window is sized for, in bytes per millisecond.
+const FAST: u64 = 128 << 10;
+/// A window holds this many chunks, so that reading, sending and applying overlap.
+const CHUNKS_PER_WINDOW: u64 = 4;
+/// Milliseconds that chunks may queue before the window narrows. The link or the receiver may be slower than the floor,
+/// and a handover fails the writes that stay unconfirmed behind chunks.
+const LONGEST_QUEUE: u64 = 50;
 /// A chunk is slow if it takes 1.5 times as long as the fastest chunk, plus this many milliseconds.
 const SLACK: u64 = 4;
-/// A tick is late if it comes this many milliseconds after the last one.
-const LATE: u64 = 60;
-/// A chunk may be sent after this many milliseconds even under full load, so that a move can't starve.
-const STARVED: u64 = 200;
+/// Milliseconds of backoff after live messages have filled a frame, and at most.
+const BACKOFF_AFTER_FULL_FRAME: u64 = 20;
+const LONGEST_BACKOFF: u64 = 5000;
+/// One tick, in which the peer evicts.
+const PAUSE_AFTER_DECLINE: Duration = Duration::from_millis(20);
 /// Minimum time for which the fastest round trip is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
-
-/// The fastest round trip of a chunk, in milliseconds. It expires, because networks change.
-#[derive(Default)]
-struct Quickest {
-    in_this_period: Option<u64>,
-    in_last_period: Option<u64>,
-    period_began: Millis,
-}
 
 /// Whether a frame has space for more than the live messages that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,131 +44,121 @@ pub(crate) enum Frame {
     Full,
 }
 
-/// Why a copy is built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BuildReason {
-    /// The partition is under-replicated, or a drain waits for the copy.
-    Urgent,
-    /// The partition moves for rebalancing.
-    Move,
-}
-
-/// The rate limiter for full-sync chunks to one peer: a token bucket, and a window of bytes in flight.
-pub(crate) struct Pace {
-    /// Bytes per second.
-    rate: i64,
-    /// Bytes that may be sent, as of `filled`. Below 0 after a large chunk.
+/// The rate that all transfers of a node get together under any load: a token bucket.
+pub(crate) struct Floor {
+    bytes_per_ms: u64,
+    /// As of `filled`. Below 0 after a large chunk.
     left: i64,
     filled: Millis,
-    ticked: Millis,
-    /// When the last chunk was sent.
-    sent: Millis,
-    /// When a chunk was last confirmed.
-    arrived: Option<Millis>,
-    urgent_until: Millis,
-    /// Congestion was seen since the last tick.
-    is_congested: bool,
+}
+
+impl Floor {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_ms: (bytes_per_second / 1000).max(1), left: 0, filled: Millis::default() }
+    }
+
+    fn has_tokens(&mut self, now: Millis) -> bool {
+        let earned = self.bytes_per_ms.saturating_mul(now.since(self.filled));
+        self.filled = self.filled.max(now);
+        self.left = self.left.saturating_add_unsigned(earned).min((self.bytes_per_ms * BURST) as i64);
+        self.left > 0
+    }
+}
+
+/// The fastest round trip of a chunk, in milliseconds. It expires, because networks change.
+#[derive(Default)]
+struct Quickest {
+    in_this_period: Option<u64>,
+    in_last_period: Option<u64>,
+    period_began: Millis,
+}
+
+/// The flow control of the chunks to one peer.
+#[derive(Default)]
+pub(crate) struct Pace {
+    backs_off_until: Millis,
+    paused_until: Millis,
+    /// When a chunk was last confirmed, and its round trip in milliseconds.
+    last_answer: Option<(Millis, u64)>,
     quickest: Quickest,
+    /// The bytes beyond [`WINDOW`] that the peer has proven to take without a long queue.
+    proven: u64,
     /// Chunks in flight: their bytes, and when they were sent.
     under_way: BTreeMap<Partition, (usize, Millis)>,
 }
 
-impl Default for Pace {
-    fn default() -> Self {
-        Self {
-            rate: SLOWEST,
-            left: 0,
-            filled: Millis::default(),
-            ticked: Millis::default(),
-            sent: Millis::default(),
-            arrived: None,
-            urgent_until: Millis::default(),
-            is_congested: false,
-            quickest: Quickest::default(),
-            under_way: BTreeMap::new(),
-        }
-    }
-}
-
 impl Pace {
-    /// Whether a chunk of this partition may be sent now.
-    pub(crate) fn allows(&mut self, partition: Partition, frame: Frame, now: Millis) -> bool {
-        self.fill(now);
-        self.left > 0
-            && !self.under_way.contains_key(&partition)
-            && self.bytes() < self.window()
-            && (frame == Frame::HasSpace || now.since(self.sent) >= STARVED)
+    /// Returns the size of the chunk that may be sent now, in bytes.
+    pub(crate) fn next_chunk(&mut self, frame: Frame, floor: &mut Floor, now: Millis) -> Option<usize> {
+        if frame == Frame::Full {
+            self.back_off(BACKOFF_AFTER_FULL_FRAME, now);
+        }
+        let has_tokens = floor.has_tokens(now) && !mutant!("transfers_have_no_floor");
+        let in_transit = if now >= self.backs_off_until {
+            FAST * self.quickest().unwrap_or(0)
+        } else if has_tokens {
+            floor.bytes_per_ms * self.last_answer.map_or(0, |(_, took)| took.min(LONGEST_QUEUE))
+        } else {
+            return None;
+        };
+        let window = (WINDOW + in_transit.min(self.proven)).min(WIDEST);
+        let bytes: usize = self.under_way.values().map(|(bytes, _)| bytes).sum();
+        ((bytes as u64) < window && now >= self.paused_until).then_some((window / CHUNKS_PER_WINDOW) as usize)
     }
 
-    /// Records a chunk as in flight, and takes its bytes from the token bucket.
-    pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, purpose: BuildReason, now: Millis) {
-        if purpose == BuildReason::Urgent {
-            self.urgent_until = Millis(now.0 + STAYS_URGENT);
+    pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, floor: &mut Floor, now: Millis) {
+        // What a stream sends above the floor is no debt.
+        if floor.left > 0 {
+            floor.left -= bytes as i64;
         }
-        self.left -= bytes as i64;
-        self.sent = now;
         self.under_way.insert(partition, (bytes, now));
+    }
+
+    pub(crate) fn is_under_way(&self, partition: Partition) -> bool {
+        self.under_way.contains_key(&partition)
     }
 
     pub(crate) fn has_chunks_under_way(&self) -> bool {
         !self.under_way.is_empty()
     }
 
-    /// Records the confirmation of a partition's chunk. A slow round trip counts as congestion.
+    /// Records the confirmation of a partition's chunk. The backoff grows with the square of its delay, so a preempted
+    /// thread costs milliseconds, and a throttled cgroup seconds.
     pub(crate) fn answered(&mut self, partition: Partition, now: Millis) {
-        let Some((_, sent)) = self.under_way.remove(&partition) else { return };
-        self.arrived = Some(now);
+        let Some((bytes, sent)) = self.under_way.remove(&partition) else { return };
         let took = now.since(sent);
-        self.is_congested |= self.quickest().is_some_and(|quickest| took > quickest + quickest / 2 + SLACK);
+        self.last_answer = Some((now, took));
+        let has_queued = took > self.quickest().unwrap_or(0) + LONGEST_QUEUE;
+        self.proven = if has_queued { self.proven / 2 } else { WIDEST.min(self.proven + bytes as u64 / 4) };
+        let delay = self.quickest().map_or(0, |quickest| took.saturating_sub(quickest + quickest / 2 + SLACK));
+        self.back_off(mutant!("transfers_ignore_delays", delay.saturating_mul(delay), 0), now);
         let quickest = &mut self.quickest.in_this_period;
         *quickest = Some(quickest.map_or(took, |quickest| quickest.min(took)));
     }
 
-    /// Records congestion: live messages filled a frame, or the sender had to wait for a core.
-    pub(crate) fn on_congestion(&mut self) {
-        self.is_congested = true;
-    }
-
-    /// When a chunk was last answered.
-    pub(crate) fn last_answer(&self) -> Option<Millis> {
-        self.arrived
-    }
-
-    /// Adjusts the rate. `move_rate` is the maximum rate of rebalancing.
-    pub(crate) fn tick(&mut self, move_rate: u64, now: Millis) {
-        self.fill(now);
-        let passed = now.since(self.ticked);
-        self.ticked = now;
-        self.under_way.retain(|_, (_, sent)| now < *sent + CHUNK_TIMEOUT);
-        if self.under_way.is_empty() && now >= self.sent + CHUNK_TIMEOUT {
-            self.rate = SLOWEST;
+    /// Records that the peer could not take a chunk, usually for lack of memory.
+    pub(crate) fn declined(&mut self, partition: Partition, now: Millis) {
+        if self.is_under_way(partition) {
+            self.paused_until = now + PAUSE_AFTER_DECLINE;
         }
-        let wanted = if self.is_congested || passed >= LATE { self.rate / 2 } else { self.rate + STEP };
-        let planned = (SLOWEST, (move_rate as i64).clamp(SLOWEST, URGENT.1));
-        let (least, most) = if now < self.urgent_until { URGENT } else { planned };
-        self.rate = wanted.clamp(least, most);
-        self.is_congested = false;
+        self.answered(partition, now);
+    }
+
+    fn back_off(&mut self, millis: u64, now: Millis) {
+        self.backs_off_until = self.backs_off_until.max(Millis(now.0 + millis.min(LONGEST_BACKOFF)));
+    }
+
+    pub(crate) fn last_answer(&self) -> Option<Millis> {
+        self.last_answer.map(|(at, _)| at)
+    }
+
+    /// Forgets lost chunks and old round trips.
+    pub(crate) fn tick(&mut self, now: Millis) {
+        self.under_way.retain(|_, (_, sent)| now < *sent + CHUNK_TIMEOUT);
         if now >= self.quickest.period_began + MEMORY {
             let in_last_period = self.quickest.in_this_period;
             self.quickest = Quickest { in_this_period: None, in_last_period, period_began: now };
         }
-    }
-
-    /// Refills the token bucket for the time since the last call.
-    fn fill(&mut self, now: Millis) {
-        let passed = now.since(self.filled) as i64;
-        self.filled = now;
-        self.left = (self.left + self.rate * passed / 1000).min(self.rate * BURST / 1000);
-    }
-
-    /// Returns the bytes in flight.
-    fn bytes(&self) -> usize {
-        self.under_way.values().map(|(bytes, _)| bytes).sum()
-    }
-
-    fn window(&self) -> usize {
-        let delay = self.quickest().unwrap_or_default() as usize;
-        (WINDOW + self.rate as usize / 1000 * delay).min(WIDEST)
     }
 
     fn quickest(&self) -> Option<u64> {
@@ -189,160 +168,87 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
-    const CHUNK: usize = 64 << 10;
-    const TICK: u64 = 20;
+    const FLOOR_MB: u64 = 20;
 
-    /// Simulates a stream that delivers each chunk after `delay` milliseconds, for `time`. Returns the bytes sent.
-    fn stream(pace: &mut Pace, from: u64, time: u64, delay: u64) -> usize {
-        send(pace, from, time, delay, BuildReason::Urgent)
+    /// The streams of one node, which always have chunks to send.
+    struct Sender {
+        streams: Vec<Pace>,
+        floor: Floor,
+        now: Millis,
     }
 
-    fn send(pace: &mut Pace, from: u64, time: u64, delay: u64, purpose: BuildReason) -> usize {
-        let mut sent = 0;
-        for now in from..from + time {
-            let now = Millis(now);
-            if now.0.is_multiple_of(TICK) {
-                pace.tick(PLANNED as u64, now);
-            }
-            let due: Vec<Partition> =
-                pace.under_way.iter().filter(|(_, (_, at))| now.since(*at) >= delay).map(|(p, _)| *p).collect();
-            for partition in due {
-                pace.answered(partition, now);
-            }
-            for partition in (0..16).map(Partition) {
-                if pace.allows(partition, Frame::HasSpace, now) {
-                    pace.sent(partition, CHUNK, purpose, now);
-                    sent += CHUNK;
-                }
+    impl Sender {
+        fn new(streams: usize) -> Self {
+            Self {
+                streams: (0..streams).map(|_| Pace::default()).collect(),
+                floor: Floor::new(FLOOR_MB * 1_000_000),
+                now: Millis(1),
             }
         }
-        sent
-    }
 
-    /// Maximum rate of rebalancing.
-    const PLANNED: i64 = 2 << 20;
-    /// Milliseconds from the slowest rate to the highest.
-    const CLIMB: u64 = (URGENT.1 / STEP) as u64 * TICK;
-
-    #[test]
-    fn a_stream_without_hindrance_reaches_the_highest_rate_and_stays_there() {
-        let mut pace = Pace::default();
-        stream(&mut pace, 1000, CLIMB, 1);
-        assert_eq!(pace.rate, URGENT.1);
-        let sent = stream(&mut pace, 1000 + CLIMB, 1000, 1) as i64;
-        assert!((URGENT.1 * 9 / 10..=URGENT.1 + CHUNK as i64).contains(&sent), "{sent}");
-    }
-
-    #[test]
-    fn what_only_moves_goes_slowly_also_after_what_was_urgent() {
-        let mut pace = Pace::default();
-        stream(&mut pace, 1000, CLIMB, 1);
-        send(&mut pace, 1000 + CLIMB, STAYS_URGENT + TICK, 1, BuildReason::Move);
-        let sent = send(&mut pace, 2000 + CLIMB + TICK, 1000, 1, BuildReason::Move) as i64;
-        assert!((PLANNED * 9 / 10..=PLANNED + CHUNK as i64).contains(&sent), "{sent}");
-        send(&mut pace, 3000 + CLIMB + TICK, 1000, 2 + SLACK + 1, BuildReason::Move);
-        assert!(pace.rate < URGENT.0, "{}", pace.rate);
-    }
-
-    #[test]
-    fn a_stream_with_delay_reaches_it_too() {
-        let mut pace = Pace::default();
-        stream(&mut pace, 1000, CLIMB, 20);
-        let sent = stream(&mut pace, 1000 + CLIMB, 1000, 20) as i64;
-        assert!(sent > URGENT.1 * 8 / 10, "{sent}");
-    }
-
-    #[test]
-    fn chunks_that_become_slow_bring_the_rate_down_and_it_comes_back() {
-        let mut pace = Pace::default();
-        stream(&mut pace, 1000, CLIMB, 1);
-        stream(&mut pace, 1000 + CLIMB, 1000, 2 + SLACK + 1);
-        assert!(pace.rate <= 2 * URGENT.0, "{}", pace.rate);
-        stream(&mut pace, 2000 + CLIMB, CLIMB, 1);
-        assert_eq!(pace.rate, URGENT.1);
-    }
-
-    #[test]
-    fn live_messages_that_fill_frames_and_late_ticks_bring_the_rate_down() {
-        for late in [false, true] {
-            let mut pace = Pace::default();
-            stream(&mut pace, 1000, 1000, 1);
-            let mut now = Millis(2000);
-            for _ in 0..10 {
-                now = now + Duration::from_millis(if late { LATE } else { TICK });
-                if !late {
-                    pace.on_congestion();
+        /// Returns the megabytes per second over ten seconds, in which each chunk takes `delay` milliseconds.
+        fn rate(&mut self, delay: u64, frame: Frame) -> u64 {
+            let mut total = 0;
+            for _ in 0..10_000 {
+                self.now.0 += 1;
+                for pace in &mut self.streams {
+                    pace.tick(self.now);
+                    for partition in (0..16).map(Partition) {
+                        if pace.under_way.get(&partition).is_some_and(|(_, sent)| self.now.since(*sent) >= delay) {
+                            pace.answered(partition, self.now);
+                        }
+                        if !pace.is_under_way(partition)
+                            && let Some(bytes) = pace.next_chunk(frame, &mut self.floor, self.now)
+                        {
+                            pace.sent(partition, bytes, &mut self.floor, self.now);
+                            total += bytes as u64;
+                        }
+                    }
+                    let in_flight: usize = pace.under_way.values().map(|(bytes, _)| bytes).sum();
+                    assert!(in_flight as u64 <= WIDEST + WIDEST / CHUNKS_PER_WINDOW);
                 }
-                pace.tick(PLANNED as u64, now);
             }
-            assert_eq!(pace.rate, URGENT.0);
+            total / 10_000_000
         }
     }
 
     #[test]
-    fn under_full_load_a_chunk_goes_now_and_then() {
-        let mut pace = Pace::default();
-        stream(&mut pace, 1000, 100, 1);
-        pace.sent(Partition(1), CHUNK, BuildReason::Urgent, Millis(1100));
-        pace.answered(Partition(1), Millis(1101));
-        pace.tick(PLANNED as u64, Millis(1180));
-        assert!(pace.allows(Partition(1), Frame::HasSpace, Millis(1180)));
-        assert!(!pace.allows(Partition(1), Frame::Full, Millis(1180)));
-        assert!(pace.allows(Partition(1), Frame::Full, Millis(1100 + STARVED)));
+    fn an_unhindered_stream_is_fast_also_between_zones() {
+        for delay in [1, 3, 10] {
+            assert!(Sender::new(1).rate(delay, Frame::HasSpace) > 120);
+        }
+    }
+
+    #[test]
+    fn slow_chunks_bring_a_node_down_to_its_floor_and_it_recovers() {
+        let mut sender = Sender::new(4);
+        let fast = sender.rate(1, Frame::HasSpace);
+        // A stream whose backoff has ended probes with one window.
+        assert!((FLOOR_MB..FLOOR_MB * 3 / 2).contains(&sender.rate(15, Frame::HasSpace)));
+        assert!(sender.rate(1, Frame::HasSpace) > fast * 9 / 10);
+    }
+
+    #[test]
+    fn a_starved_receiver_gets_the_narrowest_window() {
+        let mut sender = Sender::new(1);
+        sender.rate(15, Frame::HasSpace);
+        sender.rate(300, Frame::HasSpace);
+        assert_eq!(sender.streams[0].under_way.values().map(|(bytes, _)| *bytes as u64).sum::<u64>(), WINDOW);
+    }
+
+    #[test]
+    fn under_full_load_all_streams_share_the_floor() {
+        for streams in [1, 5] {
+            assert_eq!(Sender::new(streams).rate(20, Frame::Full), FLOOR_MB);
+        }
     }
 
     #[test]
     fn a_chunk_that_is_never_answered_holds_nothing_up_for_ever() {
-        let mut pace = Pace::default();
-        pace.tick(PLANNED as u64, Millis(1000));
-        pace.sent(Partition(1), CHUNK, BuildReason::Urgent, Millis(1000));
-        pace.tick(PLANNED as u64, Millis(1020));
-        assert!(!pace.allows(Partition(1), Frame::HasSpace, Millis(1020)));
-        pace.tick(PLANNED as u64, Millis(1000) + CHUNK_TIMEOUT);
-        assert!(pace.allows(Partition(1), Frame::HasSpace, Millis(1000) + CHUNK_TIMEOUT));
-    }
-
-    proptest! {
-        #[test]
-        fn neither_the_window_nor_the_rate_is_passed(
-            steps in prop::collection::vec((0..40_u64, 0..16_u16, 1..200_000_usize, any::<bool>(), 0..4_u8), 1..400),
-            purpose in prop_oneof![Just(BuildReason::Urgent), Just(BuildReason::Move)],
-        ) {
-            let mut pace = Pace::default();
-            let mut now = Millis(1000);
-            let mut largest = 0;
-            let mut total = 0_i64;
-            pace.tick(PLANNED as u64, now);
-            for (passed, partition, bytes, is_congested, event) in steps {
-                now = now + Duration::from_millis(passed);
-                match event {
-                    0 => pace.answered(Partition(partition), now),
-                    1 => {
-                        if is_congested {
-                            pace.on_congestion();
-                        }
-                        pace.tick(PLANNED as u64, now);
-                    }
-                    _ => {
-                        let frame = if is_congested { Frame::Full } else { Frame::HasSpace };
-                        if pace.allows(Partition(partition), frame, now) {
-                            largest = largest.max(bytes);
-                            total += bytes as i64;
-                            pace.sent(Partition(partition), bytes, purpose, now);
-                        }
-                    }
-                }
-                prop_assert!(pace.bytes() < WIDEST + largest);
-                let most = if purpose == BuildReason::Urgent { URGENT.1 } else { PLANNED };
-                prop_assert!((SLOWEST..=most).contains(&pace.rate));
-                // The first tick stands for the whole time before it.
-                let time = now.since(Millis(1000)) as i64 + BURST;
-                prop_assert!(total <= most * time / 1000 + largest as i64, "{total} in {time} ms");
-            }
-        }
+        let mut sender = Sender::new(1);
+        assert_eq!(sender.rate(u64::MAX, Frame::HasSpace), 0);
+        assert!(sender.streams[0].under_way.values().all(|(_, sent)| *sent + CHUNK_TIMEOUT > sender.now));
     }
 }

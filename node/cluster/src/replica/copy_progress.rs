@@ -26,6 +26,9 @@ pub(super) struct CopyProgress {
     pub(super) flow: Flow,
     /// The replica already has entries. If it must be built, they are compared first.
     pub(super) has_entries: bool,
+    /// The sequence at which a full sync last began. Its first chunk may be a duplicate that is still in flight, and
+    /// that empties a complete replica with an older version.
+    pub(super) sync_began_at: u64,
     /// When the replica was last sent a digest, or else when it was added.
     pub(super) compared_at: Millis,
     /// A pending request to evict, because the replica's member is over its memory budget.
@@ -97,6 +100,7 @@ impl CopyProgress {
             state: CopyState::Building(CatchUp::Log),
             flow: Flow::new(now),
             has_entries: false,
+            sync_began_at: 0,
             compared_at: now,
             eviction_request: None,
             send_queue: None,
@@ -162,7 +166,8 @@ impl CopyProgress {
     /// If the replica has all acknowledged writes, claims its in-sync mark and makes writes wait for it from now on
     /// (rule W2, acknowledged writes).
     pub(super) fn finish_catch_up(&mut self, acknowledged: u64) {
-        let lacks_nothing = self.state.build().is_none() && self.flow.has_confirmed(acknowledged)
+        let lacks_nothing = self.state.build().is_none()
+            && self.flow.has_confirmed(acknowledged.max(self.sync_began_at))
             || mutant!("copy_is_in_sync_before_everything_is_confirmed");
         if let Some(catch_up) = self.state.catch_up_mut()
             && lacks_nothing

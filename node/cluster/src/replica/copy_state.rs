@@ -15,6 +15,7 @@
 
 use mizuya_store::clock::Millis;
 
+use super::RANGES;
 use crate::{
     flat::Confirm,
     topology::{SyncState, copy_report::Demotion},
@@ -145,6 +146,9 @@ pub(super) struct Build {
     pub(super) next_piece: Option<u64>,
     pub(super) step: BuildStep,
     pub(super) chunk: ChunkState,
+    /// How many ranges the next comparison covers. The replica stops at the first difference, so the digests after it
+    /// are computed in vain.
+    pub(super) ranges: usize,
 }
 
 /// The next message for a replica that is being built.
@@ -172,7 +176,7 @@ impl Build {
     /// With `has_entries`, the replica's existing entries are compared first.
     pub(super) fn new(has_entries: bool) -> Self {
         let step = if has_entries { BuildStep::Compare } else { BuildStep::Chunk };
-        Self { next: 0, next_piece: None, step, chunk: ChunkState::First }
+        Self { next: 0, next_piece: None, step, chunk: ChunkState::First, ranges: RANGES }
     }
 
     /// Handles a confirmation that asks for the entries from `needs_from` on.
@@ -182,6 +186,9 @@ impl Build {
         self.next_piece = Some(confirm.needs_piece);
         if self.next == needs_from && !has_piece && !confirm.gap && !is_different {
             return;
+        }
+        if self.step == BuildStep::Compare {
+            self.ranges = if confirm.differs { self.ranges.div_ceil(2) } else { RANGES.min(self.ranges * 2) };
         }
         self.step = match (confirm.has_entries, confirm.differs) {
             (true, true) => BuildStep::Range,

@@ -16,6 +16,14 @@ pub fn not_begun(partition: Partition) -> Reply {
     Reply::Error(format!("UNAVAILABLE not executed: partition {} has no available primary; try again", partition.0))
 }
 
+/// The command was certainly not executed (rule U3, last holders).
+pub(crate) fn awaits_holder(partition: Partition) -> Reply {
+    Reply::Error(format!(
+        "UNAVAILABLE not executed: partition {} waits for the node that has its keys; try again later",
+        partition.0
+    ))
+}
+
 /// The command was certainly not executed.
 pub(crate) fn copies_behind(partition: Partition) -> Reply {
     Reply::Error(format!(

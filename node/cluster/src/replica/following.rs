@@ -265,6 +265,15 @@ impl Replica {
         AppendOutcome { needs_confirm: true, differs }
     }
 
+    /// Asks the primary to send its chunk again, because eviction has to catch up first (rule U7, transfers). Returns
+    /// false if the chunk replaces entries, and so may free memory itself.
+    pub(crate) fn decline_chunk(&mut self) -> bool {
+        let Role::Follower(following @ Following { has_entries: false, .. }) = &mut self.role else { return false };
+        following.confirmation.gap = true;
+        following.confirmation.is_due = true;
+        true
+    }
+
     /// Applies a chunk of a full sync. Returns whether the primary needs a confirmation.
     pub fn apply_chunk(&mut self, chunk: &Chunk) -> bool {
         if !self.accepts(chunk.epoch) {

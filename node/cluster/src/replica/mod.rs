@@ -93,11 +93,9 @@ pub const FREEZE: Duration = Duration::from_millis(500);
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which an in-sync replica is sent a digest to compare.
 pub const COMPARE_EVERY: Duration = Duration::from_secs(30);
-/// Bytes of existing entries in one chunk, not counting the last entry.
-pub const CHUNK_BYTES: usize = 16 << 10;
 /// Bytes of entries in a range that is compared, and sent as a whole if it differs.
 pub const RANGE_BYTES: usize = 16 << 10;
-/// Ranges compared by one message.
+/// Maximum number of ranges that one message compares.
 pub const RANGES: usize = 64;
 
 /// A reply that can be sent now.

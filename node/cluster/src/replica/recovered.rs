@@ -10,7 +10,10 @@ use super::{
     ReadyReply, Replica, Role,
     following::{FollowerState, Following},
 };
-use crate::membership::member::MemberId;
+use crate::{
+    membership::member::MemberId,
+    topology::{Assignment, saved_state::SavedPartition},
+};
 
 /// Metadata of restored entries that no topology has assigned a role yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,25 +79,48 @@ impl Replica {
         }
     }
 
-    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as they will be written
-    /// to the volume. A copy that was not complete is dropped.
-    pub fn retire(&mut self, me: MemberId, due: &mut Vec<ReadyReply>) {
-        if self.recovered.is_some() {
+    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as a final snapshot.
+    /// `assignment` is the newest that is known, and may be ahead of the role.
+    pub fn retire(&mut self, me: MemberId, assignment: &Assignment, due: &mut Vec<ReadyReply>) {
+        // A role that this member never took has changed nothing: no write was acknowledged without its confirmation.
+        let is_vouched_for = assignment.vouches_for(me);
+        if let Some(recovered) = &mut self.recovered {
+            recovered.final_of = is_vouched_for.then_some(me).or(recovered.final_of);
             return;
         }
-        let is_complete = match &self.role {
-            Role::None => false,
-            Role::Follower(following) => following.missing.is_none(),
-            Role::Primary(_) => true,
+        let (has_all, exact) = match &self.role {
+            Role::None if !is_vouched_for => return,
+            Role::None | Role::Primary(_) => (true, true),
+            Role::Follower(Following { state, missing, .. }) => {
+                let has_all = match state {
+                    FollowerState::InSync => missing.is_none(),
+                    FollowerState::Eligible { .. } => true,
+                    FollowerState::Building { .. } => missing.is_none() && is_vouched_for,
+                };
+                (has_all, missing.is_none())
+            }
         };
-        let may_lack_writes =
-            matches!(&self.role, Role::Follower(Following { state: FollowerState::Building { .. }, .. }));
         self.step_down(due);
-        self.role = Role::None;
-        if is_complete {
-            let final_of = (!may_lack_writes).then_some(me);
-            self.recovered = Some(Recovered { last: self.last, final_of, exact: true });
+        if !has_all && !exact && self.store.is_empty() {
+            return self.restart_log(Version::default());
         }
+        // An incomplete copy is only a base for a comparison.
+        let last = if has_all || exact { self.last } else { Version::default() };
+        self.restart_log(last);
+        self.recovered = Some(Recovered { last, final_of: has_all.then_some(me), exact });
+    }
+
+    /// Describes the entries that wait for a role, for the coordinator.
+    pub(crate) fn saved(&self) -> Option<SavedPartition> {
+        let Recovered { last, final_of, exact } = self.recovered?;
+        let digest = exact.then(|| self.store.digest());
+        Some(SavedPartition {
+            partition: self.partition,
+            last,
+            final_of,
+            digest,
+            keys: self.store.visible_len() as u64,
+        })
     }
 
     /// Reads about `max_bytes` of a snapshot, after the pages that were read before. Returns `None` if this member has

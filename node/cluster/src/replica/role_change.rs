@@ -5,7 +5,7 @@
 //! | copy in sync | primary | kept; the new primary serves once it has the version that the former primary reported |
 //! | primary | copy, or none | as a copy: kept, and compared with the new primary's |
 //! | nothing | copy | received from the primary |
-//! | any | none | dropped |
+//! | any | none | dropped, unless this member may get a copy again |
 
 use std::collections::VecDeque;
 
@@ -38,8 +38,8 @@ pub struct RoleChange<'a> {
     pub serve_from: ServeFrom,
     pub write_quorum: u32,
     pub read_quorum: u32,
-    /// The partition has its full number of running in-sync copies, so the local entries are not needed.
-    pub complete: bool,
+    /// The partition has no running copy, or a place is reserved for this member, so its entries are kept.
+    pub may_get_copy: bool,
     /// This member has accepted a higher topology that moves its primary role, so it must not execute commands.
     pub hands_over: bool,
 }
@@ -60,7 +60,10 @@ impl Replica {
         let outdated = change.counter >= self.min_epoch.0;
         self.min_epoch = if outdated { assignment.epoch } else { self.min_epoch.max(assignment.epoch) };
         let Some(mine) = mine else {
-            if self.recovered.is_none() || change.complete {
+            let is_obsolete = (1..assignment.empty_since).contains(&self.last.epoch.0);
+            if change.may_get_copy && !is_obsolete {
+                self.retire(change.me, assignment, due);
+            } else {
                 self.resign(due);
             }
             return;

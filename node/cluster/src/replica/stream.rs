@@ -12,7 +12,7 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
@@ -148,12 +148,19 @@ impl Replica {
             flow.requested_at = Some(now);
             let at = last;
             let from = build.next;
+            if from == 0 && !mutant!("copy_is_in_sync_before_a_repeated_first_chunk") {
+                copy.sync_began_at = at.sequence;
+            }
             let max_bytes = match build.step {
                 BuildStep::Compare => {
-                    let ranges = self.store.range_digests(from, RANGE_BYTES, RANGES);
+                    let ranges = self.store.range_digests(from, RANGE_BYTES, build.ranges);
+                    // Also counted, so that a leaving member sees progress (rule U5, handover).
+                    self.moved_bytes += size_of_val(&ranges[..]) as u64;
                     outgoing.push(Message::Digests(Digests { partition, epoch, at, from, ranges }));
                     return Some(unsent);
                 }
+                // Nearly all ranges differ, so the next ones are sent without a comparison.
+                BuildStep::Range if build.ranges == 1 => RANGE_BYTES.max(2 * max_bytes),
                 BuildStep::Range => RANGE_BYTES,
                 BuildStep::Chunk => max_bytes,
             };

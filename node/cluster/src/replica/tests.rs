@@ -20,6 +20,7 @@ use crate::{
     topology::{Assignment, Copy, SyncState, copy_report::Demotion},
 };
 
+const CHUNK_BYTES: usize = 16 << 10;
 const A: MemberId = MemberId(1);
 const B: MemberId = MemberId(2);
 const C: MemberId = MemberId(3);
@@ -32,9 +33,9 @@ fn name(id: MemberId) -> MemberName {
 /// The topology that precedes the handover arrives last.
 #[test]
 fn what_was_handed_over_stays_at_rest() {
-    let copy = |member| Copy { member, sync_state: SyncState::InSync, since: 1 };
+    let copy = |member| Copy::new(member, SyncState::InSync, 1);
     let copies = vec![copy(A), copy(B)];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     let names = |id: MemberId| Some(name(id));
     let mut replica = primary();
     for hands_over in [true, false] {
@@ -46,7 +47,7 @@ fn what_was_handed_over_stays_at_rest() {
             serve_from: ServeFrom::Now,
             write_quorum: 1,
             read_quorum: 1,
-            complete: false,
+            may_get_copy: true,
             hands_over,
         };
         replica.change_role(&change, CLOCK.now, &mut Vec::new());
@@ -57,10 +58,10 @@ fn what_was_handed_over_stays_at_rest() {
 /// The replica may be promoted, and then replays its log to the third copy (rule W11, atomicity).
 #[test]
 fn a_replica_keeps_the_changes_of_one_append_together() {
-    let copies = [A, B, C].map(|member| Copy { member, sync_state: SyncState::InSync, since: 1 }).into();
+    let copies = [A, B, C].map(|member| Copy::new(member, SyncState::InSync, 1)).into();
     let epoch = PartitionEpoch(1);
     let mut replica = Replica::new(Partition(0), 7);
-    change_role(&mut replica, B, &Assignment { epoch, empty_since: 1, copies, former_primary: None }, 1);
+    change_role(&mut replica, B, &Assignment { epoch, empty_since: 1, copies, ..Assignment::default() }, 1);
     let ops = [put(1, b"one"), put(2, b"two")];
     let versioned = |(op, sequence)| VersionedChange { version: Version { epoch, sequence }, change: Op::change(op) };
     let mut changes: Vec<_> = ops.iter().zip(1..).map(versioned).collect();
@@ -83,7 +84,7 @@ fn change_role_with(replica: &mut Replica, me: MemberId, assignment: &Assignment
         serve_from: ServeFrom::Now,
         write_quorum,
         read_quorum: 1,
-        complete: false,
+        may_get_copy: true,
         hands_over: false,
     };
     replica.change_role(&change, CLOCK.now, &mut Vec::new());
@@ -111,8 +112,8 @@ fn primary() -> Replica {
     let assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
-        copies: vec![Copy { member: A, sync_state: SyncState::InSync, since: 1 }],
-        former_primary: None,
+        copies: vec![Copy::new(A, SyncState::InSync, 1)],
+        ..Assignment::default()
     };
     change_role(&mut replica, A, &assignment, 1);
     replica
@@ -120,12 +121,12 @@ fn primary() -> Replica {
 
 /// Replicates until `copy` is in sync and has confirmed everything. Meanwhile commits `live`, one change per round.
 fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
-    let second = Copy { member: B, sync_state: SyncState::Building, since: 2 };
+    let second = Copy::new(B, SyncState::Building, 2);
     let assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
-        copies: vec![Copy { member: A, sync_state: SyncState::InSync, since: 1 }, second],
-        former_primary: None,
+        copies: vec![Copy::new(A, SyncState::InSync, 1), second],
+        ..Assignment::default()
     };
     change_role(primary, A, &assignment, 2);
     change_role(copy, B, &assignment, 2);
@@ -152,13 +153,10 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
 fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
     let mut copy = Replica::new(Partition(0), 7);
     follow(primary, &mut copy, Vec::new());
-    let copies = vec![
-        Copy { member: A, sync_state: SyncState::InSync, since: 1 },
-        Copy { member: B, sync_state: SyncState::InSync, since: 2 },
-    ];
-    let mut assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::InSync, 2)];
+    let mut assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut copy, B, &assignment, 3);
-    assignment.copies[1] = Copy { member: B, sync_state: mark, since: 4 };
+    assignment.copies[1] = Copy::new(B, mark, 4);
     change_role(&mut copy, B, &assignment, 4);
     (copy, assignment)
 }
@@ -214,15 +212,38 @@ fn said(copy: &mut Replica) -> Confirm {
 }
 
 #[test]
+fn a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it() {
+    let (mut primary, mut copy) = (primary(), Replica::new(Partition(0), 7));
+    commit(&mut primary, (0..100).map(|key| put(key, b"value")));
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(&mut primary, A, &assignment, 2);
+    change_role(&mut copy, B, &assignment, 2);
+    receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now);
+    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    receive(&mut copy, &messages_for(&mut primary, B, Some(1 << 20), CLOCK.now), CLOCK.now);
+    let late = said(&mut copy);
+
+    // Like an eviction, this change is acknowledged to no client.
+    commit(&mut primary, [remove(0)]);
+    let now = CLOCK.now + 2 * CHUNK_TIMEOUT;
+    primary.tick(now, Duration::from_hours(1), None);
+    receive(&mut copy, &messages_for(&mut primary, B, Some(1), now), now);
+    assert!(late.needs_from.is_none() && said(&mut copy).needs_from.is_some());
+    primary.on_confirm(B, &late, now, &mut Vec::new());
+    assert!(primary.tick(now, Duration::from_hours(1), None).in_sync.is_empty());
+}
+
+#[test]
 fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
     let mut primary = primary();
     let write = put(1, b"value");
-    let copy = Copy { member: B, sync_state: SyncState::Building, since: 2 };
+    let copy = Copy::new(B, SyncState::Building, 2);
     let mut assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
-        copies: vec![Copy { member: A, sync_state: SyncState::InSync, since: 1 }, copy],
-        former_primary: None,
+        copies: vec![Copy::new(A, SyncState::InSync, 1), copy],
+        ..Assignment::default()
     };
     change_role_with(&mut primary, A, &assignment, 2, 2);
     assert_eq!(primary.write_quorum_error(CLOCK.now), None);
@@ -257,9 +278,9 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
         epoch: PartitionEpoch(1),
         empty_since: 1,
         copies: copies.to_vec(),
-        former_primary: None,
+        ..Assignment::default()
     };
-    let first = Copy { member: A, sync_state: SyncState::InSync, since: 1 };
+    let first = Copy::new(A, SyncState::InSync, 1);
     let mut append = Append {
         partition: Partition(0),
         epoch: PartitionEpoch(1),
@@ -273,12 +294,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     let late = said(&mut copy);
     for replica in [(&mut primary, A), (&mut copy, B)] {
         change_role(replica.0, replica.1, &with(&[first]), 3);
-        change_role(
-            replica.0,
-            replica.1,
-            &with(&[first, Copy { member: B, sync_state: SyncState::Building, since: 4 }]),
-            4,
-        );
+        change_role(replica.0, replica.1, &with(&[first, Copy::new(B, SyncState::Building, 4)]), 4);
     }
     assert_eq!(late.version, primary.last());
     primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
@@ -296,8 +312,8 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
 fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_began_has_nothing() {
     for (heard, why) in [(true, Demotion::Silent), (false, Demotion::Diverged)] {
         let mut primary = Replica::new(Partition(0), 7);
-        let copies = [A, B].map(|member| Copy { member, sync_state: SyncState::InSync, since: 1 }).to_vec();
-        let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+        let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
+        let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
         change_role(&mut primary, A, &assignment, 1);
         let mut copy = Replica::new(Partition(0), 7);
         change_role(&mut copy, B, &assignment, 1);
@@ -341,7 +357,7 @@ fn a_primary_whose_entries_are_of_more_than_one_moment_is_at_no_version_of_anoth
     assert_eq!((copy.last(), copy.store.len()), (primary.last(), 500));
     // The primary fails: the replica's entries become authoritative, at a version that no other copy has.
     assignment.epoch = PartitionEpoch(5);
-    assignment.copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 4 }];
+    assignment.copies = vec![Copy::new(B, SyncState::InSync, 4)];
     change_role(&mut copy, B, &assignment, 5);
     assert!(copy.is_primary());
     assert_eq!(copy.last(), Version { epoch: PartitionEpoch(5), sequence: primary.last().sequence + 1 });
@@ -427,18 +443,15 @@ fn what_was_half_built_before_the_partition_started_empty_is_void_also_in_a_late
     let mut assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
-        copies: vec![
-            Copy { member: A, sync_state: SyncState::InSync, since: 1 },
-            Copy { member: B, sync_state: SyncState::Building, since: 2 },
-        ],
-        former_primary: None,
+        copies: vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)],
+        ..Assignment::default()
     };
     change_role(&mut copy, B, &assignment, 2);
     copy.apply_chunk(&first_chunk(&primary));
     assert!(!copy.store.is_empty());
     // Topology 3 restarted the partition empty on a third member and here. The third member failed before that topology
     // was committed anywhere.
-    assignment.copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 3 }];
+    assignment.copies = vec![Copy::new(B, SyncState::InSync, 3)];
     assignment.epoch = PartitionEpoch(4);
     assignment.empty_since = 3;
     change_role(&mut copy, B, &assignment, 4);
@@ -456,18 +469,15 @@ fn what_a_member_leaves_is_final_only_where_it_was_in_sync() {
     let mut leaver = primary();
     commit(&mut leaver, vec![put(1, b"x")]);
     assert_eq!(snapshot(&leaver).final_of, None);
-    leaver.retire(A, &mut Vec::new());
+    leaver.retire(A, &Assignment::default(), &mut Vec::new());
     assert_eq!(snapshot(&leaver).final_of, Some(A));
     assert!(!leaver.is_primary());
 
     let mut building = Replica::new(Partition(0), 7);
-    let copies = vec![
-        Copy { member: A, sync_state: SyncState::InSync, since: 1 },
-        Copy { member: B, sync_state: SyncState::Building, since: 2 },
-    ];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut building, B, &assignment, 2);
-    building.retire(B, &mut Vec::new());
+    building.retire(B, &assignment, &mut Vec::new());
     assert!(building.snapshot_page(None, 1).is_none());
 }
 
@@ -487,8 +497,8 @@ fn a_snapshot_is_exact_only_if_nothing_changed_between_its_pages() {
         assert_eq!((read.entries.len(), read.last, read.exact), (500, last, !changes));
         // The restored version must not equal that of any other copy.
         let mut copy = keeper(&read, read.exact);
-        let copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 1 }];
-        let assignment = Assignment { epoch: PartitionEpoch(5), empty_since: 1, copies, former_primary: None };
+        let copies = vec![Copy::new(B, SyncState::InSync, 1)];
+        let assignment = Assignment { epoch: PartitionEpoch(5), empty_since: 1, copies, ..Assignment::default() };
         change_role(&mut copy, B, &assignment, 5);
         let own = Version { epoch: PartitionEpoch(5), sequence: last.sequence + 1 };
         assert_eq!(copy.last(), if changes { own } else { last });
@@ -500,11 +510,8 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     let mut primary = primary();
     let mut copy = Replica::new(Partition(0), 7);
     commit(&mut primary, (0..50).map(|key| put(key, &[1; 4 << 10])));
-    let copies = vec![
-        Copy { member: A, sync_state: SyncState::InSync, since: 1 },
-        Copy { member: B, sync_state: SyncState::Building, since: 2 },
-    ];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
     // The replica reports its position, gets its first entries, and then stays silent.
@@ -590,8 +597,8 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
     let assignment = |epoch, members: &[MemberId]| Assignment {
         epoch: PartitionEpoch(epoch),
         empty_since: 1,
-        copies: members.iter().map(|&member| Copy { member, sync_state: SyncState::InSync, since: 1 }).collect(),
-        former_primary: None,
+        copies: members.iter().map(|&member| Copy::new(member, SyncState::InSync, 1)).collect(),
+        ..Assignment::default()
     };
     let [mut first, mut promoted, mut slow] = [A, B, C].map(|member| {
         let mut replica = Replica::new(Partition(0), 7);
@@ -623,11 +630,8 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
 fn a_copy_is_reported_in_sync_only_when_it_has_every_entry() {
     let mut primary = primary();
     commit(&mut primary, (0..50).map(|key| put(key, &[1; 4 << 10])));
-    let copies = vec![
-        Copy { member: A, sync_state: SyncState::InSync, since: 1 },
-        Copy { member: B, sync_state: SyncState::Building, since: 2 },
-    ];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     let mut copy = Replica::new(Partition(0), 7);
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);

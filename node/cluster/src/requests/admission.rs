@@ -38,11 +38,8 @@ impl Requirements<'_> {
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let writes = self.access == Access::Write;
-        if writes {
-            evict_if_needed(self.args, cx);
-            if self.may_grow && partitions.is_growing_too_fast() {
-                return Err(Execution::RetryUntil(deadline));
-            }
+        if writes && (!evict_if_needed(self.args, cx) || self.may_grow && partitions.is_growing_too_fast()) {
+            return Err(Execution::RetryUntil(deadline));
         }
         let mut replica = partitions.lock(partition);
         if !can_serve(&mut replica, now, cx.shared) {
@@ -71,12 +68,11 @@ pub(super) fn can_serve(replica: &mut Replica, now: Millis, shared: &Shared) -> 
     replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
 }
 
-/// Evicts entries if a write with these arguments would exceed the memory budget.
+/// Evicts entries if a write with these arguments would exceed the memory budget. Returns false if the write must wait
+/// until spare copies are dropped (rule U1, spare copies).
 #[inline]
-pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) {
-    if !cx.shared.partitions.has_memory_for(args) {
-        cx.shared.partitions.evict_for_write(args, &mut cx.eviction_context());
-    }
+pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) -> bool {
+    cx.shared.partitions.has_memory_for(args) || cx.shared.partitions.evict_for_write(args, &mut cx.eviction_context())
 }
 
 /// Returns Redis' error if a command could never fit into the memory budget.

@@ -68,7 +68,11 @@ impl UnsentBatches {
         let index = if let Some(index) = usable {
             index
         } else {
-            let Some(primary) = topology.member(member).map(|member| member.name.clone()) else { return Collected::No };
+            let Some(primary) =
+                topology.member(member).filter(|member| member.state.is_live()).map(|member| member.name.clone())
+            else {
+                return Collected::No;
+            };
             if let Some(index) = found {
                 collected = Collected::Displaced(self.batches.swap_remove(index));
             }

@@ -19,7 +19,7 @@ use crate::{
     call::CallContext,
     origin::Origin,
     problems,
-    replica::errors::{copies_behind, not_begun, still_locked},
+    replica::errors::{awaits_holder, copies_behind, not_begun, still_locked},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -85,7 +85,14 @@ impl Requests {
         let assignment = topology.assignment(partition);
         let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
         if Some(primary) != routing.me {
-            let Some(member) = topology.member(primary) else { return Err(NotServed::Later(queued)) };
+            let Some(member) = topology.member(primary).filter(|member| member.state.is_live()) else {
+                // A member that is down may be the holder itself, and a call is retried by its owner.
+                if routing.me.is_none() || !queued.request.keeps_order() || !topology.awaits_holder(assignment) {
+                    return Err(NotServed::Later(queued));
+                }
+                cx.reply(queued.request.origin, awaits_holder(partition));
+                return Ok(());
+            };
             let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
             return self.forwarder().forward(queued, owner, cx).map_err(NotServed::Later);
         }

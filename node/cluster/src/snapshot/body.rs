@@ -204,14 +204,21 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
     Some(Content::Plain(section))
 }
 
-/// Converts a stored entry. Drops it if it has expired, or if its TTL is unknown because the wall clock went back
-/// (rule W9, time left). An expired invalidation is kept, because the entries that it covers may still be in the file.
+/// The deadline of an entry that expired before this member's clock began.
+pub(crate) const LONG_AGO: Millis = Millis(1);
+
+/// Converts a stored entry. Drops it if its TTL is unknown because the wall clock went back
+/// (rule W9, time left). An invalidation is always kept, because the entries that it covers may still be in the file.
 fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
     let left = |at: u64| at.checked_sub(clock.wall).filter(|_| clock.wall >= taken);
     let expires = match entry.expires.map(left) {
         None => None,
-        Some(None) if is_invalidation(&entry.map) && !mutant!("snapshots_forget_old_invalidations") => Some(clock.now),
-        Some(left) => Some(Millis(clock.now.0 + left?)),
+        Some(None) if is_invalidation(&entry.map) => {
+            Some(mutant!("snapshots_forget_old_invalidations", Some(clock.now), None)?)
+        }
+        Some(None) if clock.wall < taken => return None,
+        Some(None) => entry.expires.map(|at| Millis(clock.now.0.saturating_sub(clock.wall - at)).max(LONG_AGO)),
+        Some(Some(left)) => Some(Millis(clock.now.0 + left)),
     };
     let version = Version { epoch: PartitionEpoch(entry.epoch), sequence: entry.sequence };
     let EntryBody { map, key, value, .. } = entry;

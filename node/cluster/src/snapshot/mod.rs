@@ -18,6 +18,7 @@ use bytes::{BufMut, BytesMut};
 use crc::{CRC_32_ISCSI, Crc};
 use mizuya_store::{clock::Clock, entries::Record, partition::Partition, version::Version};
 
+pub(crate) use self::body::LONG_AGO;
 pub use self::reader::{Reader, Unreadable};
 use crate::{
     membership::member::{Generation, MemberId, MemberName},

@@ -145,7 +145,8 @@ fn deadlines_go_on_at_wall_time_and_are_dropped_where_it_cannot_be_trusted() {
     };
     // Ten seconds later, after a reboot has reset the monotonic clock.
     let later = Clock { now: Millis(100), wall: CLOCK.wall + 10_000 };
-    assert_eq!(kept(later), [("for ever".to_owned(), None), ("later".to_owned(), Some(Millis(50_100)))]);
+    let expected = [("for ever", None), ("soon over", Some(super::LONG_AGO)), ("later", Some(Millis(50_100)))];
+    assert_eq!(kept(later), expected.map(|(key, deadline)| (key.to_owned(), deadline)));
     let back = Clock { now: Millis(100), wall: CLOCK.wall - 1 };
     assert_eq!(kept(back), [("for ever".to_owned(), None)]);
 }

@@ -19,6 +19,8 @@ pub struct CopyId {
 /// Why a copy must no longer count as in sync. If both are reported, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demotion {
+    /// The copy's own member needs the memory (rule U1, spare copies).
+    Shed,
     /// The copy was unresponsive, or has changes that the primary lacks. It still has every write that was acknowledged
     /// while it was in sync.
     Silent,

@@ -35,6 +35,7 @@ impl Difference {
             members,
             partitions,
             closed: next.closed,
+            queued_builds: next.queued_builds,
         };
         Some(Self { base: base.epoch, next, changed })
     }

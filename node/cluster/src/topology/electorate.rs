@@ -1,10 +1,11 @@
-//! Selects the voters (rule T11, five voters; rule V1, lost voters). With up to five members, all vote. In a larger
-//! cluster, five voters confirm leases and decide on topologies, so that the cost of an idle cluster grows linearly
-//! with its size, not quadratically. A member that is down loses its vote, and can regain it when it returns.
+//! Selects the voters (rule T11, five voters; rule V1, lost voters). With up to five members, all vote, except one of
+//! four. In a larger cluster, five voters confirm leases and decide on topologies, so that the cost of an idle cluster
+//! grows linearly with its size, not quadratically. A member that is down loses its vote, and can regain it when it
+//! returns.
 
 use std::collections::BTreeSet;
 
-use mizuya_wire::quorum::MemberQuorum;
+use mizuya_wire::quorum::{MAX_VOTERS, MemberQuorum};
 
 use super::Topology;
 use crate::membership::member::{Intent, Member, MemberId, MemberName, MemberState};
@@ -34,8 +35,20 @@ impl Topology {
         self.members.iter().filter(|member| member.state != MemberState::Joining).count()
     }
 
+    /// Returns the number of voter seats. Four voters need a quorum of three, so they would not survive the loss of a
+    /// zone with two of them (rule U6, four members).
+    fn seats(&self, max_voters: MaxVoters) -> MaxVoters {
+        let seats = self.live.member_quorum.voters_among(self.size() as u32) as usize;
+        if seats < self.size().min(MAX_VOTERS as usize) && !mutant!("all_of_four_members_vote") {
+            MaxVoters(seats.min(max_voters.0))
+        } else {
+            max_voters
+        }
+    }
+
     /// Whether there are more members than voter seats.
     pub(crate) fn some_vote_for_all(&self, max_voters: MaxVoters) -> bool {
+        let max_voters = self.seats(max_voters);
         self.size() > max_voters.0 || self.voters().count() > max_voters.0
     }
 
@@ -65,38 +78,43 @@ impl Topology {
 
     /// Whether all voter seats are taken.
     pub(crate) fn is_full(&self, max_voters: MaxVoters) -> bool {
-        self.voters().count() >= max_voters.0
+        self.voters().count() >= self.seats(max_voters).0
     }
 
     /// Whether some non-voter is due to become a voter.
     pub(crate) fn has_candidate(&self, max_voters: MaxVoters) -> bool {
+        let max_voters = self.seats(max_voters);
         let elected = electorate(&self.members, max_voters);
         self.members.iter().any(|member| !member.has_vote && elected.contains(&member.id))
     }
 
     /// Chooses the voters of a new cluster.
     pub(crate) fn elect(&mut self, max_voters: MaxVoters) {
+        let max_voters = self.seats(max_voters);
         let elected = electorate(&self.members, max_voters);
         self.members.iter_mut().for_each(|member| member.has_vote = elected.contains(&member.id));
         self.quorum = self.wanted_quorum(max_voters);
     }
 
-    /// Takes one step toward the ideal set of voters. The new voter is added before the old one is removed, so a live
-    /// quorum stays live.
+    /// Takes one step toward the ideal set of voters. A running voter is removed after its successor is added, so a
+    /// live quorum stays live. A voter that is down is removed first: an extra vote would raise the quorum, and the
+    /// successor may have failed with it.
     pub(crate) fn move_vote(&mut self, max_voters: MaxVoters) {
+        let max_voters = self.seats(max_voters);
         let elected = electorate(&self.members, max_voters);
         let voters = self.voters().count();
         let missing = self.members.iter().position(|member| !member.has_vote && elected.contains(&member.id));
         let surplus = self.members.iter().filter(|member| member.has_vote && !elected.contains(&member.id));
         let surplus = surplus.min_by_key(|member| (member.state.is_live(), member.id)).map(|member| member.id);
-        let loser = if voters > max_voters.0 {
+        let is_down = |id: &MemberId| self.member(*id).is_some_and(|member| member.state == MemberState::Down);
+        let down = surplus.filter(is_down).filter(|_| self.may_end_a_vote());
+        let loser = if voters > max_voters.0 || voters == max_voters.0 && down.is_some() {
             surplus
         } else if let Some(at) = missing {
             self.members[at].has_vote = true;
             None
         } else {
-            let down = surplus.filter(|id| self.member(*id).is_some_and(|member| member.state == MemberState::Down));
-            down.filter(|_| self.may_end_a_vote())
+            down
         };
         self.members.iter_mut().filter(|member| Some(member.id) == loser).for_each(|member| member.has_vote = false);
     }
@@ -104,6 +122,7 @@ impl Topology {
     /// Transfers all votes in one step from exited members to running ones. Only safe once no other quorum can decide
     /// (rule V2, silent voters).
     pub(crate) fn move_all_votes(&mut self, max_voters: MaxVoters) {
+        let max_voters = self.seats(max_voters);
         let elected = electorate(&self.members, max_voters);
         self.members.iter_mut().filter(|member| elected.contains(&member.id)).for_each(|member| member.has_vote = true);
         let is_surplus = |member: &Member| member.has_vote && member.state == MemberState::Down;
@@ -115,7 +134,8 @@ impl Topology {
     }
 }
 
-/// Returns the ideal voters: spread over zones first, then preferring current voters, then earlier joiners.
+/// Returns the ideal voters: spread over zones and machines first, then preferring current voters, then earlier
+/// joiners.
 fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<MemberId> {
     let mut elected: Vec<&Member> = Vec::with_capacity(max_voters);
     let can_vote = |member: &&Member| match member.state {
@@ -126,8 +146,11 @@ fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<
     };
     while elected.len() < max_voters {
         let voters_in = |zone: &str| elected.iter().filter(|member| member.zone == zone).count();
+        let voters_on = |machine: &str| elected.iter().filter(|member| member.machine == machine).count();
+        let rank =
+            |member: &&Member| (voters_in(&member.zone), voters_on(&member.machine), !member.has_vote, member.id);
         let others = members.iter().filter(can_vote).filter(|member| elected.iter().all(|known| known.id != member.id));
-        let Some(next) = others.min_by_key(|member| (voters_in(&member.zone), !member.has_vote, member.id)) else {
+        let Some(next) = others.min_by_key(rank) else {
             break;
         };
         elected.push(next);
@@ -139,6 +162,7 @@ fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<
 mod tests {
 
     use super::*;
+    use crate::membership::member::Past;
     use crate::{
         membership::member::{Generation, ProtocolRange},
         topology::{Assignment, ClusterId, Epoch, LiveSettings},
@@ -154,6 +178,8 @@ mod tests {
             client_port: 3320,
             peer_port: 3322,
             zone: (number % zones).to_string(),
+            machine: String::new(),
+            past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };
         let live = LiveSettings::default();
@@ -167,6 +193,7 @@ mod tests {
             members: (0..members).map(member).collect(),
             partitions: vec![Assignment::default()],
             closed: false,
+            queued_builds: 0,
         }
     }
 
@@ -222,6 +249,20 @@ mod tests {
         assert_eq!((settle(&mut topology), voters(&topology)), (1, vec![0, 1, 2, 3]));
     }
 
+    #[test]
+    fn replacing_a_voter_that_is_down_never_raises_the_quorum() {
+        for members in [4, 6, 9] {
+            let mut topology = cluster(members, 3);
+            topology.elect(MaxVoters::default());
+            let quorum = topology.quorum;
+            topology.members[0].state = MemberState::Down;
+            for _ in 0..2 {
+                topology.move_vote(MaxVoters::default());
+                assert_eq!(topology.wanted_quorum(MaxVoters::default()), quorum);
+            }
+        }
+    }
+
     /// Checks the `auto` quorum and the voters as members are lost one by one, and after all have returned.
     #[test]
     fn who_is_down_has_no_vote_until_it_is_back() {
@@ -237,7 +278,7 @@ mod tests {
             }
             topology.members.iter_mut().for_each(|member| member.state = MemberState::Active);
             settle(&mut topology);
-            assert_eq!(topology.voters().count(), members as usize);
+            assert_eq!(topology.voters().count(), if members == 4 { 3 } else { members as usize });
         }
     }
 

@@ -17,6 +17,7 @@
 pub mod copy_report;
 pub mod difference;
 pub mod electorate;
+pub mod memory_map;
 pub mod next_topology;
 pub mod placement;
 pub mod proposer;
@@ -77,6 +78,18 @@ pub enum SyncState {
     Building,
 }
 
+/// Why a member has a copy, which decides what it may evict for it (rule U1, spare copies).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// The placement puts the partition on this member.
+    #[default]
+    Home,
+    /// The copy stands in for a missing member's, and takes only free memory.
+    Spare,
+    /// The copy stands in for a missing member's, and may displace ordinary entries.
+    Repair,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copy {
     pub member: MemberId,
@@ -85,9 +98,15 @@ pub struct Copy {
     /// Counter of the topology that added this copy or took it out of sync. Reports quote it, so that a late report
     /// about an earlier copy on the same member is ignored.
     pub since: u64,
+    pub purpose: Purpose,
 }
 
 impl Copy {
+    /// Creates a copy on one of the partition's homes.
+    pub fn new(member: MemberId, sync_state: SyncState, since: u64) -> Self {
+        Self { member, sync_state, since, purpose: Purpose::Home }
+    }
+
     pub fn in_sync(&self) -> bool {
         self.sync_state == SyncState::InSync
     }
@@ -109,11 +128,25 @@ pub struct Assignment {
     /// The former primary, if it still runs: it must accept this topology before it can be committed (rule T2,
     /// commits).
     pub former_primary: Option<MemberId>,
+    /// Homes that have lost their copy, and get it back when they run (rule U1, spare copies).
+    pub reserved: Vec<MemberId>,
+    /// A missing copy is not built, because no member has the memory for it.
+    pub lacks_memory: bool,
 }
 
 impl Assignment {
     pub fn primary(&self) -> Option<MemberId> {
         self.copies.first().map(|copy| copy.member)
+    }
+
+    /// Whether the partition's entries were lost after the assignment `former`.
+    pub(crate) fn is_emptied_since(&self, former: &Self) -> bool {
+        !former.copies.is_empty() && (former.empty_since < self.empty_since || self.copies.is_empty())
+    }
+
+    /// Whether the member's copy has every acknowledged write.
+    pub(crate) fn vouches_for(&self, member: MemberId) -> bool {
+        self.copies.iter().any(|copy| copy.member == member && copy.has_all())
     }
 
     /// Whether the member has a copy, in sync or not.
@@ -168,6 +201,8 @@ pub struct Topology {
     /// Set when all members are leaving: no primary executes writes any more. Members that have left stay marked as in
     /// sync, so the final snapshot of any of them has every acknowledged write (rule V6, closed clusters).
     pub closed: bool,
+    /// Copies whose build starts when others have finished. Only used to report progress.
+    pub queued_builds: u32,
 }
 
 impl Topology {
@@ -222,11 +257,42 @@ impl Topology {
         self.running(assignment).count() < self.copies_possible(assignment)
     }
 
-    /// Whether a partition's copies should be built at full speed: it is under-replicated, or a leaving member is
-    /// waiting to drop its copy.
-    pub fn is_urgent(&self, assignment: &Assignment) -> bool {
-        let leaves = |copy: &Copy| self.member(copy.member).is_some_and(|m| matches!(m.state, MemberState::Leaving(_)));
-        self.is_under_replicated(assignment) || assignment.copies.iter().any(leaves)
+    /// Returns the member that has this ID, or had it in an earlier membership.
+    pub fn heir_of(&self, id: MemberId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id || member.past.ids.contains(&id))
+    }
+
+    /// Whether a running member has a copy of the partition.
+    pub fn is_held(&self, assignment: &Assignment) -> bool {
+        assignment.copies.iter().any(|copy| self.is_live(copy.member))
+    }
+
+    /// Returns the members that have, or last had, a copy of the partition.
+    pub fn holders(&self, assignment: &Assignment) -> impl Iterator<Item = &Member> {
+        assignment.copies.iter().filter_map(|copy| self.heir_of(copy.member))
+    }
+
+    /// Whether the partition waits for a last holder, of which none is running (rule U3, last holders).
+    pub fn awaits_holder(&self, assignment: &Assignment) -> bool {
+        !assignment.copies.is_empty() && self.holders(assignment).all(|holder| !holder.state.is_live())
+    }
+
+    /// Whether the member runs, can hold copies, and is not leaving.
+    pub(crate) fn stays(&self, id: MemberId) -> bool {
+        self.member(id).is_some_and(|member| matches!(member.state, MemberState::Active | MemberState::Cordoned))
+    }
+
+    /// Whether a stand-in may be dropped to free memory, because writes don't need it (rule U1, spare copies).
+    pub(crate) fn is_expendable(&self, assignment: &Assignment, copy: &Copy) -> bool {
+        let others = assignment.in_sync().filter(|id| *id != copy.member && self.stays(*id));
+        copy.purpose != Purpose::Home
+            && assignment.primary() != Some(copy.member)
+            && others.count() >= self.live.write_quorum.max(self.live.read_quorum) as usize
+    }
+
+    /// Whether this is the first topology of a cluster that started without volumes' data.
+    pub(crate) fn is_first(&self) -> bool {
+        self.partitions.iter().all(|assignment| assignment.empty_since == self.epoch.counter)
     }
 
     pub fn holdings(&self, id: MemberId) -> Holdings {

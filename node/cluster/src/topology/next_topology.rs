@@ -9,11 +9,16 @@
 //! 4. primaries' reports about their replicas
 //! 5. votes move to other members
 //! 6. new settings
-//! 7. moves towards the target of [`place`]: build missing copies, hand over primaries, drop surplus copies
+//! 7. moves towards the target of [`place`]: restore partitions, build missing copies, hand over primaries, drop
+//!    surplus copies
 //! 8. eligible copies are rebuilt where enough others are in sync for a write
 //!
 //! Moves are spread over many topologies, so that they disturb no client: a copy is only dropped when its replacement
 //! is in sync.
+
+mod capacity;
+mod moves;
+mod restore;
 
 use std::{
     cmp::Reverse,
@@ -22,25 +27,21 @@ use std::{
 };
 
 use mizuya_store::{partition::Partition, version::PartitionEpoch};
+use mizuya_wire::settings::Restore;
 
 use super::{
-    Assignment, Copy, LiveSettings, SyncState, Topology,
+    Assignment, Copy, LiveSettings, Purpose, SyncState, Topology,
     electorate::MaxVoters,
-    placement::{Seat, Target, place},
+    memory_map::MemoryMap,
+    placement::{Seat, place},
 };
 use crate::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     topology::{
         copy_report::{CopyId, Demotion},
-        saved_state::{SavedPartition, SnapshotIndex},
+        saved_state::SnapshotIndex,
     },
 };
-
-/// Maximum number of concurrent copy builds per member, which leaves bandwidth for clients. Copies that a partition
-/// needs to accept writes are exempt.
-pub const MAX_BUILDS_PER_MEMBER: usize = 16;
-/// Maximum number of handovers in one topology. Each briefly delays its partition's requests.
-pub const MAX_HANDOVERS: usize = 64;
 
 /// A node that wants to be a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +50,7 @@ pub struct Joiner {
     pub client_port: u16,
     pub peer_port: u16,
     pub zone: String,
+    pub machine: String,
     pub protocols: ProtocolRange,
 }
 
@@ -64,6 +66,8 @@ impl Joiner {
             client_port: self.client_port,
             peer_port: self.peer_port,
             zone: self.zone.clone(),
+            machine: self.machine.clone(),
+            past: Past::default(),
             protocols: self.protocols,
         }
     }
@@ -83,8 +87,9 @@ pub struct CoordinatorInput {
     pub joiners: BTreeMap<MemberName, Joiner>,
     /// Joining members that have a committed topology, and can become voters.
     pub caught_up: BTreeSet<MemberId>,
-    /// Members that left for a restart and didn't return in time.
-    pub overdue: BTreeSet<MemberId>,
+    /// Members that were declared down, still run, and ask to rejoin (rule U2, rejoining).
+    pub rejoining: BTreeSet<MemberId>,
+    pub overdue: Overdue,
     /// Member states requested by users, the operator, or the members themselves.
     pub states: BTreeMap<MemberId, MemberState>,
     /// Members that will not return.
@@ -99,36 +104,34 @@ pub struct CoordinatorInput {
     /// have confirmed have expired (rule W7, leases), so a partition handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
     /// `None` if the cluster has no volumes.
-    pub restoring: Option<Restoring>,
+    pub restore: Option<Restore>,
+    /// What live members have kept of their earlier memberships (rule S1, restored snapshots). Filled only while some
+    /// partition has no live copy.
+    pub returned: BTreeMap<MemberId, Arc<SnapshotIndex>>,
+    pub memory: Arc<MemoryMap>,
+    /// The copies of a removed member are rebuilt even if that evicts protected entries.
+    pub allows_eviction: bool,
     pub max_voters: MaxVoters,
     /// Whether the voters have been unchanged for at least a lease. Otherwise a member that knows neither of the last
     /// two voter sets might hold a lease that no quorum can end (rule T11, five voters).
     pub votes_may_move: bool,
 }
 
-/// The snapshots that members have from their previous generations (rule S1, restored snapshots).
+/// The missing members that have let each deadline pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restoring {
-    /// A snapshot that is not final may be used if there is no final one.
-    pub lossy: bool,
-    /// The snapshot index of each live member. Filled only while some partition has no live copy.
-    pub returned: BTreeMap<MemberId, Arc<SnapshotIndex>>,
-}
-
-/// What to do with a partition that has no running copy.
-enum Source {
-    /// A member with its data may still return.
-    Wait,
-    /// This member's snapshot has its last state.
-    Snapshot(MemberId),
-    /// The entries are lost, and the partition starts empty.
-    Nobody,
+pub struct Overdue {
+    /// A member that is away now counts as down (rule L1, leaving).
+    pub rejoin: BTreeSet<MemberId>,
+    /// Partitions no longer wait for the member (rule U3, last holders).
+    pub restore: BTreeSet<MemberId>,
+    /// The member's stand-ins may evict ordinary entries (rule U1, spare copies).
+    pub repair: BTreeSet<MemberId>,
 }
 
 struct Next<'a> {
     topology: Topology,
     counter: u64,
-    recently_started: &'a BTreeSet<MemberId>,
+    input: &'a CoordinatorInput,
 }
 
 /// How certain it is that the base topology is committed.
@@ -147,44 +150,48 @@ pub enum BaseState {
 /// changes).
 pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, known: BaseState) -> Option<Topology> {
     let settled = known == BaseState::Committed;
-    let mut next = Next { topology: base.clone(), counter, recently_started: &input.recently_started };
+    let mut next = Next { topology: base.clone(), counter, input };
+    // A leaving member relies on this mark, so it must not outlive the member states that it was planned for.
+    next.topology.partitions.iter_mut().for_each(|assignment| assignment.lacks_memory = false);
+    next.topology.queued_builds = 0;
     if settled {
         next.topology.partitions.iter_mut().for_each(|assignment| assignment.former_primary = None);
     }
-    next.mark_states(input);
+    next.mark_states();
     next.keep_somebody();
     let voters_may_change = known != BaseState::MayBeCommitted;
-    next.admit_joiners(input, voters_may_change);
+    next.admit_joiners(voters_may_change);
+    next.readmit(voters_may_change);
     if voters_may_change {
-        next.change_voters(input);
+        next.change_voters();
     }
     if input.quorum_lost {
         next.topology.move_all_votes(input.max_voters);
     }
     if settled {
-        next.close_or_open(input);
+        next.close_or_open();
     }
     if !next.topology.closed || mutant!("who_leaves_a_closed_cluster_loses_its_marks") {
+        next.reserve_homes();
         next.remove_down_copies();
-        next.apply_copy_reports(input);
+        next.apply_copy_reports();
     }
     if settled {
-        next.move_vote(base, input);
-        next.change_settings(input);
-        next.move_towards_target(input.restoring.as_ref());
+        next.move_vote(base);
+        next.change_settings();
+        next.move_towards_target();
     }
     if voters_may_change {
         next.update_quorum(base, input.max_voters);
     }
     next.end_eligibility();
-    let unchanged =
-        Topology { epoch: base.epoch, partitions: next.topology.partitions.clone(), ..next.topology.clone() };
-    let only_settled =
-        unchanged.partitions.iter().zip(&base.partitions).all(|(a, b)| a.copies == b.copies && a.epoch == b.epoch)
-            && unchanged.members == base.members
-            && unchanged.live == base.live
-            && unchanged.quorum == base.quorum
-            && unchanged.closed == base.closed;
+    next.forget_past_ids();
+    let is_same = |(a, b): (&Assignment, &Assignment)| {
+        (&a.copies, a.epoch, &a.reserved, a.lacks_memory) == (&b.copies, b.epoch, &b.reserved, b.lacks_memory)
+    };
+    let Topology { partitions, members, live, quorum, closed, .. } = &next.topology;
+    let only_settled = partitions.iter().zip(&base.partitions).all(is_same)
+        && (members, live, quorum, closed) == (&base.members, &base.live, &base.quorum, &base.closed);
     debug_assert_eq!(next.topology.fault(), None, "after {base:?}");
     (!only_settled).then_some(next.topology)
 }
@@ -196,9 +203,9 @@ pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology
     let target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
     let counter = topology.epoch.counter;
     for (assignment, members) in topology.partitions.iter_mut().zip(target.copies) {
-        let copies =
-            members.into_iter().map(|member| Copy { member, sync_state: SyncState::InSync, since: counter }).collect();
-        *assignment = Assignment { epoch: PartitionEpoch(counter), empty_since: counter, copies, former_primary: None };
+        let copies = members.into_iter().map(|member| Copy::new(member, SyncState::InSync, counter)).collect();
+        *assignment =
+            Assignment { epoch: PartitionEpoch(counter), empty_since: counter, copies, ..Assignment::default() };
     }
     topology
 }
@@ -210,16 +217,20 @@ pub fn drained(topology: &Topology, id: MemberId) -> bool {
         .members
         .iter()
         .any(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned | MemberState::Joining));
-    let stays =
-        |copy: MemberId| topology.member(copy).is_some_and(|member| !matches!(member.state, MemberState::Leaving(_)));
+    let can_do_without = |assignment: &Assignment| {
+        let staying = assignment.in_sync().filter(|copy| topology.stays(*copy)).count();
+        let is_handed_over = assignment.primary() != Some(id);
+        if assignment.lacks_memory {
+            let is_built = |copy: &Copy| copy.in_sync() || !topology.stays(copy.member);
+            assignment.copies.iter().all(is_built) && (is_handed_over || staying == 0)
+        } else {
+            is_handed_over && staying >= copies_to_stay(topology)
+        }
+    };
     nobody_left
         || mutant!("departing_member_does_not_wait_for_its_copies")
         || topology.partitions.iter().all(|assignment| match intent {
-            Intent::Restart => {
-                !assignment.holds(id)
-                    || assignment.primary() != Some(id)
-                        && assignment.in_sync().filter(|copy| stays(*copy)).count() >= copies_to_stay(topology)
-            }
+            Intent::Restart => !assignment.holds(id) || can_do_without(assignment),
             Intent::Depart => !assignment.holds(id),
         })
 }
@@ -233,9 +244,9 @@ fn copies_to_stay(topology: &Topology) -> usize {
 }
 
 impl Next<'_> {
-    fn mark_states(&mut self, input: &CoordinatorInput) {
+    fn mark_states(&mut self) {
         let is_down = |member: &Member| {
-            input.down.contains(&(member.name.clone(), member.generation)) || input.ended.contains(&member.id)
+            self.input.down.contains(&(member.name.clone(), member.generation)) || self.input.ended.contains(&member.id)
         };
         // Remove a failed joiner instead of marking it down, which would count it toward the quorum (rule T6,
         // generations).
@@ -245,14 +256,16 @@ impl Next<'_> {
         for member in &mut self.topology.members {
             let down = is_down(member);
             if member.state.is_live() && down {
+                member.past.has_left = matches!(member.state, MemberState::Leaving(_));
                 member.state = MemberState::Down;
             }
-            if member.state == MemberState::Away && input.overdue.contains(&member.id) {
+            if member.state == MemberState::Away && self.input.overdue.rejoin.contains(&member.id) {
                 member.state = MemberState::Down;
             }
-            let Some(wanted) = input.states.get(&member.id).copied() else { continue };
+            let Some(wanted) = self.input.states.get(&member.id).copied() else { continue };
             if member.state.is_live() && member.state != MemberState::Joining && wanted != member.state {
                 member.state = wanted;
+                member.past.has_left = wanted == MemberState::Away;
             }
         }
     }
@@ -271,9 +284,9 @@ impl Next<'_> {
     }
 
     /// Admits the joiners. A new generation replaces the former one, and new members join without a vote.
-    fn admit_joiners(&mut self, input: &CoordinatorInput, voters_may_change: bool) {
-        for (name, joiner) in &input.joiners {
-            if input.down.contains(&(name.clone(), joiner.generation)) {
+    fn admit_joiners(&mut self, voters_may_change: bool) {
+        for (name, joiner) in &self.input.joiners {
+            if self.input.down.contains(&(name.clone(), joiner.generation)) {
                 continue;
             }
             let known = self.topology.members.iter().position(|member| member.name == *name);
@@ -289,13 +302,35 @@ impl Next<'_> {
         }
     }
 
+    /// Gives the members that rejoin new IDs, so that nothing that they sent before counts for their new copies.
+    fn readmit(&mut self, voters_may_change: bool) {
+        let rejoins =
+            |member: &mut Member| self.input.rejoining.contains(&member.id) && (voters_may_change || !member.has_vote);
+        let rejoining: Vec<Member> = self.topology.members.extract_if(.., rejoins).collect();
+        for former in rejoining {
+            let id = MemberId(self.topology.next_member);
+            self.topology.next_member += 1;
+            let past = Past { rejoins: former.past.rejoins + 1, ..former.legacy() };
+            self.topology.members.push(Member { id, state: MemberState::Active, past, ..former });
+        }
+    }
+
+    fn forget_past_ids(&mut self) {
+        let Topology { members, partitions, .. } = &mut self.topology;
+        let is_listed = |id: &MemberId| partitions.iter().any(|each| each.holds(*id) || each.reserved.contains(id));
+        for member in members {
+            member.past.ids.retain(is_listed);
+        }
+    }
+
     /// Activates one joining member that has caught up, or else removes one member that is to be forgotten. So at most
     /// one voter is added or removed (rule T3, quorum changes).
-    fn change_voters(&mut self, input: &CoordinatorInput) {
-        let all_vote = !self.topology.some_vote_for_all(input.max_voters);
-        let gets_vote = all_vote && !self.topology.is_full(input.max_voters);
-        let may_promote = input.votes_may_move || !gets_vote;
-        let is_ready = |member: &Member| member.state == MemberState::Joining && input.caught_up.contains(&member.id);
+    fn change_voters(&mut self) {
+        let all_vote = !self.topology.some_vote_for_all(self.input.max_voters);
+        let gets_vote = all_vote && !self.topology.is_full(self.input.max_voters);
+        let may_promote = self.input.votes_may_move || !gets_vote;
+        let is_ready =
+            |member: &Member| member.state == MemberState::Joining && self.input.caught_up.contains(&member.id);
         let promoted = self.topology.members.iter_mut().find(|member| may_promote && is_ready(member));
         if let Some(member) = promoted {
             member.state = MemberState::Active;
@@ -304,10 +339,12 @@ impl Next<'_> {
             let topology = &self.topology;
             // Before a voter is removed, its successor must get a vote.
             let may_lose = |member: &Member| {
-                all_vote || !member.has_vote || (input.votes_may_move && !topology.has_candidate(input.max_voters))
+                all_vote
+                    || !member.has_vote
+                    || (self.input.votes_may_move && !topology.has_candidate(self.input.max_voters))
             };
             let gone = topology.members.iter().position(|member| {
-                input.forget.contains(&member.name) && removable(topology, member) && may_lose(member)
+                self.input.forget.contains(&member.name) && removable(topology, member) && may_lose(member)
             });
             if let Some(at) = gone {
                 self.topology.members.remove(at);
@@ -331,24 +368,29 @@ impl Next<'_> {
         let is_new = former.is_none_or(|former| former.state == MemberState::Joining);
         let member = joiner.member(id, name, if is_new { MemberState::Joining } else { MemberState::Active });
         let has_vote = former.is_some_and(|former| former.has_vote);
-        self.topology.members.push(Member { has_vote, ..member });
+        let past = former.map(Member::legacy).unwrap_or_default();
+        self.topology.members.push(Member { has_vote, past, ..member });
     }
 
     /// Moves one vote, but only if the voters are otherwise unchanged: consecutive quorums must overlap.
-    fn move_vote(&mut self, base: &Topology, input: &CoordinatorInput) {
+    fn move_vote(&mut self, base: &Topology) {
         let same_voters = self.topology.voters().map(|member| member.id).eq(base.voters().map(|member| member.id));
-        if input.votes_may_move && same_voters {
-            self.topology.move_vote(input.max_voters);
+        if self.input.votes_may_move && same_voters {
+            self.topology.move_vote(self.input.max_voters);
         }
     }
 
     /// Closes the cluster when all members are restarting: writes stop, and members that have left stay in sync, so any
     /// of their volumes is enough (rule V6, closed clusters). Reopens it as soon as a member stays.
-    fn close_or_open(&mut self, input: &CoordinatorInput) {
+    fn close_or_open(&mut self) {
         let topology = &self.topology;
-        let has_volumes = input.restoring.is_some();
+        let has_volumes = self.input.restore.is_some();
         if topology.live().next().is_some() {
             self.topology.closed = has_volumes && topology.all_restart();
+        }
+        // Frozen primaries evict nothing, so a build could exceed its member's memory.
+        for assignment in self.topology.partitions.iter_mut().filter(|_| self.topology.closed) {
+            assignment.copies.retain(|copy| copy.has_all() || copy.purpose == Purpose::Home);
         }
     }
 
@@ -358,6 +400,26 @@ impl Next<'_> {
 
     fn is_leaving(&self, id: MemberId) -> bool {
         matches!(self.state(id), Some(MemberState::Leaving(_)))
+    }
+
+    /// Reserves the places of the copies that are about to be removed, so that a member gets its own partitions back:
+    /// they are known to fit, and it may still have their entries (rule U1, spare copies).
+    fn reserve_homes(&mut self) {
+        for partition in 0..self.topology.partitions.len() {
+            let topology = &self.topology;
+            let Assignment { copies, reserved, .. } = &topology.partitions[partition];
+            let has_source = copies.iter().any(|copy| copy.has_all() && topology.is_live(copy.member));
+            let removed = copies.iter().filter(|copy| !has_source || !topology.is_live(copy.member));
+            let homes =
+                removed.filter(|copy| copy.purpose == Purpose::Home && !mutant!("missing_member_loses_its_place"));
+            let mut heirs = Vec::new();
+            for heir in homes.map(|copy| &copy.member).chain(reserved).filter_map(|id| topology.heir_of(*id)) {
+                if !heirs.contains(&heir.id) {
+                    heirs.push(heir.id);
+                }
+            }
+            self.topology.partitions[partition].reserved = heirs;
+        }
     }
 
     /// Removes copies on members that are down, and promotes an in-sync or eligible copy where that was the primary.
@@ -399,19 +461,28 @@ impl Next<'_> {
         }
     }
 
-    fn apply_copy_reports(&mut self, input: &CoordinatorInput) {
-        for copy_id in &input.in_sync {
+    fn apply_copy_reports(&mut self) {
+        for copy_id in &self.input.in_sync {
             if let Some(copy) = self.reported_copy(copy_id) {
                 copy.sync_state = SyncState::InSync;
             }
         }
         let counter = self.counter;
-        for (copy_id, lost) in &input.lost {
-            if let Some(copy) = self.reported_copy(copy_id) {
+        for (copy_id, lost) in &self.input.lost {
+            if *lost == Demotion::Shed {
+                self.shed(copy_id);
+            } else if let Some(copy) = self.reported_copy(copy_id) {
                 let mark =
                     if copy.has_all() && *lost == Demotion::Silent { SyncState::Eligible } else { SyncState::Building };
                 *copy = Copy { sync_state: mark, since: counter, ..*copy };
             }
+        }
+    }
+
+    fn shed(&mut self, copy_id: &CopyId) {
+        let Some(copy) = self.reported_copy(copy_id).copied() else { return };
+        if self.topology.is_expendable(self.topology.assignment(copy_id.partition), &copy) {
+            self.topology.partitions[copy_id.partition.index()].copies.retain(|other| *other != copy);
         }
     }
 
@@ -444,9 +515,9 @@ impl Next<'_> {
     /// Applies new settings. A read or write quorum only rises once the partitions have enough copies, or requests
     /// would fail until those are built. Until then the settings keep their old generation, so that the change is
     /// requested again.
-    fn change_settings(&mut self, input: &CoordinatorInput) {
+    fn change_settings(&mut self) {
         let former = self.topology.live;
-        let Some(wanted) = input.live.filter(|live| live.generation > former.generation) else { return };
+        let Some(wanted) = self.input.live.filter(|live| live.generation > former.generation) else { return };
         self.topology.live = wanted;
         let risen = |wanted: u32, former: u32| if wanted > former { wanted as usize } else { 0 };
         let highest =
@@ -463,232 +534,6 @@ impl Next<'_> {
             };
         }
     }
-
-    fn move_towards_target(&mut self, restoring: Option<&Restoring>) {
-        let Some(target) = self.target() else { return };
-        let away = self.topology.in_state(MemberState::Away).next().is_some();
-        let mut builds: BTreeMap<MemberId, usize> = BTreeMap::new();
-        for copy in self.topology.partitions.iter().flat_map(|assignment| &assignment.copies) {
-            *builds.entry(copy.member).or_default() += usize::from(!copy.in_sync());
-        }
-        let mut handovers = 0;
-        for (partition, wanted) in target.copies.into_iter().enumerate() {
-            if !self.topology.partitions[partition].copies.iter().any(|copy| self.topology.is_live(copy.member)) {
-                self.restore_or_start_empty(partition, &wanted, restoring);
-                continue;
-            }
-            self.add_copies(partition, &wanted, away, &mut builds);
-            let moved = handovers < MAX_HANDOVERS && self.hand_over(partition, &wanted);
-            handovers += usize::from(moved);
-            if !moved {
-                self.drop_surplus(partition, &wanted);
-            }
-        }
-    }
-
-    /// Computes the target placement. Returns `None` while no member can take partitions.
-    fn target(&self) -> Option<Target> {
-        let topology = &self.topology;
-        let seated = |state: MemberState| {
-            matches!(state, MemberState::Active | MemberState::Cordoned | MemberState::Leaving(Intent::Restart))
-        };
-        let taking = topology.members.iter().any(|member| member.state == MemberState::Active);
-        if !taking {
-            return None;
-        }
-        let seats: Vec<Seat<'_>> = topology
-            .members
-            .iter()
-            .filter(|member| seated(member.state))
-            .map(|member| Seat { id: member.id, zone: &member.zone })
-            .collect();
-        let mut target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
-        for (partition, wanted) in target.copies.iter_mut().enumerate() {
-            self.keep_while_unsettled(partition, wanted);
-            self.pass_over_restarting(partition, wanted);
-        }
-        Some(target)
-    }
-
-    /// Suspends rebalancing while a member is cordoned or away: only missing copies are added.
-    fn keep_while_unsettled(&self, partition: usize, wanted: &mut Vec<MemberId>) {
-        let quiet = |m: &Member| {
-            !matches!(m.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
-        };
-        if self.topology.members.iter().all(quiet) {
-            return;
-        }
-        let factor = self.topology.live.factor as usize;
-        let departs = |id: MemberId| self.state(id) == Some(MemberState::Leaving(Intent::Depart));
-        let current: Vec<MemberId> = self.topology.partitions[partition]
-            .copies
-            .iter()
-            .map(|copy| copy.member)
-            .filter(|id| self.topology.is_live(*id) && !departs(*id))
-            .collect();
-        let added: Vec<MemberId> = wanted
-            .iter()
-            .copied()
-            .filter(|id| !current.contains(id) && self.state(*id) == Some(MemberState::Active))
-            .collect();
-        *wanted = current;
-        let vacancies = factor.saturating_sub(wanted.len());
-        wanted.extend(added.into_iter().take(vacancies));
-    }
-
-    /// Adjusts the target so that a restarting member keeps its copies but is no primary, and enough other copies exist
-    /// for a write.
-    fn pass_over_restarting(&self, partition: usize, wanted: &mut Vec<MemberId>) {
-        let restarts = |id: &MemberId| self.state(*id) == Some(MemberState::Leaving(Intent::Restart));
-        if !wanted.iter().any(restarts) {
-            return;
-        }
-        wanted.sort_by_key(restarts);
-        let staying = wanted.iter().filter(|id| !restarts(id)).count();
-        let needed = copies_to_stay(&self.topology);
-        let mut spare: Vec<MemberId> = self
-            .topology
-            .in_state(MemberState::Active)
-            .map(|member| member.id)
-            .filter(|id| !wanted.contains(id))
-            .collect();
-        let seats = spare.len();
-        spare.sort_by_key(|id| (rotation(partition, *id, seats), *id));
-        let extra: Vec<MemberId> = spare.into_iter().take(needed.saturating_sub(staying)).collect();
-        wanted.splice(staying..staying, extra);
-    }
-
-    /// Restores a partition without a live copy from a snapshot, or starts it empty.
-    fn restore_or_start_empty(&mut self, partition: usize, wanted: &[MemberId], restoring: Option<&Restoring>) {
-        match self.source(partition, restoring) {
-            Source::Wait => {}
-            Source::Nobody => self.start_empty(partition, wanted),
-            Source::Snapshot(member) => {
-                let assignment = &mut self.topology.partitions[partition];
-                // The restored copy is not a new build, so it keeps its `since`.
-                let since = assignment.copies.first().map_or(0, |copy| copy.since);
-                assignment.copies = vec![Copy { member, sync_state: SyncState::InSync, since }];
-                assignment.epoch = PartitionEpoch(self.counter);
-            }
-        }
-    }
-
-    /// Finds the source for a partition: the highest final snapshot of a member whose copy was last in sync or
-    /// eligible. Such a snapshot has every acknowledged write.
-    fn source(&self, partition: usize, restoring: Option<&Restoring>) -> Source {
-        let last = &self.topology.partitions[partition].copies;
-        let Some(restoring) = restoring.filter(|_| !last.is_empty()) else { return Source::Nobody };
-        if self.topology.live().any(|member| !restoring.returned.contains_key(&member.id)) {
-            return Source::Wait;
-        }
-        let own = |keeps: &&Arc<SnapshotIndex>| {
-            keeps.cluster.is_same_cluster(self.topology.cluster) || mutant!("snapshot_of_another_cluster_is_restored")
-        };
-        let keepers: Vec<(MemberId, &SavedPartition)> = restoring
-            .returned
-            .iter()
-            .filter_map(|(id, keeps)| Some((*id, own(&keeps).then(|| keeps.get(Partition(partition as u16)))??)))
-            .collect();
-        let is_final = |kept: &SavedPartition| match kept.final_of {
-            Some(id) => last.iter().any(|copy| copy.member == id) || mutant!("outdated_final_snapshot_is_restored"),
-            None => mutant!("periodic_snapshot_counts_as_final"),
-        };
-        let best = |keepers: &mut dyn Iterator<Item = &(MemberId, &SavedPartition)>| {
-            let last = |(_, kept): &&(MemberId, &SavedPartition)| kept.last;
-            mutant!("oldest_snapshot_is_restored", keepers.max_by_key(last), keepers.min_by_key(last))
-                .map(|(id, _)| *id)
-        };
-        let away = last.iter().any(|copy| self.state(copy.member) == Some(MemberState::Away));
-        match best(&mut keepers.iter().filter(|(_, kept)| is_final(kept))) {
-            Some(id) if self.state(id) == Some(MemberState::Joining) => Source::Wait,
-            Some(id) => Source::Snapshot(id),
-            None if away && !mutant!("partition_does_not_wait_for_its_last_copy") => Source::Wait,
-            None if restoring.lossy => {
-                let voters = |id: MemberId| self.state(id) != Some(MemberState::Joining);
-                best(&mut keepers.iter().filter(|(id, _)| voters(*id))).map_or(Source::Nobody, Source::Snapshot)
-            }
-            None => Source::Nobody,
-        }
-    }
-
-    fn start_empty(&mut self, partition: usize, wanted: &[MemberId]) {
-        let counter = self.counter;
-        let live: Vec<MemberId> = wanted.iter().copied().filter(|id| self.topology.is_live(*id)).collect();
-        let assignment = &mut self.topology.partitions[partition];
-        // Empty copies are in sync with each other.
-        assignment.copies =
-            live.into_iter().map(|member| Copy { member, sync_state: SyncState::InSync, since: counter }).collect();
-        assignment.epoch = PartitionEpoch(counter);
-        assignment.empty_since = counter;
-    }
-
-    /// Starts building the wanted copies that are missing. `builds` counts each member's running builds. While a member
-    /// is `away`, only partitions with too few copies for a write on the members that stay get new ones.
-    fn add_copies(
-        &mut self,
-        partition: usize,
-        wanted: &[MemberId],
-        away: bool,
-        builds: &mut BTreeMap<MemberId, usize>,
-    ) {
-        let needed = copies_to_stay(&self.topology);
-        for id in wanted {
-            let assignment = &self.topology.partitions[partition];
-            let takes =
-                matches!(self.state(*id), Some(MemberState::Active)) && !mutant!("lost_copies_are_not_replaced");
-            let takes_writes = assignment.copies.len() >= needed;
-            let staying = assignment.copies.iter().filter(|copy| !self.is_leaving(copy.member)).count();
-            let rests = away && mutant!("leaving_member_counts_while_another_is_away", staying >= needed, takes_writes);
-            let building = builds.entry(*id).or_default();
-            let is_full = takes_writes && *building >= MAX_BUILDS_PER_MEMBER;
-            if assignment.holds(*id) || !takes || rests || is_full {
-                continue;
-            }
-            *building += 1;
-            let copy = Copy { member: *id, sync_state: SyncState::Building, since: self.counter };
-            self.topology.partitions[partition].copies.push(copy);
-        }
-    }
-
-    /// Hands the primary role to the wanted member, if its copy is in sync and enough others are. Returns whether the
-    /// primary has changed.
-    fn hand_over(&mut self, partition: usize, wanted: &[MemberId]) -> bool {
-        let counter = self.counter;
-        let needed = copies_to_stay(&self.topology);
-        let assignment = &self.topology.partitions[partition];
-        let leaves = |id: MemberId| self.is_leaving(id);
-        let Some(primary) = assignment.primary() else { return false };
-        let staying = assignment.in_sync().filter(|id| !leaves(*id)).count();
-        let first_choice = wanted.first().copied();
-        if first_choice == Some(primary) || (leaves(primary) && staying < needed) {
-            return false;
-        }
-        // A leaving member doesn't wait for the ideal successor.
-        let successor = assignment
-            .in_sync()
-            .find(|id| Some(*id) == first_choice)
-            .or(first_choice.filter(|id| assignment.holds(*id) && mutant!("partition_is_handed_to_an_incomplete_copy")))
-            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id)))
-            .filter(|id| !self.recently_started.contains(id));
-        let Some(at) = successor.and_then(|id| assignment.copies.iter().position(|copy| copy.member == id)) else {
-            return false;
-        };
-        let assignment = &mut self.topology.partitions[partition];
-        assignment.copies[..=at].rotate_right(1);
-        assignment.epoch = PartitionEpoch(counter);
-        assignment.former_primary = Some(primary);
-        true
-    }
-
-    /// Removes surplus copies once all wanted copies are in sync.
-    fn drop_surplus(&mut self, partition: usize, wanted: &[MemberId]) {
-        let assignment = &mut self.topology.partitions[partition];
-        let whole = wanted.iter().all(|id| assignment.in_sync().any(|copy| copy == *id));
-        if whole && assignment.former_primary.is_none() {
-            let primary = assignment.primary();
-            assignment.copies.retain(|copy| wanted.contains(&copy.member) || Some(copy.member) == primary);
-        }
-    }
 }
 
 fn removable(topology: &Topology, member: &Member) -> bool {
@@ -698,10 +543,6 @@ fn removable(topology: &Topology, member: &Member) -> bool {
         MemberState::Leaving(_) => !holds,
         MemberState::Active | MemberState::Cordoned => false,
     }
-}
-
-fn rotation(partition: usize, id: MemberId, members: usize) -> usize {
-    (partition + id.0 as usize) % members.max(1)
 }
 
 /// Returns the ID by which a primary reports on one copy.

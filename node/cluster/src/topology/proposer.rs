@@ -161,6 +161,7 @@ mod tests {
     use mizuya_store::version::PartitionEpoch;
 
     use super::*;
+    use crate::membership::member::Past;
     use crate::{
         membership::member::{Generation, MemberName, ProtocolRange},
         topology::{Assignment, ClusterId, Copy, LiveSettings, SyncState},
@@ -177,14 +178,17 @@ mod tests {
             client_port: 3320,
             peer_port: 3322,
             zone: String::new(),
+            machine: String::new(),
+            past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };
-        let copy = |number: u32| Copy { member: MemberId(number), sync_state: SyncState::InSync, since: 1 };
+        let copy = |number: u32| Copy::new(MemberId(number), SyncState::InSync, 1);
         let moved = Assignment {
             epoch: PartitionEpoch(2),
             empty_since: 1,
             copies: vec![copy(1), copy(0)],
             former_primary: Some(MemberId(0)),
+            ..Assignment::default()
         };
         Topology {
             cluster: ClusterId(1),
@@ -196,6 +200,7 @@ mod tests {
             members: (0..3).map(member).collect(),
             partitions: vec![moved],
             closed: false,
+            queued_builds: 0,
         }
     }
 

@@ -33,6 +33,9 @@ pub struct SavedPartition {
     pub last: Version,
     /// The member whose final state this is, if it had every acknowledged write.
     pub final_of: Option<MemberId>,
+    /// The checksum of the entries, if they are exactly those at `last` (rule U4, equal snapshots).
+    pub digest: Option<u64>,
+    pub keys: u64,
 }
 
 impl SnapshotIndex {

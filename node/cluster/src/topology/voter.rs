@@ -141,6 +141,7 @@ mod tests {
             members: Vec::new(),
             partitions: Vec::new(),
             closed: false,
+            queued_builds: 0,
         })
     }
 

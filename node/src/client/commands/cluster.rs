@@ -86,7 +86,7 @@ fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
         state: MemberState::Active,
         ..topology.members.first()?.clone()
     };
-    let copy = Copy { member: member.id, sync_state: SyncState::InSync, since: 0 };
+    let copy = Copy::new(member.id, SyncState::InSync, 0);
     let all_slots = Assignment { copies: [copy].into_iter().collect(), ..topology.partitions.first()?.clone() };
     Some(Topology { members: vec![member], partitions: vec![all_slots], ..*topology })
 }

@@ -1,6 +1,6 @@
 // Computes the cache's health verdict, which has a `level` for its colour, a `title` and a `detail`.
 
-import { count, counted, nameShortener, sentence } from "./format.js";
+import { count, counted, duration, memory, nameShortener, sentence } from "./format.js";
 import { isReporting, sum } from "./rates.js";
 
 /** More names than this are only counted. */
@@ -13,7 +13,7 @@ export function healthVerdict(stats) {
   const lostClause = lost.length > 0 && `${subject(stats, lost)} unreachable`;
   const underReplicatedClause = stats.partitionsUnderReplicated > 0 && `copies of ${counted(stats.partitionsUnderReplicated, "partition")} are missing`;
   const unavailableClause = stats.partitionsUnavailable > 0 && `no node serves ${counted(stats.partitionsUnavailable, "partition")}`;
-  const movingClause = stats.partitionsMoving > 0 && `${counted(stats.partitionsMoving, "partition")} left to move`;
+  const movingClause = stats.partitionsMoving > 0 && (stats.transfer ? progress(stats.transfer) : `${counted(stats.partitionsMoving, "partition")} left to move`);
   const changing = stats.members.filter((member) => ["joining", "leaving", "away"].includes(member.state));
   const changeClauses = [...new Set(changing.map(stateLabel))].map((label) => {
     const members = changing.filter((member) => stateLabel(member) === label);
@@ -58,4 +58,9 @@ function contents(stats) {
   if (keys === 0) return `${counted(nodes, "node")} ${nodes === 1 ? "is" : "are"} ready. The cache is empty`;
   const redundancy = copies > 1 ? `with ${count(copies)} copies of each` : "without replicas";
   return `${counted(nodes, "node")} ${nodes === 1 ? "serves" : "serve"} ${counted(keys, "key")}, ${redundancy}`;
+}
+
+function progress({ bytesMoved, bytesLeft, secondsLeft }) {
+  const time = secondsLeft ? `, about ${duration(secondsLeft * 1000)} left` : "";
+  return `moved ${memory(bytesMoved, bytesMoved + bytesLeft)}${time}`;
 }

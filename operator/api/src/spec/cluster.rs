@@ -65,14 +65,25 @@ pub struct Replication {
     /// Replication is synchronous even with `1`: a write waits for every in-sync copy.
     pub write_quorum: i32,
     /// Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three
-    /// nodes). With more than five nodes, only five vote, and `auto` means three of those.
+    /// nodes). With more than five nodes, only five vote, and `auto` means three of those. With `auto` and four nodes,
+    /// three vote.
     #[schemars(schema_with = "field_schemas::member_quorum")]
     pub member_count_quorum: MemberQuorum,
+    /// How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until
+    /// then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries
+    /// with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don't wait.
+    pub repair_after: String,
 }
 
 impl Default for Replication {
     fn default() -> Self {
-        Self { factor: 2, read_quorum: 1, write_quorum: 1, member_count_quorum: MemberQuorum::Auto }
+        Self {
+            factor: 2,
+            read_quorum: 1,
+            write_quorum: 1,
+            member_count_quorum: MemberQuorum::Auto,
+            repair_after: "10m".to_owned(),
+        }
     }
 }
 

@@ -216,8 +216,9 @@ pub struct CacheClusterSpec {
     /// Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change
     /// while the cache is stopped and has no volumes.
     pub partitions: i32,
-    /// Timeout for a stopping node to hand over its partitions, at most `4m`. It then stops anyway, and keys without an
-    /// in-sync copy on another node can be lost. A change causes a rolling restart.
+    /// How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and
+    /// keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the
+    /// volume saves the rest. A change causes a rolling restart.
     pub leave_timeout: String,
     /// Safety limits for removing nodes or memory. A change restarts no pod.
     pub scale_down: ScaleDown,

@@ -25,6 +25,10 @@ pub struct Storage {
     /// falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A
     /// change causes a rolling restart.
     pub restore: Restore,
+    /// How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that
+    /// the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change
+    /// restarts no pod, and also applies to a wait that has begun.
+    pub restore_timeout: String,
     /// Whether volumes are deleted when they are no longer used.
     pub retention: Retention,
     /// Name of the Secret whose entry `key` encrypts snapshots: a random string of at least 16 characters. To rotate
@@ -41,6 +45,7 @@ impl Default for Storage {
             storage_class_name: None,
             snapshot_interval: "5m".to_owned(),
             restore: Restore::default(),
+            restore_timeout: "5m".to_owned(),
             retention: Retention::default(),
             encryption_secret_name: None,
         }

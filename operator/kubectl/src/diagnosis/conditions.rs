@@ -84,7 +84,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
                 | Reason::LockContention
                 | Reason::NotIsolated
                 | Reason::ProtectedEntriesEvicted
-                | Reason::SingleCopyLost
+                | Reason::PartitionsLost
                 | Reason::VolumeUnreadable,
             ) => Severity::Warning,
             _ => Severity::Error,
@@ -148,7 +148,7 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
             "fix the pod and network errors first. To log membership changes: {}",
             patch(r#"{"logging":{"level":"debug"}}"#)
         ),
-        Reason::SingleCopyLost | Reason::QuorumWarning if spec.replication.factor == 1 => {
+        Reason::PartitionsLost | Reason::QuorumWarning if spec.replication.factor == 1 => {
             patch(r#"{"replication":{"factor":2}}"#)
         }
         Reason::SpecPaused => patch(r#"{"paused":false}"#),

@@ -72,7 +72,6 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
     let of_cache = [
         oversized_values(&readings),
         rejected_connections(&readings),
-        lost_partitions(&readings),
         evictions(&readings),
         sizing(now),
         low_hit_ratio(now),
@@ -96,14 +95,6 @@ fn rejected_connections(readings: &Readings<'_>) -> Option<Finding> {
     let cause = format!("{} rejected {}", counted(count.total, "connection"), count.period);
     let fix = "use connection pools, or raise spec.clientLimits.maxConnections; `kubectl mizuya top` shows the clients";
     Some(Finding::new(count.severity, "ConnectionsRejected", cause).fix(fix))
-}
-
-fn lost_partitions(readings: &Readings<'_>) -> Option<Finding> {
-    let count = readings.count(|stats| stats.totals.lost_partitions)?;
-    let cause = format!("{} lost all copies {}", counted(count.total, "partition"), count.period);
-    Some(
-        Finding::new(count.severity, "PartitionsLost", cause).fix("raise spec.replication.factor, or add spec.storage"),
-    )
 }
 
 fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {

@@ -49,7 +49,7 @@ fn each_problem_of_the_nodes_is_named_once_with_a_next_step() {
         ("GossipUnreachable", "get networkpolicies"),
         ("PeerUnresolved", "kube-dns"),
         ("TooFewMembers", r#"{"spec":{"logging":{"level":"debug"}}}"#),
-        ("SingleCopyLost", r#"{"spec":{"replication":{"factor":2}}}"#),
+        ("PartitionsLost", r#"{"spec":{"replication":{"factor":2}}}"#),
         ("OfANewerVersion", "its message"),
     ] {
         let problems = json!([{ "code": code, "subject": "shop-1.shop-peers.web.svc", "message": "its message" }]);
@@ -132,7 +132,6 @@ fn a_counter_is_a_warning_only_while_it_rises() {
     let healthy = snapshot(&json!({}));
     for (counter, code, text) in [
         ("/stats/oversizedValues", "ValuesTooLarge", "above 20Mi"),
-        ("/stats/lostPartitions", "PartitionsLost", "replication.factor"),
         ("/stats/traffic/rejectedConnections", "ConnectionsRejected", "maxConnections"),
         ("/stats/traffic/errors/WRONGPASS", "ErrorReplies", "password"),
     ] {

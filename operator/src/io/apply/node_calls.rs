@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use mizuya_wire::admin::{
-    ApplySettingsRequest, CordonRequest, DrainRequest, ForgetRequest, ReportEndedRequest, UncordonRequest,
+    ApplySettingsRequest, CloseRequest, CordonRequest, DrainRequest, ForgetRequest, ReportEndedRequest, UncordonRequest,
 };
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::{
     io::{
@@ -64,6 +64,10 @@ impl NodeCaller {
                 Err(error) => last_error = error,
             }
         }
+        if *call == NodeCall::Close {
+            warn!(cluster = %id.name, namespace = %id.namespace, error = %last_error, "stopping without closing first");
+            return Ok(());
+        }
         Err(last_error)
     }
 
@@ -97,6 +101,7 @@ impl NodeCaller {
                 client.drain(DrainRequest { member: id.member(*member), intent: intent.to_wire().into() }).await
             }
             NodeCall::Forget { member } => client.forget(ForgetRequest { member: id.member(*member) }).await,
+            NodeCall::Close => client.close(CloseRequest {}).await,
             NodeCall::ApplySettings(settings) => {
                 client.apply_settings(ApplySettingsRequest { settings: Some(*settings) }).await
             }

@@ -5,6 +5,7 @@
 //! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
 //! | `peers` | not at all: members find each other by gossip, and the file is only read when a node starts |
 //! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
+//! | `repair_after`, `restore_timeout`, `allow_eviction` | nodes reload the mounted file |
 //! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
 //! | `settings_generation`, `revision`, `generated_by` | not at all |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
@@ -24,7 +25,7 @@ use mizuya_wire::{
     },
 };
 
-use super::{DesiredState, RenderError, duration, invalidation, loads};
+use super::{DesiredState, RenderError, duration, invalidation, loads, pod_size::grace_period};
 use crate::{
     crd::{self, CacheCluster, CacheClusterSpec, LogLevel, TlsMode},
     logic::{autoscale, drift, names::Child, users},
@@ -64,6 +65,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     let default_map = spec.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
     let mut maps = maps(spec)?;
     let replication = spec.effective_replication();
+    let storage = spec.storage.clone().unwrap_or_default();
     let Environments { nearest, farthest } = desired.environments;
     if !spec.origins.is_empty() {
         invalidation::add_tag_rule(&mut maps, &default_map);
@@ -88,6 +90,9 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         member_count_quorum: replication.member_count_quorum,
         settings_generation: desired.cluster.metadata.generation.unwrap_or_default() as u64,
         leave_timeout: duration("leaveTimeout", &spec.leave_timeout)?,
+        grace_period: grace_period(spec),
+        repair_after: duration("replication.repairAfter", &replication.repair_after)?,
+        allow_eviction: spec.scale_down.allow_eviction,
         partitions: u16::try_from(spec.partitions).map_err(|_| {
             RenderError::Settings(format!("partitions: {} must be between 1 and 16384", spec.partitions))
         })?,
@@ -100,11 +105,9 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
             .as_ref()
             .and_then(|storage| storage.encryption_secret_name.as_ref())
             .map(|_| format!("{}/{}", DATA_KEY.0, DATA_KEY.1)),
-        snapshot_interval: match &spec.storage {
-            Some(storage) => duration("storage.snapshotInterval", &storage.snapshot_interval)?,
-            None => Settings::default().snapshot_interval,
-        },
-        restore: spec.storage.as_ref().map(|storage| storage.restore.into()).unwrap_or_default(),
+        snapshot_interval: duration("storage.snapshotInterval", &storage.snapshot_interval)?,
+        restore: storage.restore.into(),
+        restore_timeout: duration("storage.restoreTimeout", &storage.restore_timeout)?,
         isolation: spec.isolation.into(),
         sizing: Sizing {
             window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
@@ -132,7 +135,8 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
 /// Hashes the hot-reloaded settings. Nodes report this hash once they have applied them.
 fn revision(settings: &Settings) -> Result<String, RenderError> {
     let Settings { auth, tls, clients, maps, origins, loads, log, sizing, memory_limit, .. } = settings;
-    let json = serde_json::to_value((auth, tls, clients, maps, origins, loads, log, sizing, memory_limit));
+    let repair = (settings.repair_after, settings.restore_timeout, settings.allow_eviction);
+    let json = serde_json::to_value((auth, tls, clients, maps, origins, loads, log, sizing, memory_limit, repair));
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
@@ -297,6 +301,9 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         loads: None,
         log: constant.log.clone(),
         sizing: constant.sizing,
+        repair_after: constant.repair_after,
+        restore_timeout: constant.restore_timeout,
+        allow_eviction: constant.allow_eviction,
         memory_limit: None,
         hash_seed: None,
         ..current

@@ -7,6 +7,7 @@ pub mod invalidation;
 pub mod loads;
 pub mod network_policy;
 pub mod pod_additions;
+pub mod pod_size;
 pub mod pod_template;
 pub mod secrets;
 pub mod service_account;

@@ -18,7 +18,10 @@ use k8s_openapi::{
     },
 };
 
-use super::{DesiredState, RenderError, config_map, loads};
+use super::{
+    DesiredState, RenderError, config_map, loads,
+    pod_size::{grace_period, memory_limit},
+};
 use crate::{
     crd::{CacheClusterSpec, Mode, Resources, Zones},
     logic::{
@@ -27,12 +30,8 @@ use crate::{
     },
 };
 
-/// Constant, because deriving it from the spec would restart the pods when that field changes (rule O3, grace period).
-const GRACE_PERIOD_SECONDS: i64 = 300;
 /// Kubernetes replaces a pod on a lost Kubernetes node after this time (rule O11, lost machines).
 const LOST_NODE_SECONDS: i64 = 30;
-/// Memory limit and request of a node if the spec has neither.
-const DEFAULT_MEMORY: &str = "256Mi";
 /// CPU request of a node if the spec has neither request nor limit.
 pub const DEFAULT_CPU: &str = "50m";
 /// User and group that the process runs as.
@@ -43,9 +42,7 @@ const CONFIG_VOLUME: &str = "config";
 const ZONE_FILE: &str = "zone";
 /// Name of the volume claim for snapshots.
 pub const DATA_VOLUME: &str = "data";
-/// Startup probe budget of a node with a volume, which loads its snapshot before it answers probes.
-const LOAD_SECONDS: i32 = 600;
-/// Startup probe budget of a node without a volume.
+/// Startup probe budget. A node answers probes while it loads its snapshot.
 const START_SECONDS: i32 = 60;
 
 /// Version of the template for new caches, and for caches that get a new image (rule O27, stable templates).
@@ -82,7 +79,7 @@ fn pod(desired: &DesiredState<'_>) -> PodSpec {
         service_account_name: Some(Child::ServiceAccount.name(&desired.id.name)),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
-        termination_grace_period_seconds: Some(GRACE_PERIOD_SECONDS),
+        termination_grace_period_seconds: Some(grace_period(&desired.cluster.spec).as_secs() as i64),
         // Keeps the node from being PID 1, which would miss a SIGTERM that arrives before its handler is installed
         // (rule O3, grace period).
         share_process_namespace: Some(true),
@@ -108,7 +105,6 @@ fn pod(desired: &DesiredState<'_>) -> PodSpec {
 
 fn container(desired: &DesiredState<'_>) -> Container {
     let ports = desired.cluster.spec.ports;
-    let start_seconds = if desired.cluster.spec.storage.is_some() { LOAD_SECONDS } else { START_SECONDS };
     let port = |name: &str, number: i32, protocol: &str| ContainerPort {
         name: Some(name.to_owned()),
         container_port: number,
@@ -128,7 +124,7 @@ fn container(desired: &DesiredState<'_>) -> Container {
             port("http", ports.http, "TCP"),
         ]),
         // A hung process is restarted after 30 s. A node that cannot serve gets no new connections after 3 s.
-        startup_probe: Some(probe("/healthz", ports.http, 1, start_seconds)),
+        startup_probe: Some(probe("/healthz", ports.http, 1, START_SECONDS)),
         liveness_probe: Some(probe("/healthz", ports.http, 5, 6)),
         readiness_probe: Some(probe("/readyz", ports.http, 1, 3)),
         resources: Some(resources(desired)),
@@ -178,6 +174,7 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
     let mut environment = vec![
         from_pod("POD_NAME", "metadata.name"),
         from_pod("POD_NAMESPACE", "metadata.namespace"),
+        from_pod("MIZUYA_MACHINE", "spec.nodeName"),
         EnvVar { name: "MIZUYA_NAME".to_owned(), value: Some(name), value_from: None },
     ];
     if zone_field(desired).is_some() {
@@ -210,13 +207,6 @@ fn probe(path: &str, port: i32, period: i32, failures: i32) -> Probe {
         failure_threshold: Some(failures),
         ..Probe::default()
     }
-}
-
-/// Returns the memory limit of each pod: the spec's limit, else its request, else the default.
-pub fn memory_limit(spec: &CacheClusterSpec) -> Quantity {
-    let resources = spec.resources.as_ref();
-    let given = resources.and_then(|given| given.limits.get("memory").or_else(|| given.requests.get("memory")));
-    given.cloned().unwrap_or_else(|| Quantity(DEFAULT_MEMORY.to_owned()))
 }
 
 fn resources(desired: &DesiredState<'_>) -> ResourceRequirements {

@@ -7,7 +7,7 @@ use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::api::resource::Quantit
 use super::kubernetes::KubernetesState;
 use crate::{
     crd::CacheClusterSpec,
-    logic::{children::pod_template::memory_limit, quantity},
+    logic::{children::pod_size::memory_limit, quantity},
 };
 
 type Quantities = BTreeMap<String, Quantity>;

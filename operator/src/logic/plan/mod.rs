@@ -6,7 +6,7 @@
 //! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
 //! | Why are new resources not applied? | [`refused_resources`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
-//! | Why has a cache of one node two pods? | [`surge`] |
+//! | Why has a cache one pod more than `replicas`? | [`surge`] |
 //! | When are certificates and keys replaced? | [`rotation`] |
 //! | How are volumes added, enlarged and deleted? | [`volume_changes`] |
 //! | How does `environment` change? | [`environment`] |
@@ -186,7 +186,12 @@ fn next_operation(observed: &Observed) -> PlannedOperation {
             "volumes are added when all pods are ready",
         ));
     }
-    if current <= desired || (becomes_single && first_is_outdated) || volume_changes::pods_lack_volumes(kubernetes) {
+    let has_surged = current == desired + 1 && surge::roll_needs_memory(observed);
+    if current <= desired
+        || has_surged
+        || (becomes_single && first_is_outdated)
+        || volume_changes::pods_lack_volumes(kubernetes)
+    {
         return roll;
     }
     let last = current - 1;

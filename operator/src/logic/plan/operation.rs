@@ -15,8 +15,8 @@ pub enum Operation {
     /// No operation runs: none is needed, or the next one may not start yet.
     #[default]
     Idle,
-    /// Stop all pods together, without drains, for `replicas: 0`.
-    StopAll,
+    /// Stop all pods together, without drains, for `replicas: 0`. With `closes`, the nodes end their writes first.
+    StopAll { closes: bool },
     /// Remove the pod with the highest ordinal.
     Remove { ordinal: u32, stage: RemovalStage },
     /// Cancel the cordon or drain of the pod that is to be removed, because another node is down and this pod is needed
@@ -97,7 +97,7 @@ impl Operation {
             | Self::ReduceMemory { ordinal, .. }
             | Self::Resize { ordinal, .. } => Some(*ordinal),
             Self::Idle
-            | Self::StopAll
+            | Self::StopAll { .. }
             | Self::SuspendRemoval
             | Self::AwaitRemovedPod
             | Self::EvictPodsWithoutData(_) => None,
@@ -114,7 +114,7 @@ impl Operation {
             Self::Restart { stage, .. } => !matches!(stage, RestartStage::EvictUnclustered(_)),
             Self::AwaitRemovedPod => true,
             Self::Idle
-            | Self::StopAll
+            | Self::StopAll { .. }
             | Self::SuspendRemoval
             | Self::EvictPodsWithoutData(_)
             | Self::ReduceMemory { .. }
@@ -130,16 +130,19 @@ impl Operation {
             Self::Restart { ordinal, stage } => stage.step(*ordinal).into_iter().collect(),
             Self::EvictPodsWithoutData(evictions) => evictions.iter().cloned().map(Step::from).collect(),
             Self::Resize { write, .. } => write.iter().cloned().map(Step::from).collect(),
-            Self::Idle | Self::StopAll | Self::SuspendRemoval | Self::AwaitRemovedPod | Self::ReduceMemory { .. } => {
-                Vec::new()
-            }
+            Self::StopAll { closes: true } => vec![NodeCall::Close.into()],
+            Self::Idle
+            | Self::StopAll { .. }
+            | Self::SuspendRemoval
+            | Self::AwaitRemovedPod
+            | Self::ReduceMemory { .. } => Vec::new(),
         }
     }
 
     /// Returns the number of pods to which the `StatefulSet` can be lowered now.
     pub(super) fn lowers_replicas_to(&self) -> Option<u32> {
         match self {
-            Self::StopAll => Some(0),
+            Self::StopAll { .. } => Some(0),
             Self::Remove {
                 ordinal,
                 stage: RemovalStage::RemoveDrained(_) | RemovalStage::RemoveNonMember | RemovalStage::RemoveDownNode,

@@ -9,15 +9,15 @@ use super::{
     refused_pods, surge,
 };
 use crate::logic::{
-    children::pod_template::DATA_VOLUME,
+    children::{pod_size::grace_period, pod_template::DATA_VOLUME},
     observed::{Observed, PodState, diagnosis::Subject, pod::SidecarState},
     quantity::human_readable,
 };
 
 /// A pod that does not run is reported as `Reconciling` for this long, and then as `Stalled`.
 const START_LIMIT_SECONDS: i64 = 300;
-/// After this time a pod that does not stop is reported. A node may take up to 4 minutes (`leaveTimeout`).
-const STOP_LIMIT_SECONDS: i64 = 330;
+/// A pod that does not stop is reported this long after its grace period.
+const STOP_TOLERANCE_SECONDS: i64 = 30;
 /// The first event about a missing pod may be a moment older than the condition `Ready`.
 const EVENT_TOLERANCE_SECONDS: i64 = 5;
 /// A deleted pod is normally recreated within this time.
@@ -219,7 +219,8 @@ fn removal_hint(observed: &Observed, ordinal: u32) -> String {
 /// lost machines).
 fn does_not_stop(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let since = pod.terminating_since.filter(|_| pod.terminating)?;
-    let is_stuck = observed.now.as_second() - since.as_second() > STOP_LIMIT_SECONDS;
+    let limit = grace_period(&observed.kubernetes.cluster.spec).as_secs() as i64 + STOP_TOLERANCE_SECONDS;
+    let is_stuck = observed.now.as_second() - since.as_second() > limit;
     let node = pod.kubernetes_node.as_deref().unwrap_or("NODE");
     is_stuck.then(|| PodProblem {
         pod: pod.name.clone(),

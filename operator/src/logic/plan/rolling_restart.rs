@@ -157,11 +157,11 @@ impl Restart<'_> {
         if let Some(resize) = self.resize_in_place() {
             return resize;
         }
+        if surge::is_needed(self.observed) {
+            let text = format!("adding a pod that holds the keys while {name} is replaced");
+            return Operation::Idle.with_progress(ClusterProgress::in_progress(REASON, text));
+        }
         if self.observed.kubernetes.current_replicas() == 1 {
-            if surge::is_needed(self.observed) {
-                let text = format!("adding a pod that holds the keys while {name} is replaced");
-                return Operation::Idle.with_progress(ClusterProgress::in_progress(REASON, text));
-            }
             return self
                 .at(RestartStage::EvictWithoutDrain(evict(self.pod)), &format!("replacing the only pod, {name}"));
         }
@@ -238,6 +238,9 @@ impl Restart<'_> {
         }
         if let Some(ordinal) = awaited_pod(self.observed) {
             return Err(format!("{} has not come back from its restart", self.observed.id().pod(ordinal)));
+        }
+        if surge::roll_needs_memory(self.observed) {
+            safety_checks::no_partition_moves(self.observed)?;
         }
         match memory_change(self.observed, self.ordinal) {
             Ordering::Less => safety_checks::no_partition_moves(self.observed)?,

@@ -11,6 +11,7 @@
 
 use mizuya_wire::{
     admin::{MemberState, StatusReply},
+    memory::is_same_budget,
     wording::counted,
 };
 
@@ -42,7 +43,9 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitRe
             Some(Err(error)) => return Err(format!("{pod} does not reply: {error}")),
             None => return Err(format!("{pod} has not been polled yet")),
         };
-        no_copy_is_missing(&pod, reply)?;
+        // Copies that lack memory must not block the restart that adds it (rule U1, spare copies).
+        let excused = if gets_more_memory(observed, except) { reply.partitions_lacking_memory } else { 0 };
+        no_copy_is_missing(&pod, reply, excused)?;
         if *epoch.get_or_insert(reply.epoch) != reply.epoch {
             return Err("the nodes do not agree on the topology yet".to_owned());
         }
@@ -108,6 +111,11 @@ pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitReason> {
     }
 }
 
+fn gets_more_memory(observed: &Observed, ordinal: u32) -> bool {
+    let budgets = observed.kubernetes.template_memory_budget().zip(observed.nodes.budget(ordinal));
+    budgets.is_some_and(|(new, old)| new > old && !is_same_budget(new, old))
+}
+
 fn is_serving(observed: &Observed, ordinal: u32) -> bool {
     observed.kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
 }
@@ -119,7 +127,8 @@ fn needed_pods(observed: &Observed, except: u32) -> Vec<u32> {
     let copies = observed.kubernetes.cluster.spec.replication.factor.max(1) as usize;
     let hold_all_copies = left.len() >= copies.min(others().count());
     let keep_the_quorum = observed.nodes.successful().all(|(_, reply)| {
-        let is_heard = observed.nodes.member_in(reply, except).is_some_and(|member| member.reachable);
+        let is_heard =
+            observed.nodes.member_in(reply, except).is_some_and(|member| member.reachable && member.has_vote);
         reply.voters_reachable >= reply.member_quorum + u32::from(is_heard)
     });
     if hold_all_copies && keep_the_quorum { left } else { others().collect() }
@@ -144,15 +153,15 @@ fn is_lost(observed: &Observed, ordinal: u32) -> bool {
 }
 
 /// Checks that `reply`, from the node in `pod`, has a topology in which no partition of the whole cluster is
-/// unavailable or has too few copies.
-fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitReason> {
+/// unavailable, and at most `excused` have too few copies.
+fn no_copy_is_missing(pod: &str, reply: &StatusReply, excused: u32) -> Result<(), WaitReason> {
     if reply.epoch == 0 {
         return Err(format!("{pod} has no topology yet"));
     }
     if reply.partitions_unavailable > 0 {
         return Err(format!("{} unavailable", counted(reply.partitions_unavailable, "partition")));
     }
-    if reply.partitions_under_replicated > 0 {
+    if reply.partitions_under_replicated > excused {
         return Err(counted(reply.partitions_under_replicated, "under-replicated partition"));
     }
     Ok(())
@@ -196,7 +205,9 @@ pub fn is_drained(observed: &Observed, leaver: u32, intent: Intent) -> Result<()
         let Some(member) = observed.nodes.member_in(reply, leaver) else {
             return Err(format!("{other} does not have {pod} in its topology"));
         };
-        if !is_leaving(member, intent) || !member.drained || intent.partitions_left(member) > 0 {
+        // A volume saves the primaries that fit on no other node (rule U5, handover).
+        let may_keep = intent == Intent::Restart && observed.kubernetes.cluster.spec.storage.is_some();
+        if !is_leaving(member, intent) || !member.drained || intent.partitions_left(member) > 0 && !may_keep {
             return Err(format!("{other} has not confirmed yet that {pod} is drained"));
         }
     }

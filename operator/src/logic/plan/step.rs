@@ -210,6 +210,9 @@ pub enum NodeCall {
     },
     /// Remove a permanently stopped member from the topology.
     Forget { member: u32 },
+    /// End writes before all pods stop, so that each volume gets a complete snapshot (rule O32, stopping). Best effort,
+    /// so it never fails.
+    Close,
     /// Change settings without a restart (rule O1, live settings).
     ApplySettings(LiveSettings),
     /// Tell every node that a process has certainly exited (rule O28, ended processes). Best effort, so it never fails.
@@ -224,6 +227,7 @@ impl NodeCall {
             Self::Uncordon { .. } => "uncordon",
             Self::Drain { .. } => "drain",
             Self::Forget { .. } => "forget",
+            Self::Close => "close",
             Self::ApplySettings(_) => "apply_settings",
             Self::ReportEnded(_) => "report_ended",
         }
@@ -237,7 +241,7 @@ impl NodeCall {
             | Self::Drain { member, .. }
             | Self::Forget { member } => Some(*member),
             Self::ReportEnded(incarnation) => Some(incarnation.member),
-            Self::ApplySettings(_) => None,
+            Self::Close | Self::ApplySettings(_) => None,
         }
     }
 }

@@ -19,7 +19,9 @@ pub fn next(observed: &Observed) -> Option<PlannedOperation> {
     let current = observed.kubernetes.current_replicas();
     if observed.kubernetes.desired_replicas() == 0 {
         let progress = ClusterProgress::in_progress(Reason::Stopping, format!("stopping {}", counted(current, "node")));
-        let stop = Operation::StopAll.with_progress(progress);
+        let has_volumes = observed.kubernetes.cluster.spec.storage.is_some();
+        let closes = has_volumes && current > 1 && observed.nodes.newest_ready_reply().is_some();
+        let stop = Operation::StopAll { closes }.with_progress(progress);
         return Some(if current > 0 { stop } else { PlannedOperation::default() });
     }
     let replicas = restoring_replicas(observed)?;

@@ -1,18 +1,46 @@
-//! Adds a surge pod while a cache's only pod is replaced, so that its keys survive (rule O35, surge).
+//! Adds a surge pod for a rolling restart that would otherwise lose keys (rule O35, surge): in a cache of one pod, or
+//! if a restarting pod's copies must be rebuilt and don't fit on the others.
 //!
-//! This module only decides that the second pod is needed. The rolling restart then treats the cache as a two-node
-//! cluster, and an ordinary scale-down removes the second pod.
+//! This module only decides that the extra pod is needed. The rolling restart then treats it like any other, and an
+//! ordinary scale-down removes it.
 
-use super::{in_place, volume_changes};
-use crate::logic::observed::Observed;
+use super::{capacity::ClusterSize, in_place, volume_changes};
+use crate::logic::observed::{Observed, PodState};
 
-/// Returns `replicas`, or 2 while a surge pod is needed.
+/// Returns `replicas`, or one more while a surge pod is needed.
 pub fn with_surge(observed: &Observed, replicas: u32) -> u32 {
-    if is_needed(observed) { 2 } else { replicas }
+    if is_needed(observed) { replicas + 1 } else { replicas }
+}
+
+/// Whether a surge pod must be added before the next pod is replaced.
+pub fn is_needed(observed: &Observed) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let has_its_size =
+        kubernetes.current_replicas() == kubernetes.desired_replicas() && !kubernetes.cluster.spec.paused;
+    replaces_the_only_pod(observed) || has_its_size && roll_needs_memory(observed)
+}
+
+/// Whether a pod is still to be replaced, and the other pods of the spec can't take its copies meanwhile. They have to
+/// if every copy is needed for a write (rule L1, leaving).
+pub fn roll_needs_memory(observed: &Observed) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let replicas = kubernetes.desired_replicas();
+    let replication = kubernetes.cluster.spec.effective_replication();
+    let rebuilds = replication.write_quorum >= replication.factor && replicas as i32 > replication.factor;
+    if !kubernetes.is_clustered() || !rebuilds {
+        return false;
+    }
+    let outdated = kubernetes.outdated_pods().unwrap_or_default();
+    let is_replaced = |(ordinal, pod): (&u32, &PodState)| {
+        outdated.contains(ordinal) && in_place::stage(observed, *ordinal, pod).is_none()
+    };
+    let size = ClusterSize::of(observed, &(0..replicas).collect::<Vec<_>>());
+    kubernetes.pods.range(..replicas).any(is_replaced)
+        && size.is_some_and(|size| ClusterSize { nodes: replicas - 1, ..size }.is_full(observed))
 }
 
 /// Whether the only pod holds keys that its upcoming replacement would lose.
-pub fn is_needed(observed: &Observed) -> bool {
+fn replaces_the_only_pod(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
     let is_alone =

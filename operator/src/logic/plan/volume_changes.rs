@@ -124,10 +124,9 @@ fn is_lost(observed: &Observed, claim: &Claim) -> bool {
     });
     let is_down = observed.nodes.member(ordinal).is_none_or(|member| member.state() == MemberState::Down);
     let has_copies = kubernetes.cluster.spec.effective_replication().factor > 1;
-    is_stuck
-        && claim.capacity.is_some()
-        && is_down
-        && has_copies
-        && observed.nodes.serve_every_key()
-        && !observed.nodes.copies_are_missing()
+    // Copies that fit on no other node wait for this very pod (rule U1, spare copies).
+    let are_rebuilt = observed.nodes.successful().all(|(_, reply)| {
+        reply.partitions_unavailable == 0 && reply.partitions_under_replicated <= reply.partitions_lacking_memory
+    });
+    is_stuck && claim.capacity.is_some() && is_down && has_copies && observed.nodes.serve_every_key() && are_rebuilt
 }

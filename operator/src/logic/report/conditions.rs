@@ -469,13 +469,21 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
     let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
-    let value = match failure_domains::partitions_at_risk(observed, machine) {
-        None => ConditionValue::yes(
+    let value = match (
+        failure_domains::partitions_at_risk(observed, machine),
+        failure_domains::domain_with_quorum(observed, machine),
+    ) {
+        (None, Some(machine)) => ConditionValue::no(
+            KIND,
+            Reason::QuorumOnOneMachine,
+            format!("without {machine}, too few nodes would be left for a quorum: use three Kubernetes nodes or more"),
+        ),
+        (None, None) => ConditionValue::yes(
             KIND,
             Reason::SurvivesNodeLoss,
             "every key survives the loss of one pod or one Kubernetes node",
         ),
-        Some(at_risk) => ConditionValue::no(
+        (Some(at_risk), _) => ConditionValue::no(
             KIND,
             Reason::CopiesOnOneMachine,
             format!("{at_risk}: spread the pods with placement.affinity"),
@@ -495,7 +503,13 @@ fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: Con
     if reconciled.plan.progress == ClusterProgress::Complete && !is_moving {
         return value;
     }
-    let about_places = [Reason::CopiesOnOneMachine, Reason::CopiesInOneZone, Reason::QuorumInOneZone, default.reason];
+    let about_places = [
+        Reason::CopiesOnOneMachine,
+        Reason::QuorumOnOneMachine,
+        Reason::CopiesInOneZone,
+        Reason::QuorumInOneZone,
+        default.reason,
+    ];
     let previous = reconciled.previous.conditions.iter().find(|old| old.type_ == value.kind).and_then(|old| {
         let reason = old.reason.parse().ok().filter(|reason| about_places.contains(reason))?;
         Some(ConditionValue { kind: value.kind, is_true: old.status == "True", reason, message: old.message.clone() })
@@ -514,9 +528,8 @@ fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> ConditionValue {
             format!("the copies of a key are spread over the zones {zones}"),
         )
     };
-    let at_risk =
-        failure_domains::partitions_at_risk(observed, |member| Some(member.zone.as_str()).filter(|it| !it.is_empty()));
-    let value = match (at_risk, failure_domains::zone_with_quorum(observed)) {
+    let at_risk = failure_domains::partitions_at_risk(observed, failure_domains::zone_of);
+    let value = match (at_risk, failure_domains::domain_with_quorum(observed, failure_domains::zone_of)) {
         (Some(at_risk), _) => ConditionValue::no(
             KIND,
             Reason::CopiesInOneZone,

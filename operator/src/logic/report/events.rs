@@ -129,7 +129,11 @@ fn of_call(id: &Identity, call: &NodeCall) -> Option<Event> {
             );
             Some(Event::normal("SettingsApplied", text))
         }
-        NodeCall::Cordon { .. } | NodeCall::Drain { .. } | NodeCall::Forget { .. } | NodeCall::ReportEnded(_) => None,
+        NodeCall::Cordon { .. }
+        | NodeCall::Drain { .. }
+        | NodeCall::Forget { .. }
+        | NodeCall::Close
+        | NodeCall::ReportEnded(_) => None,
     }
 }
 

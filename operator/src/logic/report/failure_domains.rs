@@ -26,10 +26,17 @@ pub(super) fn partitions_at_risk<'a>(
     (!at_risk.is_empty()).then(|| at_risk.into_iter().map(describe).collect::<Vec<_>>().join("; "))
 }
 
-/// Returns a zone whose loss would leave too few voters for a quorum, if there is one.
-pub(super) fn zone_with_quorum(observed: &Observed) -> Option<&str> {
+pub(super) fn zone_of(member: &MemberSummary) -> Option<&str> {
+    Some(member.zone.as_str()).filter(|zone| !zone.is_empty())
+}
+
+/// Returns a zone or machine whose loss would leave too few voters for a quorum, if there is one.
+pub(super) fn domain_with_quorum<'a>(
+    observed: &'a Observed,
+    domain_of: impl Fn(&'a MemberSummary) -> Option<&'a str>,
+) -> Option<&'a str> {
     let reply = observed.nodes.newest_reply()?;
-    let voters = || reply.members.iter().filter(|member| member.has_vote);
-    let others = |zone: &str| voters().filter(|voter| voter.zone != zone).count() as u32;
-    voters().map(|voter| voter.zone.as_str()).find(|zone| !zone.is_empty() && others(zone) < reply.member_quorum)
+    let domains = || reply.members.iter().filter(|member| member.has_vote).map(&domain_of);
+    let others = |domain: &str| domains().filter(|other| *other != Some(domain)).count() as u32;
+    domains().flatten().find(|domain| others(domain) < reply.member_quorum)
 }

@@ -17,7 +17,7 @@ use crate::{
         operator_facts::OperatorFacts,
         plan::{capacity::ClusterSize, progress::ClusterProgress, rotation},
         preview::preview,
-        validation,
+        quantity, validation,
     },
 };
 
@@ -71,6 +71,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         certificates: certificates(reconciled).or_else(|| previous.certificates.clone()),
         operator: Some(OperatorStatus { namespace, node_image, reads_nodes }),
         drain: drain(reconciled),
+        transfer: reconciled.observed.nodes.newest_reply().and_then(|reply| reply.transfer).map(quantity::progress),
         restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
         problems: problems::problems(reconciled),

@@ -271,6 +271,15 @@ fn a_volume_is_deleted_after_a_scale_down_only_if_nothing_needs_it() {
 }
 
 #[test]
+fn a_volume_on_a_lost_machine_does_not_wait_for_copies_that_fit_nowhere_else() {
+    let mut world = with_volumes();
+    lose_volume(&mut world, 2);
+    let mut observed = observed_before(world, "delete volume");
+    edit_reply(&mut observed, 1, |r| (r.partitions_under_replicated, r.partitions_lacking_memory) = (9, 9));
+    assert!(deletes_a_volume(&observed, &ClusterProgress::Complete));
+}
+
+#[test]
 fn a_volume_on_a_lost_machine_is_deleted_only_if_every_key_has_its_copies_elsewhere() {
     let mut world = with_volumes();
     lose_volume(&mut world, 2);

@@ -1,6 +1,6 @@
 //! New resources without a restart, and when pods are replaced after all (rule O12).
 
-use mizuya_operator::logic::plan::progress::ClusterProgress;
+use mizuya_operator::logic::{names::Child, plan::progress::ClusterProgress};
 
 use super::{
     message, reason,
@@ -95,8 +95,8 @@ fn a_full_node_evicts_before_its_limit_falls_and_is_replaced_if_it_does_not() {
 #[test]
 fn a_resize_that_the_kubelet_finds_infeasible_stalls_and_is_undone_with_the_spec() {
     let mut world = resizable(4, "256Mi", 66);
-    world.kubernetes.room = Some(16 << 30);
-    world.edit(|spec| spec.resources = Some(memory("256Gi")));
+    world.kubernetes.room = Some(8 << 30);
+    world.edit(|spec| spec.resources = Some(memory("12Gi")));
     world.run(400);
     let progress = world.decide().1.progress;
     assert!(
@@ -108,6 +108,16 @@ fn a_resize_that_the_kubelet_finds_infeasible_stalls_and_is_undone_with_the_spec
     world.run_until_rest(60);
     assert_eq!(world.steps(&["resize", "evict"]), ["resize 3", "resize 3"]);
     assert_eq!(world.kubernetes.pods[&3].accepted_resources, *world.kubernetes.template_resources());
+}
+
+#[test]
+fn memory_that_needs_a_longer_grace_period_replaces_the_pods() {
+    let mut world = resizable(3, "16Gi", 66);
+    world.edit(|spec| spec.resources = Some(memory("64Gi")));
+    world.run_until_rest(300);
+    assert_eq!(world.steps(&["resize", "evict"]), ["evict 2", "evict 1", "evict 0"]);
+    let pod = &world.kubernetes.children[&Child::StatefulSet]["spec"]["template"]["spec"];
+    assert_eq!(pod["terminationGracePeriodSeconds"], 1200);
 }
 
 #[test]

@@ -26,6 +26,21 @@ fn a_restart_replaces_one_pod_at_a_time_highest_first_each_after_its_drain() {
     assert!(world.nodes.lost.is_empty());
 }
 
+#[test]
+fn a_restart_adds_a_pod_only_if_writes_need_copies_that_do_not_fit() {
+    for (write_quorum, percent, surge_pods) in [(2, 80, 1), (2, 30, 0), (1, 80, 0)] {
+        let mut world = World::filled(3, "256Mi", percent);
+        world.edit(|spec| spec.replication.write_quorum = write_quorum);
+        world.run_until_rest(60);
+        world.kubernetes.restart();
+        world.run_until_rest(900);
+        world.assert_healthy();
+        let steps = world.steps(&["evict", "lower"]);
+        assert_eq!(steps[..3], ["evict 2", "evict 1", "evict 0"]);
+        assert_eq!((steps.len() - 3, world.kubernetes.pods.len()), (surge_pods, 3), "{steps:?}");
+    }
+}
+
 fn settings_file(world: &World) -> &str {
     world.kubernetes.children[&Child::Settings]["data"]["settings.yaml"].as_str().unwrap()
 }

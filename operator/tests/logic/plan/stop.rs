@@ -22,7 +22,7 @@ fn stop(world: &mut World) {
 fn a_stop_ends_all_pods_together_and_keeps_volumes_and_members() {
     let mut world = with_volumes(3);
     stop(&mut world);
-    assert_eq!(world.steps(&["stop", "lower", "cordon", "drain", "forget", "evict"]), ["stop"]);
+    assert_eq!(world.steps(&["close", "stop", "lower", "cordon", "drain", "forget", "evict"]), ["close", "stop"]);
     assert!(world.kubernetes.deleted_volumes.is_empty());
     let status = world.cluster.status.clone().unwrap();
     let ready = condition(&status, "Ready");

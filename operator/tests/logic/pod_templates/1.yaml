@@ -24,6 +24,11 @@ larger:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).larger-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
@@ -179,6 +184,11 @@ loads:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).shop-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
@@ -342,6 +352,11 @@ majority:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).majority-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
@@ -491,6 +506,11 @@ persistent:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).persistent-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
@@ -538,7 +558,7 @@ persistent:
           - ALL
         readOnlyRootFilesystem: true
       startupProbe:
-        failureThreshold: 600
+        failureThreshold: 60
         httpGet:
           path: /healthz
           port: 8080
@@ -642,6 +662,11 @@ quickstart:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).quickstart-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
@@ -791,6 +816,11 @@ two-nodes:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
       - name: MIZUYA_NAME
         value: $(POD_NAME).two-nodes-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE

@@ -410,6 +410,7 @@ impl World {
                 let pod = self.kubernetes.pods.get(member);
                 self.nodes.forget(*member, pod.is_some_and(|pod| pod.lost.is_none()))
             }
+            NodeCall::Close => "close".to_owned(),
             NodeCall::ApplySettings(settings) => self.nodes.apply_settings(*settings),
             NodeCall::ReportEnded(run) => self.nodes.report_ended(*run),
         }

@@ -365,6 +365,7 @@ impl Nodes {
             state: member.state.into(),
             leaving: member.leaving.map_or(WireIntent::Unspecified, Intent::to_wire).into(),
             reachable: member.running,
+            has_vote: true,
             generation: member.generation,
             primaries,
             replicas: held - primaries,

@@ -171,9 +171,20 @@ impl Cluster {
         self.apply_effects(host, effects);
     }
 
+    /// Any set of members pauses, each for up to 6 s, or rarely for up to 40 s.
+    pub(super) fn pause_several(&mut self) -> bool {
+        let longest = if self.world.rng.random_ratio(1, 10) { 40_000 } else { 6000 };
+        let count = self.world.rng.random_range(2..=4);
+        (0..count).filter(|_| self.pause_one(1000..longest)).count() > 0
+    }
+
     pub(super) fn long_pause(&mut self) -> bool {
+        self.pause_one(200..3500)
+    }
+
+    fn pause_one(&mut self, millis: Range<u64>) -> bool {
         let Some(victim) = self.random_victim() else { return false };
-        let millis = self.world.rng.random_range(200..3500);
+        let millis = self.world.rng.random_range(millis);
         self.pause(victim, millis);
         self.faults.active.push(ActiveFault::Aftermath(self.world.now + millis.max(1100) + 200));
         self.detector_suspects(&[victim]);

@@ -54,7 +54,8 @@ const FAILURES: [(&str, Inject); 15] = [
     ("out of memory", Cluster::shortage),
 ];
 /// Faults that need a fault model in which any number of members may fail.
-const DISASTERS: [(&str, Inject); 3] = [
+const DISASTERS: [(&str, Inject); 4] = [
+    ("several members paused", Cluster::pause_several),
     ("all members restarted", Cluster::restart_all),
     ("killed while leaving", Cluster::kill_while_leaving),
     ("long absence", Cluster::long_absence),

@@ -176,7 +176,7 @@ impl Cluster {
 
     /// A member is reported as down although it runs, and as up again later.
     pub(super) fn false_detection(&mut self) -> bool {
-        // The victim counts as failed: a node that was declared dead restarts with empty memory.
+        // The victim counts as failed: the copies of a node that was declared down are out of sync.
         let Some(victim) = (!self.spec.gossip).then(|| self.random_victim()).flatten() else { return false };
         let Some(generation) = self.nodes.generation_of(victim) else { return false };
         self.detector_notifies_all(victim, generation, false, 0..500);

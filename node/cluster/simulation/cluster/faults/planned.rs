@@ -140,9 +140,10 @@ impl Cluster {
     pub(crate) fn finish_leave(&mut self, host: usize) {
         self.world.log(|| format!("node-{host} leaves the topology"));
         let clock = self.clock(host);
-        if let Some(node) = self.nodes.node(host) {
+        if let Some(process) = self.nodes.process_mut(host) {
             let mut effects = Effects::default();
-            node.admin().finish_leave(clock, &mut effects);
+            process.is_exiting = true;
+            process.node.admin().finish_leave(clock, &mut effects);
             self.apply_effects(host, effects);
         }
     }

@@ -25,6 +25,9 @@ impl Partitions {
             self.is_shrinking.store(false, Ordering::Relaxed);
             return false;
         }
+        if self.sheds_instead_of(plan.own) {
+            return true;
+        }
         let sizes = self.iter().map(|replica| replica.lock().store.evictable_bytes(Victims::Unprotected));
         let target = common_size(sizes.collect(), excess);
         let mut to_free = excess.min(TICK_FREES);

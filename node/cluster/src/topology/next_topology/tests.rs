@@ -1,7 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::topology::{ClusterId, Epoch, difference::Difference};
+use crate::{
+    membership::member::Past,
+    topology::{ClusterId, Epoch, difference::Difference},
+};
 
 fn joiner(generation: u64, zone: &str) -> Joiner {
     Joiner {
@@ -9,6 +12,7 @@ fn joiner(generation: u64, zone: &str) -> Joiner {
         client_port: 3320,
         peer_port: 3322,
         zone: zone.to_owned(),
+        machine: String::new(),
         protocols: ProtocolRange::SUPPORTED,
     }
 }
@@ -34,6 +38,8 @@ impl Cluster {
             client_port: 3320,
             peer_port: 3322,
             zone: zone(number),
+            machine: String::new(),
+            past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };
         let live = LiveSettings { factor, ..LiveSettings::default() };
@@ -48,6 +54,7 @@ impl Cluster {
                 members: (0..members).map(member).collect(),
                 partitions: vec![Assignment::default(); partitions],
                 closed: false,
+                queued_builds: 0,
             },
             MaxVoters::default(),
         );
@@ -148,6 +155,8 @@ enum Ask {
     InSync(u32),
     WriteQuorum(u32),
     Ends(u32),
+    /// No missing member is waited for any longer.
+    GiveUp,
 }
 
 /// Returns the topology after these requests, for one partition on members 0, 1 and so on, with member 0 as primary.
@@ -170,6 +179,10 @@ fn after(factor: u32, write_quorum: u32, topologies: &[&[Ask]]) -> Topology {
                     let generation = topology.live.generation + 1;
                     input.live = Some(LiveSettings { generation, write_quorum: *write_quorum, ..topology.live });
                 }
+                Ask::GiveUp => input
+                    .overdue
+                    .restore
+                    .extend(topology.members.iter().filter(|member| !member.state.is_live()).map(|member| member.id)),
                 Ask::Ends(id) => drop(input.down.insert((name(*id), Generation(u64::from(*id))))),
             }
         }
@@ -224,7 +237,10 @@ fn a_copy_without_which_a_write_may_have_been_acknowledged_is_never_promoted() {
         (2, 2, &[&[Gone(1, Diverged)], &[Ends(0)]]),
     ];
     for (factor, write_quorum, topologies) in cases {
-        assert!(started_empty(&after(factor, write_quorum, topologies)), "{topologies:?}");
+        let waiting = after(factor, write_quorum, topologies);
+        assert!(!waiting.is_held(&waiting.partitions[0]), "{topologies:?}");
+        let given_up = [topologies, &[&[Ask::GiveUp]]].concat();
+        assert!(started_empty(&after(factor, write_quorum, &given_up)), "{topologies:?}");
     }
 }
 
@@ -234,7 +250,7 @@ fn copies_without_which_writes_are_refused_are_built_all_at_once_and_others_a_fe
         let mut topology = Cluster::new(3, 0, 256, 2).topology;
         topology.live.write_quorum = write_quorum;
         let lost = topology.partitions.iter().filter(|assignment| assignment.holds(MemberId(2))).count();
-        let builds = if write_quorum == 2 { lost } else { 2 * MAX_BUILDS_PER_MEMBER };
+        let builds = if write_quorum == 2 { lost } else { 2 * capacity::MAX_BUILDS_PER_MEMBER };
         let input =
             CoordinatorInput { down: BTreeSet::from([(name(2), Generation(2))]), ..CoordinatorInput::default() };
         let next = next_topology(&topology, &input, 2, BaseState::Committed).expect("something changes");

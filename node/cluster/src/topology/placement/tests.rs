@@ -118,7 +118,7 @@ impl Cluster {
 
 fn assignment(copies: &[(u32, bool)]) -> Assignment {
     let mark = |in_sync| if in_sync { SyncState::InSync } else { SyncState::Building };
-    let copy = |&(id, in_sync)| Copy { member: MemberId(id), sync_state: mark(in_sync), since: 0 };
+    let copy = |&(id, in_sync)| Copy::new(MemberId(id), mark(in_sync), 0);
     Assignment { copies: copies.iter().map(copy).collect(), ..Assignment::default() }
 }
 
@@ -340,7 +340,7 @@ proptest! {
             for &member in wanted.iter().filter(|_| begun) {
                 if !row.holds(member) {
                     let mark = if in_sync { SyncState::InSync } else { SyncState::Building };
-                    row.copies.push(Copy { member, sync_state: mark, since: 0 });
+                    row.copies.push(Copy::new(member, mark, 0));
                     missing -= 1;
                 }
             }

@@ -1,7 +1,7 @@
 //! A topology as clients of Redis Cluster see it.
 
 use mizuya_cluster::{
-    membership::member::{Generation, ProtocolRange},
+    membership::member::{Generation, Past, ProtocolRange},
     topology::{Epoch, LiveSettings},
 };
 use mizuya_store::version::PartitionEpoch;
@@ -18,6 +18,8 @@ fn member(id: u32, name: &str, state: MemberState) -> Member {
         client_port: 3320,
         peer_port: 3322,
         zone: String::new(),
+        machine: String::new(),
+        past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     }
 }
@@ -30,10 +32,10 @@ fn topology(copies: &[&[(u32, bool)]]) -> Topology {
             .iter()
             .map(|(id, in_sync)| {
                 let mark = if *in_sync { SyncState::InSync } else { SyncState::Building };
-                Copy { member: MemberId(*id), sync_state: mark, since: 1 }
+                Copy::new(MemberId(*id), mark, 1)
             })
             .collect(),
-        former_primary: None,
+        ..Assignment::default()
     };
     Topology {
         cluster: ClusterId(0xabc),
@@ -49,6 +51,7 @@ fn topology(copies: &[&[(u32, bool)]]) -> Topology {
         ],
         partitions: copies.iter().map(assignment).collect(),
         closed: false,
+        queued_builds: 0,
     }
 }
 

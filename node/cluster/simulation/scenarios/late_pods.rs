@@ -1,0 +1,207 @@
+//! Full caches whose pods are late or paused (rules U1 to U8, late members).
+
+mod cache;
+mod random;
+
+use mizuya_cluster::message::TopologyChange;
+
+use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
+use super::transactions::words;
+
+const SESSIONS: Layout = Layout { sessions: 76, pages: 0, ..Layout::HALF_FULL };
+const VOLUMES: Layout = Layout { has_volumes: true, ..Layout::HALF_FULL };
+
+impl Cache {
+    fn under_replicated(&self) -> usize {
+        let topology = self.cluster.nodes.topology().expect("a topology");
+        topology.partitions.iter().filter(|each| topology.is_under_replicated(each)).count()
+    }
+
+    /// Stops the nodes 7 s apart, and starts all but the last, which has the only current copies.
+    fn restart_without_the_last_holder(&mut self) {
+        for host in 0..3 {
+            self.stop(&[host]);
+            self.run_for(7000);
+        }
+        self.start(0);
+        self.start(1);
+        self.run_for(40_000);
+    }
+}
+
+#[test]
+fn a_full_cache_evicts_nothing_for_a_node_that_is_back_after_30_seconds() {
+    for (seed, members) in [(0, 3), (1, 4), (2, 5)] {
+        let mut cache = Cache::new(Layout { members, ..Layout::FULL }, seed);
+        cache.cluster.crash(1);
+        cache.run_for(30_000);
+        assert!(cache.problem(0, "NoMemoryForCopies").is_some_and(|text| text.contains("repairAfter")));
+        cache.start(1);
+        cache.assert_nothing_lost();
+        assert_eq!(cache.problem(0, "NoMemoryForCopies"), None);
+    }
+}
+
+#[test]
+fn a_full_cache_rebuilds_its_copies_after_repair_after() {
+    let mut cache = Cache::new(Layout::FULL, 0);
+    cache.cluster.crash(1);
+    cache.run_for(REPAIR_AFTER + 10_000);
+    assert_eq!(cache.under_replicated(), 0);
+}
+
+#[test]
+fn sessions_are_never_evicted_for_a_rebuild() {
+    for write_quorum in [1, 2] {
+        let mut cache = Cache::new(Layout { write_quorum, ..SESSIONS }, 0);
+        cache.stop(&[2]);
+        cache.run_for(REPAIR_AFTER + 10_000);
+        assert!(cache.problem(0, "NoMemoryForCopies").is_some_and(|text| text.contains("protected keys")));
+        cache.start(2);
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
+fn writes_drop_spare_copies_before_they_evict() {
+    for (prefix, away) in [(PAGE, 5000), (SESSION, REPAIR_AFTER + 5000)] {
+        let mut cache = Cache::new(Layout { pages: 0, ..Layout::HALF_FULL }, 0);
+        cache.write(prefix, 50);
+        cache.assert_nothing_lost();
+        cache.cluster.crash(2);
+        cache.run_for(away);
+        assert_eq!(cache.under_replicated(), 0);
+        assert_eq!(cache.write(prefix, 35), 0);
+        cache.start(2);
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
+fn two_of_five_nodes_pause_and_lose_nothing() {
+    let mut cache = Cache::new(Layout { members: 5, ..Layout::FULL }, 0);
+    let topology = cache.cluster.nodes.topology().expect("a topology");
+    for holder in topology.holders(&topology.partitions[0]) {
+        cache.cluster.pause(crate::nodes::host_of(&holder.name), 5000);
+    }
+    cache.run_for(3000);
+    (0..20).for_each(|_| cache.delete_one());
+    cache.assert_nothing_lost();
+    assert_eq!(cache.cluster.world.statistics.rejoins, 2);
+}
+
+#[test]
+fn a_node_pauses_while_another_has_just_restarted() {
+    let mut cache = Cache::new(Layout::FULL, 0);
+    cache.slow_down_transfers();
+    cache.cluster.crash(0);
+    cache.start(0);
+    cache.run_for(1500);
+    cache.cluster.pause(1, 4000);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn subscribers_of_a_node_that_has_rejoined_get_their_messages() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    cache.cluster.start_pubsub();
+    cache.run_for(3000);
+    cache.cluster.pause(1, 4000);
+    cache.assert_nothing_lost();
+    cache.cluster.check_subscribers();
+    let subscribers = &cache.cluster.pubsub.as_ref().expect("subscribers").subscribers;
+    let open = subscribers.iter().filter(|subscriber| !subscriber.is_closed && subscriber.confirmed.is_some());
+    cache.require(open.count() == 3 && cache.cluster.world.violation.is_none(), "each node has a subscriber");
+}
+
+#[test]
+fn a_stopped_cache_waits_for_the_volume_of_its_last_node() {
+    let mut cache = Cache::new(VOLUMES, 0);
+    cache.restart_without_the_last_holder();
+    assert!(cache.problem(0, "WaitingForLastCopy").is_some_and(|text| text.contains("restoreTimeout")));
+    let began = cache.cluster.world.now;
+    assert!(format!("{:?}", cache.send(&[words("GET page:0")])).contains("UNAVAILABLE"));
+    assert!(cache.cluster.world.now < began + 100, "the command fails at once");
+    cache.cluster.world.disks.hosts[2].is_slow = true;
+    cache.start(2);
+    cache.run_for(RESTORE_TIMEOUT + 10_000);
+    cache.cluster.finish_loading(2);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn a_volume_that_comes_too_late_is_reported_and_not_served() {
+    let mut cache = Cache::new(VOLUMES, 0);
+    cache.restart_without_the_last_holder();
+    cache.run_for(RESTORE_TIMEOUT);
+    let message = cache.problem(0, "PartitionsLost").expect("a problem");
+    assert!(message.starts_with("32 of 32 partitions") && message.contains("did not return"), "{message}");
+    cache.start(2);
+    cache.lost();
+    assert!(cache.keys().is_empty());
+}
+
+#[test]
+fn a_last_holder_that_is_terminated_as_it_rejoins_keeps_its_partitions() {
+    for seed in 0..40 {
+        let mut cache = Cache::new(Layout { factor: 1, has_volumes: true, ..Layout::FULL }, seed);
+        cache.stop(&[2]);
+        cache.start(2);
+        cache.run_for(seed * seed / 2);
+        cache.stop(&[2]);
+        cache.run_for(4000);
+        cache.start(2);
+        cache.assert_nothing_lost();
+    }
+}
+
+/// The nodes disagree about which entries have expired, which must not make their snapshots differ.
+#[test]
+fn a_crash_just_after_a_clean_start_loses_nothing() {
+    for crashed in 0..3 {
+        let mut cache = Cache::new(VOLUMES, crashed as u64);
+        cache.send(
+            &(0..100)
+                .map(|number| words(&format!("SET short:{number} x EX {}", 600 + number * 15)))
+                .collect::<Vec<_>>(),
+        );
+        cache.cluster.request_change(0, TopologyChange::Close);
+        cache.run_for(500);
+        (0..3).for_each(|host| cache.stop(&[host]));
+        // Longer than a restart can set a clock back.
+        cache.run_for(1_300_000);
+        (0..3).for_each(|host| cache.start(host));
+        cache.cluster.wait_until_it_answers();
+        assert!((0..3).all(|host| cache.cluster.nodes.primaries(host) >= 10));
+        cache.cluster.crash(crashed);
+        cache.run_for(3000);
+        cache.start(crashed);
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
+fn nodes_stay_as_long_as_their_handover_makes_progress() {
+    let single_copies = Layout { factor: 1, ..Layout::HALF_FULL };
+    let five = Layout { members: 5, pages: 30, ..Layout::HALF_FULL };
+    for (layout, hosts) in [(Layout::HALF_FULL, &[0, 1][..]), (single_copies, &[2]), (five, &[0, 1, 2, 3])] {
+        let mut cache = Cache::new(layout, 0);
+        cache.slow_down_transfers();
+        cache.stop(hosts);
+        for host in hosts {
+            cache.start(*host);
+        }
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
+fn four_nodes_survive_the_zone_with_two_of_them() {
+    let mut cache = Cache::new(Layout { members: 4, zones: &["a", "b", "c"], ..Layout::HALF_FULL }, 0);
+    cache.cluster.crash(0);
+    cache.cluster.crash(3);
+    assert!(cache.cluster.wait_until_it_answers() < 5000);
+    cache.start(0);
+    cache.start(3);
+    cache.assert_nothing_lost();
+}

@@ -1,0 +1,265 @@
+//! A filled cache whose pods stop as the server does, and the keys that it must still have.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use mizuya_cluster::{LeaveLimits, config::RepairPolicy, membership::member::Intent};
+use mizuya_store::{partition::Partition, resp::Reply};
+use mizuya_wire::settings::{KeyRule, MapSettings, Restore};
+use rand::RngExt;
+
+use crate::{cluster::Cluster, invariants::copies_are_equal, nodes::host_of, spec::ClusterSpec, world::HOSTS};
+
+const MAX_BYTES: u64 = 512 << 10;
+const VALUE_BYTES: usize = 1000;
+// In milliseconds. Shorter than the defaults, because waiting is most of a history's cost.
+pub(super) const REPAIR_AFTER: u64 = 60_000;
+pub(super) const RESTORE_TIMEOUT: u64 = 50_000;
+const REJOIN_TIMEOUT: u64 = 10_000;
+const LEAVE_TIMEOUT: u64 = 2000;
+const GOODBYE_TIMEOUT: u64 = 1000;
+
+pub(super) const SESSION: &str = "session:";
+pub(super) const PAGE: &str = "page:";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    pub(super) members: usize,
+    pub(super) factor: u32,
+    pub(super) write_quorum: u32,
+    pub(super) has_volumes: bool,
+    pub(super) zones: &'static [&'static str],
+    /// Percent of the memory that is written as protected entries, and then as ordinary ones.
+    pub(super) sessions: u64,
+    pub(super) pages: u64,
+}
+
+impl Layout {
+    pub(super) const HALF_FULL: Self =
+        Self { members: 3, factor: 2, write_quorum: 1, has_volumes: false, zones: &[""], sessions: 0, pages: 50 };
+    pub(super) const FULL: Self = Self { pages: 150, ..Self::HALF_FULL };
+}
+
+/// A pod that has got SIGTERM.
+#[derive(Clone, Copy)]
+enum Stopping {
+    HandingOver(LeaveLimits),
+    SayingGoodbye { until: u64 },
+    Saving,
+}
+
+pub(super) struct Cache {
+    pub(super) cluster: Cluster,
+    pub(super) layout: Layout,
+    /// The keys that were there after the last check, and that no client has tried to delete.
+    expected: BTreeSet<Bytes>,
+    deleted: BTreeSet<Bytes>,
+    stopping: BTreeMap<usize, Stopping>,
+    written: u64,
+    starts: u64,
+}
+
+impl Cache {
+    pub(super) fn new(layout: Layout, seed: u64) -> Self {
+        let Layout { members, factor, write_quorum, .. } = layout;
+        let spec = ClusterSpec {
+            members,
+            factor,
+            write_quorum,
+            partitions: 32,
+            max_bytes: MAX_BYTES,
+            gossip: true,
+            frame_bytes: 8000,
+            ..ClusterSpec::THREE_NODES
+        };
+        let mut cluster = Cluster::seeded(spec, seed);
+        cluster.world.log(|| format!("seed {seed}: {layout:?}"));
+        cluster.encodes_messages = seed.is_multiple_of(7);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.zones = layout.zones;
+        cluster.repair = RepairPolicy {
+            rejoin_timeout: Duration::from_millis(REJOIN_TIMEOUT),
+            repair_after: Duration::from_millis(REPAIR_AFTER),
+            restore_timeout: Duration::from_millis(RESTORE_TIMEOUT),
+            allows_eviction: false,
+        };
+        let rule = KeyRule { prefix: SESSION.to_owned(), evict_last: true, ..KeyRule::default() };
+        cluster.maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
+        if layout.has_volumes {
+            cluster.add_volumes(Restore::Strict);
+            cluster.world.disks.max_write_time = 3;
+        }
+        cluster.wait_until_healthy();
+        cluster.run_for(500);
+        let mut cache = Self {
+            cluster,
+            layout,
+            expected: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            stopping: BTreeMap::new(),
+            written: 0,
+            starts: members as u64,
+        };
+        cache.write(SESSION, layout.sessions);
+        cache.write(PAGE, layout.pages);
+        cache.expected = cache.keys();
+        cache
+    }
+
+    /// Returns about how many keys fit on this many members.
+    pub(super) fn capacity(members: usize, copies: u32) -> usize {
+        MAX_BYTES as usize * members / (copies as usize).min(members).max(1) / (VALUE_BYTES + 100)
+    }
+
+    /// Writes new keys for this percentage of the memory. Returns how many writes were refused.
+    pub(super) fn write(&mut self, prefix: &str, percent: u64) -> usize {
+        let count = Self::capacity(self.layout.members, self.layout.factor) as u64 * percent / 100;
+        let mut refused = 0;
+        for _ in 0..count.div_ceil(4) {
+            let keys = (self.written..self.written + 4).map(|number| Bytes::from(format!("{prefix}{number}")));
+            let commands: Vec<_> = keys.map(|key| vec!["SET".into(), key, vec![b'x'; VALUE_BYTES].into()]).collect();
+            self.written += 4;
+            refused += self.send(&commands).iter().filter(|reply| reply.is_error()).count();
+        }
+        self.run_for(500);
+        refused
+    }
+
+    /// Sends commands to one running node, and returns the replies that arrive, in any order.
+    pub(super) fn send(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
+        let Some(host) = self.cluster.random_node() else { return Vec::new() };
+        self.cluster.answers.clear();
+        for command in commands {
+            let random = self.cluster.world.rng.random();
+            let reply = self.cluster.execute_with(random, host, command);
+            self.cluster.answers.extend(reply);
+        }
+        while self.cluster.answers.len() < commands.len() && self.cluster.nodes.node(host).is_some() {
+            self.run_for(10);
+        }
+        std::mem::take(&mut self.cluster.answers)
+    }
+
+    /// Tries to delete a key, which takes at most 8 s. If that is acknowledged, the key must never return.
+    pub(super) fn delete_one(&mut self) {
+        // Any write may evict on a full node.
+        if self.cluster.nodes.processes().any(|process| process.node.memory().bytes() > MAX_BYTES - 1000) {
+            return;
+        }
+        let Some(key) = self.expected.pop_first() else { return };
+        if matches!(self.send(&[vec!["DEL".into(), key.clone()]])[..], [Reply::Integer(_)]) {
+            self.deleted.insert(key);
+        }
+    }
+
+    /// Lets the transfer of a node's entries take several times `LEAVE_TIMEOUT`.
+    pub(super) fn slow_down_transfers(&mut self) {
+        self.cluster.spec.frame_bytes = 2000;
+        self.cluster.world.network.bytes_per_ms = [[30; HOSTS]; HOSTS];
+    }
+
+    pub(super) fn start(&mut self, host: usize) {
+        self.starts += 1;
+        self.cluster.start(host);
+    }
+
+    /// Sends SIGTERM, and doesn't wait.
+    pub(super) fn terminate(&mut self, host: usize) {
+        let limits = LeaveLimits {
+            began: self.cluster.clock(host).now,
+            leave_timeout: Duration::from_millis(LEAVE_TIMEOUT),
+            grace_period: Duration::from_mins(2),
+            has_volume: self.layout.has_volumes,
+        };
+        self.cluster.begin_leave(host, Intent::Restart);
+        self.stopping.insert(host, Stopping::HandingOver(limits));
+    }
+
+    /// Sends SIGTERM to these nodes, and waits until all nodes that got it have exited.
+    pub(super) fn stop(&mut self, hosts: &[usize]) {
+        for host in hosts {
+            self.terminate(*host);
+        }
+        while !self.stopping.is_empty() {
+            self.run_for(20);
+        }
+    }
+
+    pub(super) fn run_for(&mut self, millis: u64) {
+        let end = self.cluster.world.now + millis;
+        while self.cluster.world.now < end {
+            self.cluster.run_for((end - self.cluster.world.now).min(20));
+            self.require(self.cluster.world.violation.is_none(), "no invariant is violated");
+            for (host, step) in std::mem::take(&mut self.stopping) {
+                let next = self.continue_stop(host, step);
+                self.stopping.extend(next.map(|next| (host, next)));
+            }
+        }
+    }
+
+    fn continue_stop(&mut self, host: usize, step: Stopping) -> Option<Stopping> {
+        let cluster = &mut self.cluster;
+        let progress = cluster.nodes.node(host)?.admin().leave_progress();
+        Some(match step {
+            Stopping::HandingOver(limits)
+                if progress.drained || cluster.clock(host).now >= limits.deadline(progress) =>
+            {
+                cluster.finish_leave(host);
+                Stopping::SayingGoodbye { until: cluster.world.now + GOODBYE_TIMEOUT }
+            }
+            Stopping::SayingGoodbye { until } if progress.gone || cluster.world.now >= until => {
+                cluster.shut_down(host);
+                Stopping::Saving
+            }
+            _ => step,
+        })
+    }
+
+    /// Returns the keys of all running primaries.
+    pub(super) fn keys(&self) -> BTreeSet<Bytes> {
+        let topology = self.cluster.nodes.topology().expect("a topology");
+        let entries = (0..topology.partition_count()).map(Partition).filter_map(|partition| {
+            let primary = topology.member(topology.assignment(partition).primary()?)?;
+            Some(self.cluster.nodes.node(host_of(&primary.name))?.reports().dump_partition(partition).1)
+        });
+        entries.flatten().filter_map(|record| Some(record.op.entry()?.1.clone())).collect()
+    }
+
+    /// Returns the message of a problem that a node reports.
+    pub(super) fn problem(&self, host: usize, code: &str) -> Option<String> {
+        let status = self.cluster.nodes.node(host)?.reports().status(self.cluster.clock(host));
+        status.problems.into_iter().find(|problem| problem.code == code).map(|problem| problem.message)
+    }
+
+    /// Waits until the cluster has recovered, and returns the keys that it has lost since the last call.
+    #[track_caller]
+    pub(super) fn lost(&mut self) -> Vec<Bytes> {
+        self.cluster.wait_until("no node is paused", |c| c.nodes.processes().all(|process| !process.is_paused));
+        let mut epoch = None;
+        while epoch != self.cluster.nodes.topology().map(|topology| topology.epoch) || !self.cluster.is_healthy() {
+            self.cluster.wait_until_healthy();
+            epoch = self.cluster.nodes.topology().map(|topology| topology.epoch);
+            self.run_for(1000);
+        }
+        let keys = self.keys();
+        self.require(keys.is_disjoint(&self.deleted), "deleted keys stay deleted");
+        self.require(self.cluster.world.statistics.starts == self.starts, "no process exits by itself");
+        let unequal = copies_are_equal::check(&self.cluster.nodes);
+        self.require(unequal.is_none(), "all copies are equal");
+        std::mem::replace(&mut self.expected, keys).difference(&self.expected).cloned().collect()
+    }
+
+    #[track_caller]
+    pub(super) fn assert_nothing_lost(&mut self) {
+        let lost = self.lost().len();
+        self.require(lost == 0, &format!("no key is lost, but {lost} are"));
+    }
+
+    #[track_caller]
+    pub(super) fn require(&self, holds: bool, what: &str) {
+        assert!(holds, "{}\nexpected that {what}: {:?}", self.cluster.trace(), self.cluster.world.violation);
+    }
+}

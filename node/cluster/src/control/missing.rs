@@ -1,0 +1,102 @@
+//! How long each member has been away or down, and which deadlines it has let pass (rule L1, leaving; rule U1, spare
+//! copies; rule U3, last holders).
+//!
+//! Every member keeps these times, so a new coordinator continues them. Time counts only while the member could have
+//! returned: not while this member is paused or has no quorum, nor while the missing member writes or loads its
+//! snapshot.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use mizuya_store::clock::Millis;
+
+use super::absent::SILENCE_LIMIT;
+use crate::{
+    call::CallContext,
+    config::{Config, RepairPolicy},
+    membership::member::{Member, MemberId},
+    topology::{Topology, next_topology::Overdue},
+};
+
+/// A longer time between two ticks means that this member was paused.
+const LONGEST_TICK: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Default)]
+struct Absence {
+    duration: Duration,
+    /// The process has certainly exited, or was already waited for (rules V2 and V5, how a cluster comes back).
+    has_ended: bool,
+}
+
+pub(crate) struct MissingMembers {
+    pub(crate) policy: RepairPolicy,
+    has_volumes: bool,
+    absences: BTreeMap<MemberId, Absence>,
+    ticked: Millis,
+}
+
+impl MissingMembers {
+    pub(super) fn new(config: &Config, now: Millis) -> Self {
+        Self { policy: config.repair, has_volumes: config.restore.is_some(), absences: BTreeMap::new(), ticked: now }
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        topology: &Topology,
+        ended: &BTreeSet<MemberId>,
+        uses_volume: impl Fn(&Member) -> bool,
+        cx: &CallContext<'_>,
+    ) {
+        let now = cx.now();
+        let passed = Duration::from_millis(now.since(std::mem::replace(&mut self.ticked, now))).min(LONGEST_TICK);
+        let missing = topology.members.iter().filter(|member| !member.state.is_live() || ended.contains(&member.id));
+        let updated = missing.map(|member| {
+            let mut absence = self.of(member);
+            let is_busy = uses_volume(member) && !mutant!("loading_counts_as_absence");
+            if cx.shared.view.has_lease(now) && !is_busy {
+                absence.duration += passed;
+            }
+            absence.has_ended |= ended.contains(&member.id);
+            (member.id, absence)
+        });
+        self.absences = updated.collect();
+    }
+
+    fn of(&self, member: &Member) -> Absence {
+        self.absences.get(&member.id).copied().unwrap_or_default()
+    }
+
+    /// Whether a member's partitions wait for its volume, rather than for its process.
+    pub(crate) fn awaits_volume(&self, member: &Member) -> bool {
+        self.has_volumes && (member.may_have_saved() || !member.past.ids.is_empty())
+    }
+
+    /// Returns how much longer partitions wait for this last holder.
+    pub(crate) fn until_given_up(&self, member: &Member) -> Duration {
+        let Absence { duration, has_ended } = self.of(member);
+        match (self.awaits_volume(member), has_ended) {
+            (true, _) => self.policy.restore_timeout.saturating_sub(duration),
+            (false, true) => Duration::ZERO,
+            (false, false) => SILENCE_LIMIT.saturating_sub(duration),
+        }
+    }
+
+    /// Returns how much longer this member's stand-ins take only free memory.
+    pub(crate) fn until_repair(&self, member: &Member) -> Duration {
+        self.policy.repair_after.saturating_sub(self.of(member).duration)
+    }
+
+    pub(super) fn overdue(&self, topology: &Topology) -> Overdue {
+        let missing = || topology.members.iter().filter(|member| self.absences.contains_key(&member.id));
+        let without_time = |left: &dyn Fn(&Member) -> Duration| {
+            missing().filter(|member| left(member).is_zero()).map(|member| member.id).collect()
+        };
+        Overdue {
+            rejoin: without_time(&|member| self.policy.rejoin_timeout.saturating_sub(self.of(member).duration)),
+            restore: without_time(&|member| self.until_given_up(member)),
+            repair: without_time(&|member| self.until_repair(member)),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! How large the partitions are, and how much memory the members have (rule U1, spare copies).
+//!
+//! Stand-ins have watermarks, like the disks in Elasticsearch's shard allocation. The coordinator builds them while a
+//! member stays below [`BUILD_BELOW`]. Above [`SHED_ABOVE`], the member drops them until it is at [`SHED_TO`]. The gaps
+//! keep a copy from being built and dropped in turn.
+
+use std::{collections::BTreeMap, ops::Add};
+
+use mizuya_store::partition::Partition;
+
+use crate::membership::member::MemberId;
+
+// In percent of a member's budget.
+pub(crate) const BUILD_BELOW: u64 = 85;
+pub(crate) const SHED_TO: u64 = 90;
+pub(crate) const SHED_ABOVE: u64 = 95;
+
+/// The size of one copy, or of several together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Accounted bytes of all entries.
+    pub bytes: u64,
+    /// The part of `bytes` that is evicted last.
+    pub protected_bytes: u64,
+    pub keys: u64,
+}
+
+impl Add for Size {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            protected_bytes: self.protected_bytes.saturating_add(other.protected_bytes),
+            keys: self.keys.saturating_add(other.keys),
+        }
+    }
+}
+
+/// Sizes and budgets, as of the last heartbeats.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemoryMap {
+    sizes: BTreeMap<Partition, Size>,
+    mean: Size,
+    budgets: BTreeMap<MemberId, u64>,
+}
+
+impl MemoryMap {
+    /// Both maps may be incomplete. `budgets` has the bytes that each member's entries may take.
+    pub fn new(sizes: BTreeMap<Partition, Size>, budgets: BTreeMap<MemberId, u64>) -> Self {
+        let count = sizes.len().max(1) as u64;
+        let Size { bytes, protected_bytes, keys } = sizes.values().fold(Size::default(), |sum, size| sum + *size);
+        let mean = Size { bytes: bytes / count, protected_bytes: protected_bytes / count, keys: keys / count };
+        Self { sizes, mean, budgets }
+    }
+
+    /// Returns a partition's size, or the mean size if no primary has reported it.
+    pub(crate) fn size(&self, partition: usize) -> Size {
+        self.sizes.get(&Partition(partition as u16)).copied().unwrap_or(self.mean)
+    }
+
+    pub(crate) fn mean(&self) -> Size {
+        self.mean
+    }
+
+    /// Returns a member's budget in bytes, or the smallest known budget if the member has not reported one.
+    pub(crate) fn budget(&self, member: MemberId) -> u64 {
+        self.budgets.get(&member).or_else(|| self.budgets.values().min()).copied().unwrap_or(u64::MAX)
+    }
+}
+
+pub(crate) fn percent_of(bytes: u64, percent: u64) -> u64 {
+    (bytes / 100).saturating_mul(percent)
+}

@@ -1,0 +1,104 @@
+//! What each member can still take, while one topology is planned (rule T9, placement; rule U1, spare copies).
+
+use std::collections::BTreeMap;
+
+use crate::{
+    membership::member::{MemberId, MemberState},
+    topology::{
+        Topology,
+        memory_map::{MemoryMap, Size, percent_of},
+    },
+};
+
+/// Maximum number of concurrent copy builds per member, so that the first copies are complete early. Copies that a
+/// partition needs to accept writes are exempt.
+pub(super) const MAX_BUILDS_PER_MEMBER: usize = 32;
+
+/// How full a new copy may make its member, in percent of the member's budget.
+#[derive(Clone, Copy)]
+pub(super) enum Limit {
+    /// All entries count, so none is evicted.
+    AllEntries(u64),
+    /// Ordinary entries may be evicted.
+    ProtectedEntries(u64),
+    None,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// Includes the whole size of copies that are reserved, or still being built.
+    size: Size,
+    copies: usize,
+    builds: usize,
+}
+
+pub(super) struct Capacity<'a> {
+    memory: &'a MemoryMap,
+    loads: BTreeMap<MemberId, Load>,
+}
+
+impl<'a> Capacity<'a> {
+    pub(super) fn new(topology: &Topology, memory: &'a MemoryMap) -> Self {
+        let mut capacity = Self { memory, loads: BTreeMap::new() };
+        for (partition, assignment) in topology.partitions.iter().enumerate() {
+            for member in assignment.copies.iter().map(|copy| &copy.member).chain(&assignment.reserved) {
+                capacity.add_copy(*member, partition);
+            }
+            for copy in assignment.copies.iter().filter(|copy| !copy.in_sync()) {
+                capacity.add_build(copy.member);
+            }
+        }
+        capacity
+    }
+
+    fn load(&self, member: MemberId) -> Load {
+        self.loads.get(&member).copied().unwrap_or_default()
+    }
+
+    pub(super) fn add_copy(&mut self, member: MemberId, partition: usize) {
+        let load = self.loads.entry(member).or_default();
+        load.size = load.size + self.memory.size(partition);
+        load.copies += 1;
+    }
+
+    pub(super) fn add_build(&mut self, member: MemberId) {
+        self.loads.entry(member).or_default().builds += 1;
+    }
+
+    pub(super) fn is_busy(&self, member: MemberId) -> bool {
+        self.load(member).builds >= MAX_BUILDS_PER_MEMBER
+    }
+
+    pub(super) fn fits(&self, member: MemberId, partition: usize, limit: Limit) -> bool {
+        let size = self.load(member).size + self.memory.size(partition);
+        let budget = self.memory.budget(member);
+        match limit {
+            Limit::AllEntries(percent) => size.bytes <= percent_of(budget, percent),
+            Limit::ProtectedEntries(percent) => {
+                size.protected_bytes <= percent_of(budget, percent) || mutant!("rebuild_evicts_protected_entries")
+            }
+            Limit::None => true,
+        }
+    }
+
+    /// Chooses the member for a stand-in, beside the copies on `others`: in another zone if that evicts nothing, and
+    /// with the most free memory. Returns `None` if the partition fits on no other active member.
+    pub(super) fn choose(
+        &self,
+        topology: &Topology,
+        partition: usize,
+        others: &[MemberId],
+        limit: Limit,
+    ) -> Option<MemberId> {
+        let staying = || others.iter().filter(|id| topology.stays(**id)).filter_map(|id| topology.member(*id));
+        let candidates = topology.in_state(MemberState::Active).filter(|member| !others.contains(&member.id));
+        let best = candidates.filter(|member| self.fits(member.id, partition, limit)).min_by_key(|member| {
+            let shares_zone = !member.zone.is_empty() && staying().any(|other| other.zone == member.zone);
+            let load = self.load(member.id);
+            let percent_used = load.size.bytes / percent_of(self.memory.budget(member.id), 1).max(1);
+            let evicts = !self.fits(member.id, partition, Limit::AllEntries(100));
+            (evicts, shares_zone && !evicts, percent_used, load.copies)
+        });
+        best.map(|member| member.id)
+    }
+}

@@ -1,0 +1,260 @@
+//! Moves each partition one step towards its *homes*, the members on which [`place`] puts it (rule T9, placement).
+//!
+//! A member that is restarting or down remains a home. Meanwhile other members may hold *stand-ins* for its copies, as
+//! far as their memory allows (rule U1, spare copies).
+
+use std::cmp::Reverse;
+
+use mizuya_store::version::PartitionEpoch;
+
+use super::{
+    Next,
+    capacity::{Capacity, Limit},
+    copies_to_stay,
+};
+use crate::{
+    membership::member::{Intent, Member, MemberId, MemberState},
+    topology::{
+        Assignment, Copy, Purpose, SyncState,
+        memory_map::BUILD_BELOW,
+        placement::{Seat, place},
+    },
+};
+
+/// Maximum number of handovers in one topology. Each briefly delays its partition's requests.
+const MAX_HANDOVERS: usize = 64;
+/// The percentage of its budget that a full member's protected entries may take: eviction tolerates a small excess.
+const FULL: u64 = 103;
+
+impl Next<'_> {
+    pub(super) fn move_towards_target(&mut self) {
+        let Some(target) = self.target() else { return };
+        let mut capacity = Capacity::new(&self.topology, &self.input.memory);
+        let mut partitions: Vec<_> = target.into_iter().enumerate().collect();
+        // Time or memory may not suffice for all partitions (rule U5, handover).
+        partitions.sort_by_key(|(partition, _)| Reverse(self.input.memory.size(*partition).protected_bytes));
+        let mut handovers = 0;
+        for (partition, homes) in partitions {
+            let is_held = self.topology.is_held(&self.topology.partitions[partition]);
+            if !is_held && !self.restore_or_start_empty(partition, &homes, &mut capacity) {
+                continue;
+            }
+            let mut wanted = self.build_on_homes(partition, &homes, &mut capacity);
+            self.add_stand_ins(partition, &homes, &mut wanted, &mut capacity);
+            wanted.sort_by_key(|id| self.is_leaving(*id));
+            // A leaving member waits for queued builds, even if a further copy doesn't fit.
+            let assignment = &mut self.topology.partitions[partition];
+            assignment.lacks_memory &= wanted.iter().all(|id| assignment.holds(*id));
+            let moved = is_held && handovers < MAX_HANDOVERS && self.hand_over(partition, &wanted);
+            handovers += usize::from(moved);
+            if !moved {
+                self.drop_surplus(partition, &wanted);
+            }
+        }
+    }
+
+    /// Returns the homes of each partition, the wanted primary first, or `None` while no member can take partitions.
+    fn target(&self) -> Option<Vec<Vec<MemberId>>> {
+        let topology = &self.topology;
+        topology.in_state(MemberState::Active).next()?;
+        let seated = topology.members.iter().filter(|member| self.is_seated(member));
+        let seats: Vec<Seat<'_>> = seated.map(|member| Seat { id: member.id, zone: &member.zone }).collect();
+        let current: Vec<Assignment> =
+            topology.partitions.iter().map(|each| self.present_homes(each, &seats)).collect();
+        let mut target = place(&seats, &current, topology.live.factor, topology.hash_seed).copies;
+        let pauses = |member: &Member| {
+            matches!(member.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
+        };
+        if topology.members.iter().any(pauses) {
+            for (homes, current) in target.iter_mut().zip(&current) {
+                *homes = self.without_rebalancing(current, homes);
+            }
+        }
+        Some(target)
+    }
+
+    fn is_seated(&self, member: &Member) -> bool {
+        let is_a_home = || self.topology.partitions.iter().any(|each| each.reserved.contains(&member.id));
+        match member.state {
+            MemberState::Active | MemberState::Cordoned | MemberState::Leaving(Intent::Restart) => true,
+            MemberState::Away => is_a_home(),
+            // A scale-down was checked against the memory of the running members, and must leave every copy on them.
+            MemberState::Down => {
+                is_a_home() && self.topology.in_state(MemberState::Leaving(Intent::Depart)).next().is_none()
+            }
+            MemberState::Joining | MemberState::Leaving(Intent::Depart) => false,
+        }
+    }
+
+    /// Returns the assignment as the placement should see it: with reserved places, and with stand-ins only where their
+    /// home is gone.
+    fn present_homes(&self, assignment: &Assignment, seats: &[Seat<'_>]) -> Assignment {
+        let is_seated = |copy: &Copy| seats.iter().any(|seat| seat.id == copy.member);
+        let running = assignment.copies.iter().copied().filter(|copy| self.topology.is_live(copy.member));
+        let (mut copies, stand_ins): (Vec<_>, Vec<_>) =
+            running.filter(is_seated).partition(|copy| copy.purpose == Purpose::Home);
+        copies.extend(assignment.reserved.iter().map(|id| Copy::new(*id, SyncState::InSync, 0)).filter(is_seated));
+        let vacancies = (self.topology.live.factor as usize).saturating_sub(copies.len());
+        copies.extend(stand_ins.into_iter().take(vacancies));
+        Assignment { copies, ..Assignment::default() }
+    }
+
+    /// Keeps the present homes, and only fills vacancies, preferably from `ideal`.
+    fn without_rebalancing(&self, current: &Assignment, ideal: &[MemberId]) -> Vec<MemberId> {
+        let mut homes: Vec<MemberId> = current.copies.iter().map(|copy| copy.member).collect();
+        let active = self.topology.in_state(MemberState::Active).map(|member| member.id);
+        let mut others: Vec<MemberId> = active.filter(|id| !homes.contains(id)).collect();
+        others.sort_by_key(|id| !ideal.contains(id));
+        others.truncate((self.topology.live.factor as usize).saturating_sub(homes.len()));
+        homes.append(&mut others);
+        homes
+    }
+
+    /// Starts the missing copies of running homes. Returns the homes that have a copy, or will get one.
+    fn build_on_homes(&mut self, partition: usize, homes: &[MemberId], capacity: &mut Capacity<'_>) -> Vec<MemberId> {
+        let mut wanted = Vec::new();
+        for &home in homes {
+            let stays = self.topology.stays(home);
+            let assignment = &mut self.topology.partitions[partition];
+            // A move, or the return of a member, needs no more memory than the cluster had before.
+            let is_additional = assignment.copies.len() < homes.len() && !assignment.reserved.contains(&home);
+            let limit =
+                if is_additional && !self.input.allows_eviction { Limit::ProtectedEntries(FULL) } else { Limit::None };
+            if let Some(copy) = assignment.copies.iter_mut().find(|copy| copy.member == home) {
+                copy.purpose = Purpose::Home;
+                wanted.push(home);
+            } else if stays && capacity.fits(home, partition, limit) {
+                self.start_build(partition, home, Purpose::Home, capacity);
+                wanted.push(home);
+            } else {
+                assignment.lacks_memory |= stays;
+            }
+        }
+        let Assignment { reserved, copies, .. } = &mut self.topology.partitions[partition];
+        reserved.retain(|id| homes.contains(id) && copies.iter().all(|copy| copy.member != *id));
+        wanted
+    }
+
+    /// Adds to `wanted` the stand-ins for homes that are missing or leaving, and starts their builds.
+    fn add_stand_ins(
+        &mut self,
+        partition: usize,
+        homes: &[MemberId],
+        wanted: &mut Vec<MemberId>,
+        capacity: &mut Capacity<'_>,
+    ) {
+        let at_home = wanted.iter().filter(|id| self.topology.stays(**id)).count();
+        let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
+        let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
+        let down = down.count();
+        let is_any_away = self.topology.in_state(MemberState::Away).next().is_some();
+        let needed = if is_any_away && mutant!("leaving_member_counts_while_another_is_away") {
+            0
+        } else {
+            copies_to_stay(&self.topology)
+        };
+        for present in at_home..self.topology.live.factor as usize {
+            let (purpose, limit) = match present {
+                // A volume saves the partitions that don't fit. Without one, evicting cold entries loses less.
+                0 if self.input.restore.is_some() && self.is_restarting(partition) => {
+                    (Purpose::Spare, Limit::AllEntries(100))
+                }
+                0 => (Purpose::Repair, Limit::None),
+                _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(100)),
+                _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
+                    (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))
+                }
+                _ => (Purpose::Spare, Limit::AllEntries(BUILD_BELOW)),
+            };
+            if let Some(member) = self.keep_stand_in(partition, wanted, purpose) {
+                wanted.push(member);
+            } else if present >= needed.max(at_home + down) {
+                return;
+            } else if let Some(member) = capacity.choose(&self.topology, partition, wanted, limit) {
+                self.start_build(partition, member, purpose, capacity);
+                wanted.push(member);
+            } else {
+                let has_candidate = capacity.choose(&self.topology, partition, wanted, Limit::None).is_some();
+                self.topology.partitions[partition].lacks_memory |= has_candidate;
+                return;
+            }
+        }
+    }
+
+    fn is_restarting(&self, partition: usize) -> bool {
+        let primary = self.topology.partitions[partition].primary();
+        primary.and_then(|id| self.state(id)) == Some(MemberState::Leaving(Intent::Restart))
+    }
+
+    /// Returns the member of an existing copy that can stand in, beside those in `wanted`.
+    fn keep_stand_in(&mut self, partition: usize, wanted: &[MemberId], purpose: Purpose) -> Option<MemberId> {
+        let copies = self.topology.partitions[partition].copies.iter().enumerate();
+        let others = copies.filter(|(_, copy)| self.topology.stays(copy.member) && !wanted.contains(&copy.member));
+        let (at, _) = others.min_by_key(|(_, copy)| !copy.in_sync())?;
+        let copy = &mut self.topology.partitions[partition].copies[at];
+        if copy.purpose == Purpose::Spare {
+            copy.purpose = purpose;
+        }
+        Some(copy.member)
+    }
+
+    /// Adds a copy, unless the member has to finish other builds first.
+    fn start_build(&mut self, partition: usize, member: MemberId, purpose: Purpose, capacity: &mut Capacity<'_>) {
+        let needed = copies_to_stay(&self.topology);
+        let assignment = &mut self.topology.partitions[partition];
+        if !assignment.reserved.contains(&member) {
+            capacity.add_copy(member, partition);
+        }
+        if assignment.copies.len() >= needed && capacity.is_busy(member) || mutant!("lost_copies_are_not_replaced") {
+            self.topology.queued_builds += 1;
+        } else {
+            capacity.add_build(member);
+            assignment.reserved.retain(|id| *id != member);
+            assignment.copies.push(Copy { purpose, ..Copy::new(member, SyncState::Building, self.counter) });
+        }
+    }
+
+    /// Hands the primary role to the wanted member, if its copy is in sync and enough others are. Returns whether the
+    /// primary has changed.
+    fn hand_over(&mut self, partition: usize, wanted: &[MemberId]) -> bool {
+        let counter = self.counter;
+        let needed = copies_to_stay(&self.topology);
+        let assignment = &self.topology.partitions[partition];
+        let leaves = |id: MemberId| self.is_leaving(id);
+        let Some(primary) = assignment.primary() else { return false };
+        let staying = assignment.in_sync().filter(|id| !leaves(*id)).count();
+        let first_choice = wanted.first().copied();
+        if first_choice == Some(primary) || (leaves(primary) && staying < needed && !assignment.lacks_memory) {
+            return false;
+        }
+        // A leaving member doesn't wait for the ideal successor.
+        let successor = assignment
+            .in_sync()
+            .find(|id| Some(*id) == first_choice)
+            .or(first_choice.filter(|id| assignment.holds(*id) && mutant!("partition_is_handed_to_an_incomplete_copy")))
+            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id)))
+            .filter(|id| !self.input.recently_started.contains(id));
+        let Some(at) = successor.and_then(|id| assignment.copies.iter().position(|copy| copy.member == id)) else {
+            return false;
+        };
+        let assignment = &mut self.topology.partitions[partition];
+        assignment.copies[..=at].rotate_right(1);
+        assignment.epoch = PartitionEpoch(counter);
+        assignment.former_primary = Some(primary);
+        true
+    }
+
+    /// Cancels the builds of stand-ins that are no longer wanted, and removes surplus copies once all wanted copies are
+    /// in sync.
+    fn drop_surplus(&mut self, partition: usize, wanted: &[MemberId]) {
+        let assignment = &mut self.topology.partitions[partition];
+        let is_obsolete =
+            |copy: &Copy| copy.purpose != Purpose::Home && !copy.has_all() && !wanted.contains(&copy.member);
+        assignment.copies.retain(|copy| !is_obsolete(copy));
+        let whole = !wanted.is_empty() && wanted.iter().all(|id| assignment.in_sync().any(|copy| copy == *id));
+        if whole && assignment.former_primary.is_none() {
+            let primary = assignment.primary();
+            assignment.copies.retain(|copy| wanted.contains(&copy.member) || Some(copy.member) == primary);
+        }
+    }
+}
