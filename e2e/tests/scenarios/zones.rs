@@ -21,14 +21,15 @@ fn zones_keep_the_copies_of_each_key_apart() {
         // One zone gets two pods. If placement ignored zones, a sixth of the partitions would have both copies there.
         cache.apply(&json!({ "replicas": 4, "placement": { "topologySpreadConstraints": spread } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        // That zone has half of the voters, which the condition names only if every partition is spread.
-        let known = cache.wait_for_condition("ZonesKnown", "False", READY_LIMIT).await?;
-        ensure!(known.reason == "QuorumInOneZone", "{known:?}");
+        // That zone has only one of the three voters (rule U6, four members).
+        cache.wait_for_condition("ZonesKnown", "True", READY_LIMIT).await?;
+        let status = cache.node_status(&cache.pod(0)).await?;
+        let voters: Vec<_> = status.members.iter().filter(|member| member.has_vote).map(|it| &it.zone).collect();
+        ensure!(voters.len() == 3 && voters.iter().collect::<BTreeSet<_>>().len() == 3, "the voters are in {voters:?}");
         let zones = zones_of_pods(&cache).await?;
         scenario.log(format!("pods by zone: {zones:?}"));
         let distinct: BTreeSet<&String> = zones.values().collect();
         ensure!((2..4).contains(&distinct.len()), "the test needs two or three zones with label {LABEL}");
-        let status = cache.node_status(&cache.pod(0)).await?;
         for member in &status.members {
             let zone = zones.get(first_label(&member.name));
             ensure!(
