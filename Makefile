@@ -100,7 +100,14 @@ demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, w
 	@.ci/tools initdb=postgresql
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
-demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
+demo-autobench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
+	@.ci/tools redis-benchmark=redis-tools
+	@scripts/cargo build --release --package mizuya-node --bin mizuya-node
+	@mkdir -p $(STATIC_BUILDS)/measured && cp $(RELEASE)/mizuya-node $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured
+	@$(BIN)/local-kubernetes build-images --load --tag measured --binaries $(STATIC_BUILDS)/measured
+	@$(BIN)/bench-size --image localhost/mizuya/node:measured --memory $(or $(MEMORY),3Gi) $(if $(ONLY),--only "$(ONLY)")
+
+scale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
@@ -179,7 +186,7 @@ kind-check: build ## Test the demo on kind without Docker: builds kind and its n
 	@$(BIN)/local-kubernetes kind-check
 
 ##@ Benchmarks
-.PHONY: bench bench-instructions bench-pods bench-transfer scale
+.PHONY: bench bench-instructions bench-pods bench-transfer bench-size scale
 
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
 scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
@@ -207,6 +214,13 @@ bench-pods: install ## Compare the latencies of three pods with Valkey and Redis
 
 bench-transfer: ## Measure how fast data moves between nodes, beside the full sync of a Valkey replica. FLAGS=--help lists the options.
 	@REDIS_SERVER=$$(scripts/conda-program valkey-server) scripts/cargo bench --package mizuya-node --bench moves -- $(FLAGS)
+
+bench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
+	@.ci/tools redis-benchmark=redis-tools
+	@scripts/cargo build --release --package mizuya-node --bin mizuya-node
+	@mkdir -p $(STATIC_BUILDS)/measured && cp $(RELEASE)/mizuya-node $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured
+	@$(BIN)/local-kubernetes build-images --load --tag measured --binaries $(STATIC_BUILDS)/measured
+	@$(BIN)/bench-size --image localhost/mizuya/node:measured --memory $(or $(MEMORY),3Gi) $(if $(ONLY),--only "$(ONLY)")
 
 scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
 	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))

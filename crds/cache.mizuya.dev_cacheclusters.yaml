@@ -1770,7 +1770,7 @@ spec:
                 properties:
                   allowEviction:
                     default: false
-                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed pod, or of a higher `replication.factor`, need their memory. Default: `false`.'
+                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher `replication.factor`, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed pod, or of the higher factor, need their memory. Default: `false`.'
                     type: boolean
                   drainTimeout:
                     description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.

@@ -3,8 +3,9 @@
 //! - [`load`] writes and reads, and checks that a cache loses nothing;
 //! - [`testbed`] is the Kubernetes under test, with the caches and the operator on it;
 //! - [`recording`] runs a load and records what pods and nodes do meanwhile;
-//! - [`demo`], [`demo_db`], [`autoscale`], [`chaos`], [`attack`], [`fleet`] and [`bench`] are what `make demo`,
-//!   `make demo-db`, `make demo-autoscale`, `make chaos`, `make attack`, `make scale` and `make bench` run.
+//! - [`demo`], [`demo_db`], [`autoscale`], [`chaos`], [`attack`], [`fleet`], [`bench`] and [`large_cache`] are what
+//!   `make demo`, `make demo-db`, `make demo-autoscale`, `make chaos`, `make attack`, `make scale`, `make bench` and
+//!   `make bench-size` run.
 //!
 //! The cluster itself is the package `mizuya-local-kubernetes` in `tools/kubernetes`.
 
@@ -15,6 +16,7 @@ pub mod chaos;
 pub mod demo;
 pub mod demo_db;
 pub mod fleet;
+pub mod large_cache;
 pub mod load;
 pub mod recording;
 pub mod testbed;

@@ -18,6 +18,10 @@ pub(super) enum Fault {
     Crash,
     /// SIGSTOP, and SIGCONT after a pause that may be shorter or longer than the failure detector's timeout.
     Pause,
+    /// Pauses two pods at once, and so both copies of some keys.
+    PauseOfTwo,
+    /// Deletes a pod while no machine takes new pods, for up to three minutes.
+    LatePod,
     /// Drops all packets between one pod and all others.
     Isolation,
     /// Drops all packets between two pods. Others can still reach both.
@@ -44,12 +48,14 @@ pub(super) enum Fault {
 
 impl Fault {
     /// In the order of their first injection.
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Crash,
         Self::Isolation,
         Self::Scaling,
         Self::Pause,
         Self::Roll,
+        Self::PauseOfTwo,
+        Self::LatePod,
         Self::BrokenLink,
         Self::ScalingAndCrash,
         Self::NodeLoss,
@@ -65,6 +71,8 @@ impl Fault {
         match self {
             Self::Crash => "SIGKILL",
             Self::Pause => "SIGSTOP",
+            Self::PauseOfTwo => "SIGSTOP to two pods",
+            Self::LatePod => "late pod",
             Self::Isolation => "a pod isolated",
             Self::BrokenLink => "two pods partitioned",
             Self::ForcedDelete => "forced delete",
@@ -124,6 +132,17 @@ impl<'a> FaultInjector<'a> {
                 let millis = self.random.random_range(100..longest);
                 self.cache.pause_pod(&victim, Duration::from_millis(millis)).await?;
                 format!("{victim} was paused for {millis} ms")
+            }
+            Fault::PauseOfTwo => {
+                let pause = Duration::from_millis(self.random.random_range(1_000..15_000));
+                let other = self.pods_except(&victim).remove(0);
+                try_join_all([&victim, &other].map(|pod| self.cache.pause_pod(pod, pause))).await?;
+                format!("{victim} and {other} were paused for {} ms", pause.as_millis())
+            }
+            Fault::LatePod => {
+                let seconds = self.random.random_range(10..180);
+                self.replace_late(&victim, Duration::from_secs(seconds)).await?;
+                format!("{victim} waited {seconds} s for a machine")
             }
             Fault::Isolation => {
                 let seconds = self.random.random_range(1..15);
@@ -192,6 +211,16 @@ impl<'a> FaultInjector<'a> {
         let before = self.cache.restart_count(pod).await?;
         self.cache.kill_pod(pod).await?;
         self.cache.wait_for_restart(pod, before, super::RECOVERY_TIMEOUT).await
+    }
+
+    async fn replace_late(&self, pod: &str, delay: Duration) -> Result<()> {
+        const ALL_MACHINES: &str = "--selector=kubernetes.io/hostname";
+        let before = self.cache.pod_uid(pod).await?;
+        self.kubectl(&["cordon", ALL_MACHINES]).await?;
+        let deleted = self.kubectl(&["delete", "pod", pod]).await;
+        tokio::time::sleep(delay).await;
+        self.kubectl(&["uncordon", ALL_MACHINES]).await.and(deleted)?;
+        self.cache.wait_for_replacement(pod, &before, super::RECOVERY_TIMEOUT).await
     }
 
     async fn partition(&self, victim: &str, others: &[String], seconds: u64) -> Result<()> {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, scenario};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +77,13 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
             format!("{} of {} partitions would not survive the loss of ", at_risk.len(), topology.partitions.len());
         ensure!(by_zone.message.starts_with(&format!("{count}{crowded}:")), "expected '{count}{crowded}': {by_zone:?}");
         ensure!(by_machine.message.starts_with(&format!("{count}node-")), "expected '{count}': {by_machine:?}");
+
+        scenario.log("with a copy on each pod, the crowded zone still has two of three votes");
+        cache.patch(&json!({ "replication": { "factor": 3 } })).await?;
+        for (kind, reason) in [("ZonesKnown", "QuorumInOneZone"), ("Resilient", "QuorumOnOneMachine")] {
+            let is_reported = |object: &_| condition(object, kind).filter(|condition| condition.reason == reason);
+            cache.wait_for(reason, READY_LIMIT, is_reported).await?;
+        }
         Ok(())
     });
 }

@@ -102,7 +102,6 @@ pub use crate::{
     },
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
-    replica::PartitionSnapshot,
     requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, RoutedCommand, scripts::LocalScript},
     status::{ClientConnections, ProcessUsage},
 };
@@ -304,6 +303,7 @@ impl Node {
             partitions.process_samples(topology, primaries, max_nodes, clock.now);
         }
         partitions.remove_expired(clock, outboxes, effects);
+        partitions.drop_outdated_entries(&self.shared.view.routing());
         let shed = partitions.copies_to_shed(&self.shared.view.routing()).into_iter();
         reports.push(CopyReports { lost: shed.map(|copy| (copy, Demotion::Shed)).collect(), ..CopyReports::default() });
         let mut eviction = EvictionContext { clock, random, outboxes, effects };

@@ -49,7 +49,7 @@ use tokio::{
 
 use self::{links::Links, problems::Problems, reply_router::ReplyRouter, volume_queue::VolumeQueue};
 
-/// Discarded entries are freed this many at a time; after this many steps the task sleeps for [`FREE_PAUSE`].
+/// Discarded entries are freed this many at a time; after this many steps the task first sleeps for [`FREE_PAUSE`].
 const FREE_ENTRIES: usize = 16;
 const FREE_STEPS: usize = 8;
 const FREE_PAUSE: Duration = Duration::from_millis(1);
@@ -415,17 +415,21 @@ fn log(Notice { level, text }: &Notice) {
     }
 }
 
-/// Frees entries in small steps, so that connections on the same thread are not delayed. When the runtime shuts down,
-/// the rest is freed in one go.
+/// Frees entries in small steps, so that connections on the same thread are not delayed. The pauses become rarer, or
+/// gigabytes would stay allocated for minutes while new entries take their place in the budget. When the runtime shuts
+/// down, the rest is freed in one go.
 async fn free(discarded: Vec<Discarded>) {
     let mut steps = 0;
+    let mut steps_between_pauses = FREE_STEPS;
     for mut entries in discarded {
         while entries.free(FREE_ENTRIES) {
             steps += 1;
-            if steps % FREE_STEPS == 0 {
-                time::sleep(FREE_PAUSE).await;
-            } else {
+            if steps < steps_between_pauses {
                 yield_now().await;
+            } else {
+                steps = 0;
+                steps_between_pauses += 1;
+                time::sleep(FREE_PAUSE).await;
             }
         }
     }

@@ -70,11 +70,6 @@ impl VolumeQueue {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Requests a snapshot; does not wait for it.
-    pub fn write_snapshot(&self) {
-        let _ = self.snapshots.send(SnapshotJob::Write);
-    }
-
     /// Writes the last snapshot of a node that no longer serves, and waits for it.
     pub async fn write_final_snapshot(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);

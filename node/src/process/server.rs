@@ -224,10 +224,6 @@ impl Server {
             events,
         };
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });
-        let interval = engine.settings().snapshot_interval;
-        if engine.volume().is_some() && !interval.is_zero() {
-            server.spawn(volume::request_snapshots(engine.clone(), interval));
-        }
         if let Some(listener) = listeners.http {
             let clients = server.client_port.clone();
             let port = HttpPort { engine, refusals, throttle, access, origins, security, clients };

@@ -27,8 +27,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_cluster::{Node, PartitionSnapshot, Persist, effects::Effects, snapshot::Section, topology::Topology};
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_cluster::{
+    Node, Persist,
+    effects::Effects,
+    snapshot::{Cursor, Section},
+    topology::Topology,
+};
+use mizuya_store::clock::Clock;
 use mizuya_wire::settings::{Restore, domain_of};
 use sha2::{Digest, Sha256};
 
@@ -42,8 +47,6 @@ use crate::engine::{
     volume_queue::{SnapshotJob, VolumeInbox, VolumeQueue},
 };
 
-/// A section of a snapshot has about this many bytes of entries.
-const SECTION_BYTES: usize = 1 << 20;
 /// Bytes of a partition to read per lock acquisition. Commands for its keys wait meanwhile.
 const PAGE_BYTES: usize = 64 << 10;
 /// Pause between two pages.
@@ -102,7 +105,8 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
         topologies.run(&topology_inbox);
     };
     thread("volume-topologies").spawn(write_topologies).map_err(StartError::Threads)?;
-    thread("volume-snapshots").spawn(move || snapshots.run(&snapshot_inbox)).map_err(StartError::Threads)?;
+    let interval = Some(engine.settings().snapshot_interval).filter(|interval| !interval.is_zero());
+    thread("volume-snapshots").spawn(move || snapshots.run(&snapshot_inbox, interval)).map_err(StartError::Threads)?;
     Ok(())
 }
 
@@ -163,16 +167,6 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result
 fn is_of_another_cache(topology: &Topology, engine: &Engine) -> bool {
     let own = domain_of(engine.identity().name.as_str());
     engine.settings().is_from_operator() && topology.members.iter().all(|member| domain_of(member.name.as_str()) != own)
-}
-
-/// Requests a snapshot at every `interval`. Never returns.
-pub(crate) async fn request_snapshots(engine: Arc<Engine>, interval: Duration) {
-    loop {
-        tokio::time::sleep(interval).await;
-        if let Some(queue) = engine.volume() {
-            queue.write_snapshot();
-        }
-    }
 }
 
 /// The thread that writes topologies. It ends with the engine.
@@ -292,10 +286,11 @@ enum Occasion {
 }
 
 impl SnapshotWriter {
-    fn run(mut self, inbox: &Receiver<SnapshotJob>) {
+    /// `interval` counts from the end of the last job, because a large snapshot may take longer than that.
+    fn run(mut self, inbox: &Receiver<SnapshotJob>, interval: Option<Duration>) {
         let mut failed: Option<(SnapshotJob, Duration)> = None;
         loop {
-            let next = match failed.take() {
+            let next = match failed.take().or(interval.map(|after| (SnapshotJob::Write, after))) {
                 None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 Some((again, after)) => match inbox.recv_timeout(after) {
                     Err(RecvTimeoutError::Timeout) => Ok(again),
@@ -317,7 +312,7 @@ impl SnapshotWriter {
                 SnapshotJob::WriteFinal(done) => {
                     self.leave_everything(&engine, queue);
                     let _ = done.send(());
-                    None
+                    return;
                 }
             };
             let pause = RETRY_SNAPSHOT_AFTER.max(began.elapsed() * RETRY_SNAPSHOT_FACTOR);
@@ -424,37 +419,11 @@ fn fingerprint(content: &[u8]) -> String {
 /// Returns the sections of a snapshot of this node, or `None` if none should be written now.
 fn sections(node: &Node, clock: Clock) -> Option<impl Iterator<Item = Section> + '_> {
     let header = node.volume().snapshot_header(clock)?;
-    let partitions = header.partitions;
-    Some(std::iter::once(Section::Header(header)).chain(partition_sections(node, partitions)))
-}
-
-/// Yields all partitions, each as it is when the iterator reaches it. Only one is read at a time, and its large values
-/// are shared with the store, not copied.
-fn partition_sections(node: &Node, partitions: u16) -> impl Iterator<Item = Section> + '_ {
-    let mut written = 0;
-    (0..=partitions).flat_map(move |number| {
-        if number == partitions {
-            return vec![Section::End { partitions: written }];
-        }
-        let partition = Partition(number);
-        let Some(kept) = read_partition(node, partition) else { return Vec::new() };
-        written += 1;
-        let entries = kept.entries.len() as u64;
-        let mut sections =
-            vec![Section::Partition { partition, last: kept.last, final_of: kept.final_of, exact: kept.exact }];
-        sections.extend(snapshot_file::sections_of(kept.entries, SECTION_BYTES));
-        sections.push(Section::PartitionEnd { entries });
-        sections
-    })
-}
-
-/// Reads a partition page by page. Returns `None` if this member has no complete copy, or loses it meanwhile.
-fn read_partition(node: &Node, partition: Partition) -> Option<PartitionSnapshot> {
-    let mut read = node.volume().snapshot_page(partition, None, PAGE_BYTES)?;
-    while !read.is_complete() {
+    let mut cursor = Cursor::new(&header);
+    let pages = std::iter::from_fn(move || {
         // A thread that has just slept is unlikely to be preempted while it holds the partition's lock.
         thread::sleep(PAUSE);
-        read = node.volume().snapshot_page(partition, Some(read), PAGE_BYTES)?;
-    }
-    Some(read)
+        (!cursor.is_at_end()).then(|| node.volume().snapshot_page(&mut cursor, PAGE_BYTES))
+    });
+    Some(std::iter::once(Section::Header(header)).chain(pages.flatten()))
 }

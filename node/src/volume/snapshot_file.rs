@@ -8,7 +8,7 @@ use std::{fs, io, path::Path};
 
 use bytes::BytesMut;
 use mizuya_cluster::snapshot::{self, Header, Reader, Section, Unreadable};
-use mizuya_store::{clock::Clock, entries::Record};
+use mizuya_store::clock::Clock;
 use nix::sys::statvfs::statvfs;
 
 use super::{
@@ -93,25 +93,6 @@ pub(super) fn free_disk_space(folder: &Path, sections: impl Iterator<Item = Sect
     #[allow(clippy::useless_conversion)] // the count has 32 bits on macOS
     let free = u64::from(volume.blocks_available()) * volume.fragment_size();
     if (free..free + old).contains(&needed) { atomic_file::remove(folder, FILE) } else { Ok(()) }
-}
-
-/// Divides entries into sections of about `max_bytes`.
-pub(super) fn sections_of(entries: Vec<Record>, max_bytes: usize) -> Vec<Section> {
-    let mut sections = Vec::new();
-    let mut section = Vec::new();
-    let mut bytes = 0;
-    for record in entries {
-        bytes += record.op.size();
-        section.push(record);
-        if bytes >= max_bytes {
-            sections.push(Section::Entries(std::mem::take(&mut section)));
-            bytes = 0;
-        }
-    }
-    if !section.is_empty() {
-        sections.push(Section::Entries(section));
-    }
-    sections
 }
 
 /// The two passes over a snapshot.

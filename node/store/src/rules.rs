@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use crc::{CRC_32_ISO_HDLC, Crc};
+use crc::{CRC_32_ISO_HDLC, Crc, Table};
 use mizuya_wire::{
     fill::DEFAULT_LEASE,
     settings::{Drill, Eviction, KeyRule, MapSettings},
@@ -19,7 +19,7 @@ use crate::{
     negative_entries::is_negative_entry,
 };
 
-pub(crate) const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
+pub(crate) static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISO_HDLC);
 
 /// No rules.
 pub static NONE: Rules = Rules {

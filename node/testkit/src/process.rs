@@ -164,11 +164,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        let exit = self.child.try_wait().ok().flatten();
         self.kill();
         let log = self.log();
         // A test may also fail later, or by returning an error. nextest then shows what the test has printed.
         if thread::panicking() || ["NEXTEST", "MIZUYA_TEST_LOG"].iter().any(|name| env::var_os(name).is_some()) {
-            eprintln!("--- log of process {}\n{log}", self.id());
+            let state = exit.map_or_else(|| "running".to_owned(), |status| status.to_string());
+            eprintln!("--- log of process {} ({state})\n{log}", self.id());
         }
         assert!(thread::panicking() || !log.contains("panicked at"), "the program has panicked:\n{log}");
     }

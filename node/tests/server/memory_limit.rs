@@ -97,6 +97,20 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root"]
+    fn a_node_saves_a_partition_that_fills_its_memory() {
+        let cgroup = Cgroup::with_memory_limit(256);
+        let network = Network::default();
+        let settings =
+            Settings { data_dir: Some(network.folder().join("volume").display().to_string()), ..single(&network) };
+        let mut process = cgroup.start(&settings);
+        write(&mut connect(&network), &["SET", "{shop}"], 0..140_000, 1000);
+        process.stop();
+        let _process = cgroup.start(&settings);
+        connect(&network).ask_until("DBSIZE", |keys| keys == ":140000\r\n");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn a_node_follows_the_limit_of_its_cgroup_down_and_up() {
         for max_memory in [None, Some(180 * MIB)] {
             let cgroup = Cgroup::with_memory_limit(256);

@@ -58,7 +58,7 @@ pub enum Reason {
     ConfigRefused,
     /// An object of another owner has a name that the cache needs.
     NameTaken,
-    /// Fewer nodes or less memory would cause too many misses, or lose the quorum.
+    /// Fewer nodes, less memory or a higher replication factor would cause too many misses, or lose the quorum.
     ScaleInBlocked,
     /// No Kubernetes node can hold a pod with the new resources.
     ResizeInfeasible,

@@ -41,6 +41,8 @@ pub const REVISION_LABEL: &str = "controller-revision-hash";
 pub const RESIZING_ANNOTATION: &str = "cache.mizuya.dev/resizing";
 /// Annotation of the `StatefulSet` of a stopped cache: how many pods it had (rule O32, stopping).
 pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
+/// Annotation of the `StatefulSet` while it has a surge pod: how many pods it had before (rule O35, surge).
+pub const SURGED_FROM_ANNOTATION: &str = "cache.mizuya.dev/surged-from";
 /// Annotation on the invalidation pod while `loads.maxAge` is set. Its only purpose is to restart the pod.
 pub const MARKS_ANNOTATION: &str = "cache.mizuya.dev/marks";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.

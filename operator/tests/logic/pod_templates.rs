@@ -37,6 +37,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         image: operator.node_image.clone(),
         template_version,
         stopped_replicas: None,
+        surged_from: None,
         budget: None,
         environments: Environments::new(cluster.spec.environment.into(), None),
         hash_seed: 1,

@@ -2,12 +2,12 @@
 
 use bytes::BytesMut;
 use mizuya_cluster::{
-    Node, PartitionSnapshot, Persist,
+    Node, Persist,
     effects::Effects,
     membership::member::Generation,
-    snapshot::{self, Reader, Section},
+    snapshot::{self, Cursor, Reader, Section},
 };
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_store::clock::Clock;
 use mizuya_wire::settings::Restore;
 use rand::RngExt;
 
@@ -109,11 +109,11 @@ impl Cluster {
             return;
         };
         let mut bytes = BytesMut::new();
-        let partitions = header.partitions;
+        let cursor = Cursor::new(&header);
         snapshot::write_start(&mut bytes);
         snapshot::write(&Section::Header(header), clock, &mut bytes);
         self.world.log(|| format!("node-{host} writes a snapshot{}", if then_exit { " and exits" } else { "" }));
-        let snapshot = SnapshotWrite { bytes, next_partition: 0, read: None, partitions, written: 0, then_exit };
+        let snapshot = SnapshotWrite { bytes, cursor, then_exit };
         self.schedule_write(host, PendingWrite::Snapshot(Box::new(snapshot)));
     }
 
@@ -134,7 +134,7 @@ impl Cluster {
                     self.apply_effects(host, effects);
                 }
             }
-            PendingWrite::Snapshot(snapshot) if snapshot.next_partition < snapshot.partitions => {
+            PendingWrite::Snapshot(snapshot) if !snapshot.cursor.is_at_end() => {
                 self.write_next_page(host, snapshot);
             }
             PendingWrite::Snapshot(snapshot) if self.world.disks.hosts[host].is_full => {
@@ -179,26 +179,12 @@ impl Cluster {
         self.apply_effects(host, effects);
     }
 
-    /// Reads a page of a partition, and writes the partition after its last page. Other events may run between pages.
+    /// Other events may run between pages.
     fn write_next_page(&mut self, host: usize, mut snapshot: Box<SnapshotWrite>) {
         let clock = self.clock(host);
-        let partition = Partition(snapshot.next_partition);
         let Some(node) = self.nodes.node(host) else { return };
-        match node.volume().snapshot_page(partition, snapshot.read.take(), PAGE_BYTES) {
-            Some(read) if !read.is_complete() => snapshot.read = Some(read),
-            Some(PartitionSnapshot { last, final_of, exact, entries, .. }) => {
-                let count = entries.len() as u64;
-                let begin = Section::Partition { partition, last, final_of, exact };
-                for section in [begin, Section::Entries(entries), Section::PartitionEnd { entries: count }] {
-                    snapshot::write(&section, clock, &mut snapshot.bytes);
-                }
-                snapshot.written += 1;
-                snapshot.next_partition += 1;
-            }
-            None => snapshot.next_partition += 1,
-        }
-        if snapshot.next_partition == snapshot.partitions {
-            snapshot::write(&Section::End { partitions: snapshot.written }, clock, &mut snapshot.bytes);
+        for section in node.volume().snapshot_page(&mut snapshot.cursor, PAGE_BYTES) {
+            snapshot::write(&section, clock, &mut snapshot.bytes);
         }
         self.schedule_write(host, PendingWrite::Snapshot(snapshot));
     }

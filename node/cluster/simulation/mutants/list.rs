@@ -455,6 +455,35 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "control::heartbeats::tests::an_answer_to_another_process_has_no_time_here",
     ),
     mutant("late_topology_ends_a_handover", "replica::tests::what_was_handed_over_stays_at_rest"),
+    mutant("slow_replica_gets_duplicates", "replica::tests::a_change_is_sent_again_only_if_the_replica_lacks_it"),
+    mutant(
+        "forward_is_executed_after_a_pause",
+        "scenarios::late_pods::a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones",
+    ),
+    mutant(
+        "forwards_wait_for_a_paused_member",
+        "scenarios::late_pods::a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones",
+    ),
+    mutant(
+        "handover_gives_up_on_a_paused_member",
+        "scenarios::late_pods::leaving_nodes_wait_for_a_paused_node_that_can_take_their_keys",
+    ),
+    mutant(
+        "sessions_are_evicted_for_a_write_quorum",
+        "scenarios::late_pods::writes_are_refused_before_sessions_are_evicted_for_a_write_quorum",
+    ),
+    mutant(
+        "outdated_entries_displace_live_ones",
+        "scenarios::late_pods::the_outdated_entries_of_a_paused_node_displace_no_live_ones",
+    ),
+    mutant(
+        "evictions_make_room_for_more_copies",
+        "scenarios::late_pods::sessions_are_never_evicted_for_a_higher_factor",
+    ),
+    mutant(
+        "coordinator_exits_before_its_commit_arrives",
+        "tests::coordinator::a_leaving_coordinator_stays_until_another_member_has_its_last_commit",
+    ),
     mutant(
         "copy_is_in_sync_before_a_repeated_first_chunk",
         "replica::tests::a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it",

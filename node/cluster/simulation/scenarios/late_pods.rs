@@ -3,7 +3,10 @@
 mod cache;
 mod random;
 
-use mizuya_cluster::message::TopologyChange;
+use std::time::Duration;
+
+use mizuya_cluster::{message::TopologyChange, topology::LiveSettings};
+use mizuya_store::resp::Reply;
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
 use super::transactions::words;
@@ -63,6 +66,21 @@ fn sessions_are_never_evicted_for_a_rebuild() {
 }
 
 #[test]
+fn sessions_are_never_evicted_for_a_higher_factor() {
+    for seed in 0..6 {
+        let mut cache = Cache::new(Layout { sessions: 74 + seed, ..SESSIONS }, seed);
+        let factor = |generation, factor| {
+            TopologyChange::Settings(LiveSettings { generation, factor, ..LiveSettings::default() })
+        };
+        cache.cluster.request_change(0, factor(10, 3));
+        cache.run_for(10_000);
+        assert!(cache.problem(0, "NoMemoryForCopies").is_some());
+        cache.cluster.request_change(0, factor(11, 2));
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
 fn writes_drop_spare_copies_before_they_evict() {
     for (prefix, away) in [(PAGE, 5000), (SESSION, REPAIR_AFTER + 5000)] {
         let mut cache = Cache::new(Layout { pages: 0, ..Layout::HALF_FULL }, 0);
@@ -75,6 +93,64 @@ fn writes_drop_spare_copies_before_they_evict() {
         cache.start(2);
         cache.assert_nothing_lost();
     }
+}
+
+#[test]
+fn writes_are_refused_before_sessions_are_evicted_for_a_write_quorum() {
+    let mut cache = Cache::new(Layout { write_quorum: 2, sessions: 55, ..SESSIONS }, 0);
+    cache.cluster.crash(2);
+    cache.run_for(5000);
+    assert_eq!(cache.under_replicated(), 0);
+    assert!(cache.write(SESSION, 25) > 0);
+    cache.start(2);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn leaving_nodes_wait_for_a_paused_node_that_can_take_their_keys() {
+    let two = Layout { members: 2, ..Layout::HALF_FULL };
+    for (layout, leaving) in [(two, &[1][..]), (Layout::HALF_FULL, &[1, 2]), (SESSIONS, &[1])] {
+        for delay in [20, 4000] {
+            let mut cache = Cache::new(layout, delay);
+            cache.leave_timeout = Duration::from_secs(5);
+            cache.cluster.pause(0, 15_000);
+            cache.run_for(delay);
+            cache.stop(leaving);
+            for host in leaving {
+                cache.start(*host);
+            }
+            cache.assert_nothing_lost();
+        }
+    }
+}
+
+#[test]
+fn the_outdated_entries_of_a_paused_node_displace_no_live_ones() {
+    let mut cache = Cache::new(Layout { partitions: 256, sessions: 92, ..SESSIONS }, 0);
+    cache.cluster.pause(0, 25_000);
+    cache.run_for(4000);
+    cache.delete_all();
+    for tag in 0..40 {
+        cache.write(&format!("{SESSION}{{{tag}}}"), 1);
+    }
+    let keys = cache.keys();
+    assert!(cache.cluster.nodes.processes().any(|process| process.is_paused));
+    cache.lost();
+    assert_eq!(cache.keys().len(), keys.len());
+}
+
+#[test]
+fn a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    let commands =
+        |text: &str| (0..20).map(|number| words(&text.replace('#', &number.to_string()))).collect::<Vec<_>>();
+    cache.cluster.pause(0, 10_000);
+    let began = cache.cluster.world.now;
+    assert!(cache.send_to(1, &commands("SET key:# old")).iter().any(Reply::is_error));
+    assert!(!cache.send_to(1, &commands("SET key:# new")).iter().any(Reply::is_error));
+    assert!(cache.cluster.world.now < began + 4000);
+    cache.assert_nothing_lost();
+    assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use mizuya_cluster::{PartitionSnapshot, Persist, topology::Topology};
+use mizuya_cluster::{Persist, snapshot::Cursor, topology::Topology};
 use mizuya_wire::settings::Restore;
 
 use super::network::HOSTS;
@@ -50,12 +50,7 @@ pub(crate) enum PendingWrite {
 /// A snapshot that is being written, one page of a partition at a time.
 pub(crate) struct SnapshotWrite {
     pub(crate) bytes: BytesMut,
-    pub(crate) next_partition: u16,
-    /// The pages of the next partition that were read.
-    pub(crate) read: Option<PartitionSnapshot>,
-    pub(crate) partitions: u16,
-    /// Partitions that it holds so far.
-    pub(crate) written: u16,
+    pub(crate) cursor: Cursor,
     /// The process ends when the snapshot is written.
     pub(crate) then_exit: bool,
 }

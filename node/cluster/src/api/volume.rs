@@ -2,9 +2,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_store::clock::Clock;
 
-use crate::{Node, control::recovery::Recovery, effects::Effects, replica::PartitionSnapshot, snapshot::Header};
+use crate::{
+    Node,
+    control::recovery::Recovery,
+    effects::Effects,
+    snapshot::{Cursor, Header, Section},
+};
 
 /// A view of a [`Node`], returned by [`Node::volume`].
 #[derive(Clone, Copy)]
@@ -85,15 +90,9 @@ impl<'a> VolumeApi<'a> {
         self.node.control.lock().snapshot_header(recovering, &self.node.shared, clock)
     }
 
-    /// Reads about `max_bytes` of a partition for a snapshot, continuing after `before`. Returns `None` if this member
-    /// has no complete copy.
-    pub fn snapshot_page(
-        self,
-        partition: Partition,
-        before: Option<PartitionSnapshot>,
-        max_bytes: usize,
-    ) -> Option<PartitionSnapshot> {
-        self.node.shared.partitions.lock(partition).snapshot_page(before, max_bytes)
+    /// Returns the next sections of a snapshot, with about `max_bytes` of entries. Panics if the cursor is at its end.
+    pub fn snapshot_page(self, cursor: &mut Cursor, max_bytes: usize) -> Vec<Section> {
+        cursor.read(&self.node.shared.partitions.lock(cursor.partition()), max_bytes)
     }
 
     /// Whether this member has left permanently, so that the contents of its volume are obsolete.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::volume::Volume;
+use super::{missing::MissingMembers, volume::Volume};
 use crate::{
     call::{CallContext, Shared},
     effects::Level,
@@ -167,15 +167,24 @@ impl Departure {
     }
 
     /// Notes whether the handover has advanced. `moved_bytes` is the sum over all members, because a leaving replica
-    /// waits for the transfers of others.
-    pub(super) fn watch_handover(&mut self, epoch: u64, moved_bytes: u64, now: Millis) {
-        if self.last_advance.is_none_or(|(known, _)| known != (epoch, moved_bytes)) {
-            self.last_advance = Some(((epoch, moved_bytes), now));
+    /// waits for the transfers of others. The wait for a paused member has a limit of its own, and counts as progress.
+    pub(super) fn watch_handover(&mut self, moved_bytes: u64, missing: &MissingMembers, cx: &CallContext<'_>) {
+        let routing = cx.shared.view.routing();
+        let state = (routing.epoch, moved_bytes);
+        let is_waiting = cx.shared.view.has_lease(cx.now()) && awaits_taker(&routing, missing);
+        if is_waiting || self.last_advance.is_none_or(|(known, _)| known != state) {
+            self.last_advance = Some((state, cx.now()));
         }
     }
 
     /// `awaits_commit` is true if this node has accepted its first topology, which may be committed at any moment.
-    pub(super) fn progress(&self, routing: &Routing, volume: &Volume, awaits_commit: bool) -> LeaveProgress {
+    pub(super) fn progress(
+        &self,
+        routing: &Routing,
+        volume: &Volume,
+        missing: &MissingMembers,
+        awaits_commit: bool,
+    ) -> LeaveProgress {
         let advanced = self.last_advance.map(|(_, at)| at);
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else {
             let drained = (!awaits_commit || mutant!("founder_exits_before_the_commit")) && !self.is_rejoining();
@@ -185,10 +194,13 @@ impl Departure {
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
         let must_wait = volume.works() && topology.all_restart() && !topology.closed || is_vote_needed(topology, me);
+        // Copies that lack memory are built anyway once the wait for a paused member is over.
+        let has_taker = topology.in_state(MemberState::Active).any(|member| member.id != me) && !missing.has_volumes;
+        let would_lose_keys = awaits_taker(routing, missing) || has_taker && has_last_copies(topology, me);
         LeaveProgress {
             primaries: holdings.primaries,
             replicas: holdings.replicas,
-            drained: (drained(topology, me) && !must_wait) || !others,
+            drained: (drained(topology, me) && !must_wait || !others) && !would_lose_keys,
             gone: self.removed || !others,
             advanced,
         }
@@ -204,6 +216,18 @@ impl Departure {
             }
         }
     }
+}
+
+/// Whether some partition of this member has no in-sync copy on another member that stays.
+fn has_last_copies(topology: &Topology, me: MemberId) -> bool {
+    let mut own = topology.partitions.iter().filter(|assignment| assignment.vouches_for(me));
+    own.any(|assignment| !assignment.in_sync().any(|id| id != me && topology.stays(id)))
+}
+
+/// Whether this member has last copies, and a paused member may still return to take them (rule U5, handover).
+fn awaits_taker(routing: &Routing, missing: &MissingMembers) -> bool {
+    let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
+    missing.awaits_paused_member(topology) && has_last_copies(topology, me)
 }
 
 /// Whether other members that are leaving need this member's vote to finish their handovers.

@@ -32,7 +32,7 @@ struct Absence {
 
 pub(crate) struct MissingMembers {
     pub(crate) policy: RepairPolicy,
-    has_volumes: bool,
+    pub(super) has_volumes: bool,
     absences: BTreeMap<MemberId, Absence>,
     ticked: Millis,
 }
@@ -81,6 +81,12 @@ impl MissingMembers {
             (false, true) => Duration::ZERO,
             (false, false) => SILENCE_LIMIT.saturating_sub(duration),
         }
+    }
+
+    /// Whether a member may rejoin at any moment, so that a leaving member could hand over to it (rule U5, handover).
+    pub(super) fn awaits_paused_member(&self, topology: &Topology) -> bool {
+        let is_awaited = |member: &Member| member.may_be_paused() && !self.until_given_up(member).is_zero();
+        !self.has_volumes && topology.members.iter().any(is_awaited) && !mutant!("handover_gives_up_on_a_paused_member")
     }
 
     /// Returns how much longer this member's stand-ins take only free memory.

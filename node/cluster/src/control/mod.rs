@@ -504,14 +504,29 @@ impl Control {
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
         let others = topology.live().filter_map(|member| Some(self.reachability.heartbeats.get(&member.name)?.report));
         let moved = others.chain([cx.shared.heartbeat_report()]).map(|report| report.totals.moved_bytes);
-        self.departure.watch_handover(topology.epoch.counter, moved.fold(0, u64::wrapping_add), cx.now());
+        self.departure.watch_handover(moved.fold(0, u64::wrapping_add), &self.missing, cx);
     }
 
     pub(crate) fn leave_progress(&self, shared: &Shared) -> LeaveProgress {
         let accepted =
             self.voter.accepted().filter(|_| self.voter.committed().is_none() && self.proposed_lately.is_some());
         let awaits_commit = accepted.is_some_and(|topology| self.departure.may_join(topology, shared));
-        self.departure.progress(&shared.view.routing(), &self.volume, awaits_commit)
+        let progress = self.departure.progress(&shared.view.routing(), &self.volume, &self.missing, awaits_commit);
+        LeaveProgress { gone: progress.gone && !self.alone_knows_commit(shared), ..progress }
+    }
+
+    /// Whether this member has committed a topology as the coordinator, and no other member has reported it yet. If the
+    /// commit were lost with this process, the others might lack the quorum to repeat it.
+    fn alone_knows_commit(&self, shared: &Shared) -> bool {
+        let identity = &shared.config.identity;
+        self.voter.committed().is_some_and(|topology| {
+            let others = topology.live().filter(|member| member.name != identity.name);
+            let reported = others.map(|member| self.reachability.heartbeats.committed(member)).max();
+            topology.epoch.proposer == identity.generation.0
+                && identity.in_topology(topology).is_some()
+                && reported.is_some_and(|epoch| epoch < topology.epoch)
+                && !mutant!("coordinator_exits_before_its_commit_arrives")
+        })
     }
 
     pub(crate) fn has_departed(&self, shared: &Shared) -> bool {

@@ -17,7 +17,7 @@ use crate::{
     call::Shared,
     effects::{Effects, Level},
     replica::Recovered,
-    snapshot::{Header, LONG_AGO, Section},
+    snapshot::{Coverage, Header, LONG_AGO, Section},
     topology::{Topology, saved_state::SnapshotIndex},
 };
 
@@ -155,9 +155,9 @@ impl<'a> Recovery<'a> {
                 self.index.cluster = header.cluster;
                 self.plan.take_if(|plan| plan.fits(self.expired_bytes));
             }
-            Section::Partition { partition, last, final_of, exact } => {
+            Section::Partition { partition, last, final_of } => {
                 self.open =
-                    Some(OpenPartition { partition, recovered: Recovered { last, final_of, exact }, entries: 0 });
+                    Some(OpenPartition { partition, recovered: Recovered { last, final_of, exact: true }, entries: 0 });
             }
             Section::Entries(records) => {
                 let Some(open) = &mut self.open else { return };
@@ -167,25 +167,30 @@ impl<'a> Recovery<'a> {
                     self.load(record);
                 }
             }
-            Section::PartitionEnd { entries } => {
+            Section::PartitionEnd { coverage: Coverage::Partial, .. } => self.drop_open_partition(),
+            Section::PartitionEnd { entries, coverage } => {
                 let Some(OpenPartition { partition, recovered, entries: came }) = self.open.take() else { return };
                 let mut replica = partitions.lock(partition);
-                replica.finish_recovery(Recovered { exact: recovered.exact && came == entries, ..recovered });
+                let exact = recovered.exact && coverage == Coverage::Exact && came == entries;
+                replica.finish_recovery(Recovered { exact, ..recovered });
                 self.index.partitions.extend(replica.saved());
             }
             Section::End { .. } => {}
         }
     }
 
+    fn drop_open_partition(&mut self) {
+        let Some(OpenPartition { partition, recovered, .. }) = self.open.take() else { return };
+        self.shared.partitions.change(partition, |replica| {
+            replica.finish_recovery(recovered);
+            replica.drop_recovered();
+        });
+    }
+
     /// Completes the recovery. `topology` is the highest one on the volume.
     pub fn finish(mut self, topology: Option<Topology>, effects: &mut Effects) {
-        if let Some(OpenPartition { partition, recovered, .. }) = self.open.take() {
-            // The disk failed while the partition was read.
-            self.shared.partitions.change(partition, |replica| {
-                replica.finish_recovery(recovered);
-                replica.drop_recovered();
-            });
-        }
+        // The disk may have failed while a partition was read.
+        self.drop_open_partition();
         let count = self.index.partitions.len();
         if count > 0 {
             let keys: u64 = self.index.partitions.iter().map(|saved| saved.keys).sum();

@@ -136,6 +136,11 @@ pub struct Past {
 }
 
 impl Member {
+    /// Whether the member fell silent without leaving, so that its process may only be paused.
+    pub(crate) fn may_be_paused(&self) -> bool {
+        self.state == MemberState::Down && !self.past.has_left
+    }
+
     /// Whether the member is stopping or has stopped in order, which includes a final snapshot if it has a volume.
     pub(crate) fn may_have_saved(&self) -> bool {
         self.past.has_left || matches!(self.state, MemberState::Leaving(_))

@@ -8,11 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use mizuya_store::{entries::Victims, partition::Partition};
 
 use super::Partitions;
-use crate::topology::{
-    Purpose, Routing,
-    copy_report::CopyId,
-    memory_map::{SHED_ABOVE, SHED_TO, percent_of},
-    next_topology::copy_id,
+use crate::{
+    replica::Replica,
+    topology::{
+        Copy, Purpose, Routing, Topology,
+        copy_report::CopyId,
+        memory_map::{FOR_REDUNDANCY, FOR_WRITE_QUORUM},
+        next_topology::copy_id,
+    },
 };
 
 /// Replicas can't make writes wait. Beyond 1/32 above its budget, a member evicts although it is shedding copies.
@@ -25,6 +28,31 @@ pub(super) struct Expendable {
     has_repair: AtomicBool,
     /// The bytes of the largest write that has waited since the last tick.
     wanted: AtomicU64,
+}
+
+/// A stand-in of this member that could be dropped.
+struct StandIn {
+    copy: Copy,
+    id: CopyId,
+    is_needed_for_writes: bool,
+}
+
+impl StandIn {
+    fn all(topology: &Topology, routing: &Routing) -> Vec<Self> {
+        let own = topology.partitions.iter().zip(0..).filter_map(|(assignment, number)| {
+            let copy = *assignment.copies.iter().find(|copy| Some(copy.member) == routing.me)?;
+            (topology.is_expendable(assignment, &copy) && !mutant!("spare_copies_are_never_dropped")).then(|| Self {
+                copy,
+                id: copy_id(Partition(number), assignment, copy),
+                is_needed_for_writes: topology.staying_beside(assignment, &copy) < topology.live.write_quorum,
+            })
+        });
+        own.collect()
+    }
+
+    fn purpose(&self) -> Purpose {
+        if self.is_needed_for_writes { Purpose::Repair } else { self.copy.purpose }
+    }
 }
 
 impl Partitions {
@@ -46,42 +74,50 @@ impl Partitions {
 
     /// Returns the copies to drop. Call it in each tick, before evicting.
     pub(crate) fn copies_to_shed(&self, routing: &Routing) -> Vec<CopyId> {
-        let mut stand_ins = Vec::new();
-        if let Some(topology) = routing.topology.as_ref().filter(|_| !mutant!("spare_copies_are_never_dropped")) {
-            for (number, assignment) in topology.partitions.iter().enumerate() {
-                let own = assignment.copies.iter().find(|copy| Some(copy.member) == routing.me);
-                let own = own.filter(|copy| topology.is_expendable(assignment, copy));
-                stand_ins.extend(own.map(|copy| (*copy, copy_id(Partition(number as u16), assignment, *copy))));
-            }
-        }
-        let has = |purpose| stand_ins.iter().any(|(copy, _)| copy.purpose == purpose);
+        let mut stand_ins = routing.topology.as_ref().map_or_else(Vec::new, |topology| StandIn::all(topology, routing));
+        let has = |purpose| stand_ins.iter().any(|stand_in| stand_in.purpose() == purpose);
         self.expendable.has_spare.store(has(Purpose::Spare), Ordering::Relaxed);
         self.expendable.has_repair.store(has(Purpose::Repair), Ordering::Relaxed);
-        let wanted = self.expendable.wanted.swap(0, Ordering::Relaxed);
+        let bytes = self.bytes() + self.expendable.wanted.swap(0, Ordering::Relaxed);
         if stand_ins.is_empty() {
             return Vec::new();
         }
-        let mut excess = self.above_watermark(self.bytes() + wanted);
-        let protected: u64 = self.iter().map(|replica| replica.lock().store.protected_bytes()).sum();
-        let has_only_protected = self.eviction.plan().own == Victims::Any;
-        let mut protected_excess = if has_only_protected { excess } else { self.above_watermark(protected) };
+        let protected = if self.eviction.plan().own == Victims::Any {
+            bytes
+        } else {
+            self.iter().map(|replica| replica.lock().store.protected_bytes()).sum()
+        };
+        let (mut freed, mut freed_protected) = (0, 0);
         // A copy that is still being built protects nothing yet.
-        stand_ins.sort_by_key(|(copy, _)| copy.in_sync());
-        stand_ins.retain(|(copy, id)| {
-            let is_shed = protected_excess > 0 || copy.purpose == Purpose::Spare && excess > 0;
+        stand_ins.sort_by_key(|stand_in| (stand_in.is_needed_for_writes, stand_in.copy.in_sync()));
+        stand_ins.retain(|stand_in| {
+            let watermarks = if stand_in.is_needed_for_writes { FOR_WRITE_QUORUM } else { FOR_REDUNDANCY };
+            let is_shed = freed_protected < watermarks.excess(protected, self.budget())
+                || stand_in.purpose() == Purpose::Spare && freed < watermarks.excess(bytes, self.budget());
             if is_shed {
-                let store = &self.lock(id.partition).store;
-                excess = excess.saturating_sub(store.bytes());
-                protected_excess = protected_excess.saturating_sub(store.protected_bytes());
+                let store = &self.lock(stand_in.id.partition).store;
+                freed += store.bytes();
+                freed_protected += store.protected_bytes();
             }
             is_shed
         });
-        stand_ins.into_iter().map(|(_, id)| id).collect()
+        stand_ins.into_iter().map(|stand_in| stand_in.id).collect()
     }
 
-    /// Returns how many of these bytes must be freed.
-    fn above_watermark(&self, bytes: u64) -> u64 {
-        let budget = self.budget();
-        if bytes > percent_of(budget, SHED_ABOVE) { bytes - percent_of(budget, SHED_TO) } else { 0 }
+    /// Drops outdated entries while this member is over its budget. They would only shorten a sync (rule U2,
+    /// rejoining), which is not worth a live key. Call it in each tick, before evicting.
+    pub(crate) fn drop_outdated_entries(&self, routing: &Routing) {
+        let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
+        for (replica, assignment) in self.iter().zip(&topology.partitions) {
+            if self.account.excess() == 0 || mutant!("outdated_entries_displace_live_ones") {
+                return;
+            }
+            let mut replica = replica.lock();
+            // A newer topology may have retired the copy, as a last holder.
+            let is_outdated = replica.recovered().is_some_and(|recovered| recovered.final_of != Some(me));
+            if is_outdated && topology.is_held(assignment) && !assignment.holds(me) {
+                self.accounted(&mut replica, Replica::drop_recovered);
+            }
+        }
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct Flow {
     pub(super) position: Option<Position>,
     pub(super) read_barrier_sent: u64,
     pub(super) read_barrier_confirmed: u64,
+    /// An append is due even if it has no changes: see [`Flow::probe`].
+    pub(super) is_probe_due: bool,
     /// When the replica was sent a message that it has not answered yet.
     pub(super) requested_at: Option<Millis>,
     /// When the replica last answered, or had nothing to answer.
@@ -60,7 +62,14 @@ pub(super) struct Position {
 
 impl Flow {
     fn new(now: Millis) -> Self {
-        Self { position: None, read_barrier_sent: 0, read_barrier_confirmed: 0, requested_at: None, heard_at: now }
+        Self {
+            position: None,
+            read_barrier_sent: 0,
+            read_barrier_confirmed: 0,
+            is_probe_due: false,
+            requested_at: None,
+            heard_at: now,
+        }
     }
 
     pub(super) fn confirmed(&self) -> Option<u64> {
@@ -76,6 +85,13 @@ impl Flow {
         if let Some(position) = &mut self.position {
             position.sent = position.sent.min(position.confirmed);
         }
+        self.probe();
+    }
+
+    /// Asks again for an overdue confirmation. The replica reports a gap if changes were lost. Usually it is only slow,
+    /// and duplicates would take more of its time and memory.
+    pub(super) fn probe(&mut self) {
+        self.is_probe_due = self.position.is_some_and(|position| position.confirmed < position.sent);
         self.read_barrier_sent = self.read_barrier_confirmed;
         self.requested_at = None;
     }
@@ -112,9 +128,10 @@ impl CopyProgress {
         self.copy_id.member == member
     }
 
-    /// Whether anything is left to send: a position request, changes up to `last`, a read barrier, a digest or a chunk.
+    /// Whether anything is left to send: a probe, changes up to `last`, a read barrier, a digest or a chunk.
     pub(super) fn wants_more(&self, last: u64, read_barrier: u64) -> bool {
         self.flow.position.is_none_or(|position| position.sent < last)
+            || self.flow.is_probe_due
             || self.flow.read_barrier_sent < read_barrier
             || self.state.is_comparison_due()
             || self.state.build().is_some_and(|build| !build.awaits_answer())

@@ -85,11 +85,11 @@ pub const MAX_QUEUE_WAIT: Duration = Duration::from_secs(2);
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long new writes are accepted while the write quorum depends on replicas that are still being built.
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
-/// How long a primary waits for an answer before it sends again.
-pub const RESEND_TIMEOUT: Duration = Duration::from_millis(200);
+/// A replica that has not confirmed within this time is probed for its position.
+pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long, at most, a primary that hands over waits for its last writes to be confirmed (rule T2, commits).
 pub const FREEZE: Duration = Duration::from_millis(500);
-/// As [`RESEND_TIMEOUT`], for a chunk, which takes a replica longer to apply.
+/// A chunk that is not confirmed within this time is sent again.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which an in-sync replica is sent a digest to compare.
 pub const COMPARE_EVERY: Duration = Duration::from_secs(30);

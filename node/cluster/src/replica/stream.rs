@@ -12,7 +12,7 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, CONFIRM_TIMEOUT, MAX_LOG_BYTES, RANGE_BYTES, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
@@ -111,7 +111,7 @@ impl Replica {
         let flow = &mut copy.flow;
         let Some(position) = &mut flow.position else {
             // The replica's position is not known yet, so request it.
-            if flow.requested_at.is_some_and(|requested_at| now < requested_at + RESEND_TIMEOUT) {
+            if flow.requested_at.is_some_and(|requested_at| now < requested_at + CONFIRM_TIMEOUT) {
                 return None;
             }
             flow.requested_at = Some(now);
@@ -123,7 +123,8 @@ impl Replica {
             position.sent = last.sequence;
         }
         let has_new_barrier = flow.read_barrier_sent < read_barrier;
-        if position.sent < last.sequence || has_new_barrier || copy.state.is_comparison_due() {
+        let is_probe_due = std::mem::take(&mut flow.is_probe_due);
+        if position.sent < last.sequence || is_probe_due || has_new_barrier || copy.state.is_comparison_due() {
             let span = self.log.span_after(position.sent, limit.bytes);
             position.sent += span.records as u64;
             // A quorum read also compares digests, so that a diverged replica doesn't count for it.
@@ -252,8 +253,8 @@ impl Replica {
         }
     }
 
-    /// Resends unconfirmed changes, and detects replicas whose state has changed. `quorum_reachable_since` is when this
-    /// member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
+    /// Probes replicas that are late to confirm, and detects those whose state has changed. `quorum_reachable_since` is
+    /// when this member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
     pub fn tick(
         &mut self,
         now: Millis,
@@ -264,8 +265,8 @@ impl Replica {
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
         for copy in &mut primary.copies {
-            if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + RESEND_TIMEOUT) {
-                copy.flow.send_again();
+            if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + CONFIRM_TIMEOUT) {
+                mutant!("slow_replica_gets_duplicates", copy.flow.probe(), copy.flow.send_again());
             }
             copy.give_up_chunk(now - CHUNK_TIMEOUT);
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state {

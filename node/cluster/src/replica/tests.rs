@@ -161,6 +161,33 @@ fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
     (copy, assignment)
 }
 
+#[test]
+fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
+    for is_lost in [false, true] {
+        let mut primary = primary();
+        let mut copy = Replica::new(Partition(0), 7);
+        follow(&mut primary, &mut copy, Vec::new());
+        commit(&mut primary, [put(1, &vec![0; 1 << 20])]);
+        let mut in_flight = Vec::new();
+        let mut sent_bytes = 0;
+        for round in 0..8 {
+            let now = CLOCK.now + CONFIRM_TIMEOUT * (100 + round);
+            primary.tick(now, Duration::from_hours(1), None);
+            let messages = messages_for(&mut primary, B, None, now);
+            sent_bytes += messages.iter().map(Message::weight).sum::<usize>();
+            in_flight.extend(messages.into_iter().filter(|_| round > 0 || !is_lost));
+            if round >= 5 {
+                receive(&mut copy, &std::mem::take(&mut in_flight), now);
+                for confirm in confirms_of(&mut copy, A) {
+                    primary.on_confirm(B, &confirm, now, &mut Vec::new());
+                }
+            }
+        }
+        assert_eq!(copy.last(), primary.last());
+        assert_eq!(sent_bytes >> 20, 1 + usize::from(is_lost));
+    }
+}
+
 /// Returns the first chunk of a primary that assumes an empty replica.
 fn first_chunk(primary: &Replica) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);

@@ -20,7 +20,7 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     forward_batch::ReplyBatch,
-    membership::member::MemberName,
+    membership::member::{MemberName, MemberState},
     origin::{Origin, RequestId},
     replica::{
         MAX_QUEUE_WAIT,
@@ -136,6 +136,14 @@ impl OutcomeHandler<'_> {
         }
         for partition in partitions {
             self.queues.forward_ended(partition);
+        }
+    }
+
+    /// The streams of a paused member stay open, and later requests would wait for its forwards to time out.
+    pub(super) fn give_up_forwards_to_down_members(&self, cx: &mut CallContext<'_>) {
+        let Some(topology) = cx.shared.view.routing().topology.clone() else { return };
+        for member in topology.in_state(MemberState::Down).filter(|_| !mutant!("forwards_wait_for_a_paused_member")) {
+            self.stream_broke(&member.name, cx);
         }
     }
 

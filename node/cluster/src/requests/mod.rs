@@ -487,6 +487,7 @@ impl Requests {
     }
 
     pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
+        self.outcomes().give_up_forwards_to_down_members(cx);
         self.serve_all_queues(cx);
         for request in self.delayed.take_due(cx.now()) {
             self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);

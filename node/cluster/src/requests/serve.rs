@@ -82,6 +82,15 @@ impl Requests {
         let routing = cx.shared.view.routing();
         let topology = routing.topology.as_ref().filter(|_| routing.epoch >= queued.epoch);
         let Some(topology) = topology else { return Err(NotServed::Later(queued)) };
+        // The sender may have given up long ago, and its client may have overwritten the key since (rule U2,
+        // rejoining).
+        if (1..routing.rejoined_at).contains(&queued.epoch)
+            && matches!(queued.request.origin, Origin::Peer { .. })
+            && !mutant!("forward_is_executed_after_a_pause")
+        {
+            self.forwarder().not_executed(queued.request, routing.epoch, cx);
+            return Ok(());
+        }
         let assignment = topology.assignment(partition);
         let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
         if Some(primary) != routing.me {

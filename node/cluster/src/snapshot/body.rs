@@ -9,7 +9,7 @@ use mizuya_store::{
 };
 use prost::Message;
 
-use super::{Header, Section};
+use super::{Coverage, Header, Section};
 use crate::{
     membership::member::{Generation, MemberId, MemberName},
     topology::ClusterId,
@@ -51,9 +51,14 @@ struct PartitionBody {
     sequence: u64,
     #[prost(uint32, optional, tag = "4")]
     final_of: Option<u32>,
-    /// Whether the partition changed while it was read.
-    #[prost(bool, tag = "5")]
-    changed: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PartitionEndBody {
+    #[prost(uint64, tag = "1")]
+    entries: u64,
+    #[prost(enumeration = "Coverage", tag = "2")]
+    coverage: i32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -117,13 +122,12 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
             };
             (HEADER, body.encode_to_vec())
         }
-        Section::Partition { partition, last, final_of, exact } => {
+        Section::Partition { partition, last, final_of } => {
             let body = PartitionBody {
                 partition: partition.0.into(),
                 epoch: last.epoch.0,
                 sequence: last.sequence,
                 final_of: final_of.map(|id| id.0),
-                changed: !exact,
             };
             (PARTITION, body.encode_to_vec())
         }
@@ -137,7 +141,9 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
             let kind = records.iter().map(needed).max().unwrap_or(ENTRIES);
             (kind, EntriesBody { entries }.encode_to_vec())
         }
-        Section::PartitionEnd { entries } => (PARTITION_END, CountBody { count: *entries }.encode_to_vec()),
+        Section::PartitionEnd { entries, coverage } => {
+            (PARTITION_END, PartitionEndBody { entries: *entries, coverage: (*coverage).into() }.encode_to_vec())
+        }
         Section::End { partitions } => (END, CountBody { count: (*partitions).into() }.encode_to_vec()),
     }
 }
@@ -188,7 +194,6 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
                 partition: Partition(body.partition.try_into().ok()?),
                 last: Version { epoch: PartitionEpoch(body.epoch), sequence: body.sequence },
                 final_of: body.final_of.map(MemberId),
-                exact: !body.changed,
             }
         }
         ENTRIES | ENTRIES_OF_ALL_KINDS | ENTRIES_WITH_FIELD_EXPIRY => {
@@ -197,7 +202,10 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
             let records = entries.into_iter().filter_map(|entry| record(entry, taken, clock)).collect();
             return Some(Content::Entries { records, count });
         }
-        PARTITION_END => Section::PartitionEnd { entries: CountBody::decode(body).ok()?.count },
+        PARTITION_END => {
+            let body = PartitionEndBody::decode(body).ok()?;
+            Section::PartitionEnd { entries: body.entries, coverage: body.coverage.try_into().ok()? }
+        }
         END => Section::End { partitions: CountBody::decode(body).ok()?.count.try_into().ok()? },
         _ => return None,
     };

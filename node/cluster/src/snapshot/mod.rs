@@ -10,16 +10,20 @@
 //! protobuf, so that later versions can add fields; a different order of sections needs a new format number.
 
 mod body;
+mod cursor;
 mod reader;
 #[cfg(test)]
 mod tests;
 
 use bytes::{BufMut, BytesMut};
-use crc::{CRC_32_ISCSI, Crc};
+use crc::{CRC_32_ISCSI, Crc, Table};
 use mizuya_store::{clock::Clock, entries::Record, partition::Partition, version::Version};
 
 pub(crate) use self::body::LONG_AGO;
-pub use self::reader::{Reader, Unreadable};
+pub use self::{
+    cursor::Cursor,
+    reader::{Reader, Unreadable},
+};
 use crate::{
     membership::member::{Generation, MemberId, MemberName},
     topology::ClusterId,
@@ -28,13 +32,13 @@ use crate::{
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"MIZUYASN";
 /// The only format that this program writes and reads.
-pub const FORMAT: u16 = 1;
+pub const FORMAT: u16 = 2;
 /// Maximum size of a section's body: enough for one entry with the largest value.
 pub const MAX_BODY_BYTES: usize = 72 << 20;
 /// Framing overhead of a section: kind, length and CRC.
 const FRAME_BYTES: usize = 1 + 4 + 4;
 
-const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
@@ -59,20 +63,30 @@ pub enum Section {
         /// The member whose final state this is, if it had every acknowledged write (rule S1, restored snapshots).
         /// `None` if later changes may be missing.
         final_of: Option<MemberId>,
-        /// Whether the snapshot has exactly the changes up to `last`. False if the partition changed while it was read.
-        exact: bool,
     },
     /// Some entries of the partition. Deadlines are in monotonic time here, and in wall time in the file.
     Entries(Vec<Record>),
     PartitionEnd {
         /// Number of the partition's entries in the file.
         entries: u64,
+        coverage: Coverage,
     },
     /// The file is complete.
     End {
         /// Number of partitions in the file.
         partitions: u16,
     },
+}
+
+/// What a partition's sections hold. That is known only after the last page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Coverage {
+    /// Exactly the changes up to `last`.
+    Exact = 0,
+    /// The entries equal no version, for example because the partition changed while it was read.
+    Changed = 1,
+    /// The member lost its copy while it was read. The entries are not used.
+    Partial = 2,
 }
 
 /// Appends the magic bytes and the format number, which precede the first section.

@@ -134,7 +134,7 @@ impl Reader {
             (At::InPartition { entries }, Content::Entries { count, .. }) => {
                 At::InPartition { entries: entries.checked_add(*count)? }
             }
-            (At::InPartition { entries }, Content::Plain(Section::PartitionEnd { entries: wanted }))
+            (At::InPartition { entries }, Content::Plain(Section::PartitionEnd { entries: wanted, .. }))
                 if entries == *wanted =>
             {
                 At::BetweenPartitions

@@ -45,10 +45,10 @@ fn sections(partitions: &[Vec<Record>]) -> Vec<Section> {
             partition,
             last: version(number as u64 + 9),
             final_of: (number % 2 == 0).then_some(MemberId(5)),
-            exact: number % 3 > 0,
         });
         sections.extend(records.chunks(3).map(|piece| Section::Entries(piece.to_vec())));
-        sections.push(Section::PartitionEnd { entries: records.len() as u64 });
+        let coverage = [Coverage::Exact, Coverage::Changed, Coverage::Partial][number % 3];
+        sections.push(Section::PartitionEnd { entries: records.len() as u64, coverage });
     }
     sections.push(Section::End { partitions: partitions.len() as u16 });
     sections
@@ -154,8 +154,8 @@ fn deadlines_go_on_at_wall_time_and_are_dropped_where_it_cannot_be_trusted() {
 #[test]
 fn other_formats_are_named() {
     let mut file = file(&sections(&[]));
-    file[8] = 2;
-    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::Format(2)));
+    file[8] = 3;
+    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::Format(3)));
     assert_eq!(read(b"REDIS0011", 64, CLOCK), Err(Unreadable::NoSnapshot));
     assert_eq!(read(b"", 64, CLOCK), Err(Unreadable::Torn(0)));
 }

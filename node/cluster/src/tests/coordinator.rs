@@ -1,7 +1,11 @@
 //! The coordinator `a` in orders of events that random histories rarely reach (rules T1 to T5, the topology).
 
 use super::*;
-use crate::{membership::member::MemberState, message::Hello, topology::Epoch};
+use crate::{
+    membership::member::{Intent, MemberState},
+    message::Hello,
+    topology::Epoch,
+};
 
 impl Net {
     /// Starts three members, and waits until no lease from before their start can delay a topology.
@@ -117,4 +121,23 @@ fn a_late_hello_does_not_replace_a_member_that_sends_heartbeats() {
     net.nodes[0].0.peers().receive(name, generation, late, net.clock, 1, &mut Effects::default());
     net.run_for(Duration::from_secs(5));
     assert_eq!(net.topology(0).members, before.members);
+}
+
+#[test]
+fn a_leaving_coordinator_stays_until_another_member_has_its_last_commit() {
+    let mut net = Net::settled();
+    let progress = |net: &Net| net.nodes[0].0.admin().leave_progress();
+    net.nodes[0].0.admin().begin_leave(Intent::Restart, net.clock);
+    net.until("drained", |net| progress(net).drained);
+    let effects = &mut Effects::default();
+    net.nodes[0].0.admin().finish_leave(net.clock, effects);
+    let knows_exit = |net: &Net, number| net.topology(number).members[0].state == MemberState::Away;
+    while !knows_exit(&net, 0) {
+        net.clock.now = net.clock.now + Duration::from_millis(20);
+        net.nodes.iter().for_each(|(node, ..)| node.tick(net.clock, 1, effects));
+        net.carry(effects);
+    }
+    assert!(!knows_exit(&net, 1) && !progress(&net).gone);
+    net.until("gone", |net| progress(net).gone);
+    assert!(knows_exit(&net, 1));
 }

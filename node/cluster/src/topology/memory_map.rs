@@ -1,7 +1,7 @@
 //! How large the partitions are, and how much memory the members have (rule U1, spare copies).
 //!
 //! Stand-ins have watermarks, like the disks in Elasticsearch's shard allocation. The coordinator builds them while a
-//! member stays below [`BUILD_BELOW`]. Above [`SHED_ABOVE`], the member drops them until it is at [`SHED_TO`]. The gaps
+//! member stays below [`BUILD_BELOW`]. Above its [`Watermarks`], the member drops them. The gaps
 //! keep a copy from being built and dropped in turn.
 
 use std::{collections::BTreeMap, ops::Add};
@@ -10,10 +10,25 @@ use mizuya_store::partition::Partition;
 
 use crate::membership::member::MemberId;
 
-// In percent of a member's budget.
+/// In percent of a member's budget.
 pub(crate) const BUILD_BELOW: u64 = 85;
-pub(crate) const SHED_TO: u64 = 90;
-pub(crate) const SHED_ABOVE: u64 = 95;
+pub(crate) const FOR_REDUNDANCY: Watermarks = Watermarks { shed_above: 95, shed_to: 90 };
+/// For the copies without which writes are refused. They are built up to `shed_to`.
+pub(crate) const FOR_WRITE_QUORUM: Watermarks = Watermarks { shed_above: 99, shed_to: 96 };
+
+/// When a member drops stand-ins, in percent of its budget.
+#[derive(Clone, Copy)]
+pub(crate) struct Watermarks {
+    shed_above: u64,
+    pub(crate) shed_to: u64,
+}
+
+impl Watermarks {
+    /// Returns how many of these bytes must be freed.
+    pub(crate) fn excess(self, bytes: u64, budget: u64) -> u64 {
+        if bytes > percent_of(budget, self.shed_above) { bytes - percent_of(budget, self.shed_to) } else { 0 }
+    }
+}
 
 /// The size of one copy, or of several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -282,12 +282,17 @@ impl Topology {
         self.member(id).is_some_and(|member| matches!(member.state, MemberState::Active | MemberState::Cordoned))
     }
 
-    /// Whether a stand-in may be dropped to free memory, because writes don't need it (rule U1, spare copies).
+    /// Whether a stand-in may be dropped to free memory, because its keys stay readable (rule U1, spare copies).
     pub(crate) fn is_expendable(&self, assignment: &Assignment, copy: &Copy) -> bool {
-        let others = assignment.in_sync().filter(|id| *id != copy.member && self.stays(*id));
+        let needed = mutant!("sessions_are_evicted_for_a_write_quorum", self.live.read_quorum, self.live.write_quorum);
         copy.purpose != Purpose::Home
             && assignment.primary() != Some(copy.member)
-            && others.count() >= self.live.write_quorum.max(self.live.read_quorum) as usize
+            && self.staying_beside(assignment, copy) >= needed
+    }
+
+    /// Counts the other in-sync copies on members that stay.
+    pub(crate) fn staying_beside(&self, assignment: &Assignment, copy: &Copy) -> u32 {
+        assignment.in_sync().filter(|id| *id != copy.member && self.stays(*id)).count() as u32
     }
 
     /// Whether this is the first topology of a cluster that started without volumes' data.

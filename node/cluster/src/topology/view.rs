@@ -20,6 +20,8 @@ pub struct Routing {
     pub me: Option<MemberId>,
     /// The topology's counter; 0 without one.
     pub epoch: u64,
+    /// The `epoch` at which this member was last declared down or rejoined; 0 if that never happened.
+    pub rejoined_at: u64,
 }
 
 impl Routing {
@@ -56,7 +58,10 @@ impl View {
             "topology {:?} is outdated",
             topology.epoch
         );
-        self.routing.store(Arc::new(Routing { topology: Some(topology.clone()), me, epoch: topology.epoch.counter }));
+        let epoch = topology.epoch.counter;
+        let before = self.routing();
+        let rejoined_at = if before.topology.is_some() && before.me != me { epoch } else { before.rejoined_at };
+        self.routing.store(Arc::new(Routing { topology: Some(topology.clone()), me, epoch, rejoined_at }));
     }
 
     /// Whether this member may answer commands (rule W7, leases).

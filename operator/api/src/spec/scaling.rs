@@ -49,9 +49,9 @@ pub struct ScaleDown {
     /// estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless
     /// `allowEviction` is set.
     pub extra_misses: i32,
-    /// Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a
-    /// rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed
-    /// pod, or of a higher `replication.factor`, need their memory.
+    /// Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher
+    /// `replication.factor`, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if
+    /// the copies of a removed pod, or of the higher factor, need their memory.
     pub allow_eviction: bool,
     /// Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there
     /// is no timeout.

@@ -38,6 +38,8 @@ pub struct DesiredState<'a> {
     pub replicas: i32,
     /// Number of pods before the cache was stopped, until it serves again.
     pub stopped_replicas: Option<u32>,
+    /// Number of pods without the surge pod, if `replicas` includes one.
+    pub surged_from: Option<u32>,
     /// Number of members that the settings file lists as peers. Pods that are still stopping count too.
     pub peers: u32,
     /// Image of the nodes.

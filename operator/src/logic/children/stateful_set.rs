@@ -22,7 +22,9 @@ use super::{
 };
 use crate::{
     crd::Storage,
-    logic::names::{Child, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION},
+    logic::names::{
+        Child, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
+    },
 };
 
 pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
@@ -34,9 +36,10 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
     let version = (TEMPLATE_VERSION_ANNOTATION.to_owned(), desired.template_version.to_string());
     let mode = (MODE_ANNOTATION.to_owned(), format!("{:?}", desired.cluster.spec.mode));
     let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
+    let surged = desired.surged_from.map(|count| (SURGED_FROM_ANNOTATION.to_owned(), count.to_string()));
     Ok(StatefulSet {
         metadata: ObjectMeta {
-            annotations: Some([version, mode].into_iter().chain(stopped).collect()),
+            annotations: Some([version, mode].into_iter().chain(stopped).chain(surged).collect()),
             ..desired.id.metadata(Child::StatefulSet)
         },
         spec: Some(StatefulSetSpec {

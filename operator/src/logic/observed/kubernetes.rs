@@ -49,7 +49,7 @@ use crate::{
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{
-            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION,
+            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION,
             TEMPLATE_VERSION_ANNOTATION, controller_uid,
         },
         quantity,
@@ -273,13 +273,30 @@ impl KubernetesState {
         let was_single = self.workload_annotation(MODE_ANNOTATION) == Some("Single");
         match self.current_replicas() {
             current if self.cluster.spec.placement.per_node && in_spec > 0 => current.max(1),
+            current @ 1.. if in_spec == 0 && self.awaits_volumes() => self.surged_from().unwrap_or(current),
             _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
             _ if self.replicas_from() != ReplicasFrom::Default || was_single => in_spec,
-            // The operator wrote `replicas: 1` itself, and the second pod is only a surge pod.
-            2 if in_spec == 1 => 1,
             0 => self.stopped_replicas().unwrap_or(in_spec),
-            current => current,
+            current => self.surged_from().unwrap_or(current),
         }
+    }
+
+    /// Whether a serving pod lacks the volume that the spec gives it, so that a stop would lose its keys (rule O32,
+    /// stopping).
+    fn awaits_volumes(&self) -> bool {
+        let lacks_volume = |pod: &PodState| pod.is_serving() && pod.claim.is_none();
+        self.cluster.spec.storage.is_some() && self.is_clustered() && self.pods.values().any(lacks_volume)
+    }
+
+    /// Returns the number of pods without the surge pod (rule O35, surge), or `None` if there is no surge pod.
+    pub fn surged_from(&self) -> Option<u32> {
+        let before = if self.stateful_set.is_none() && self.has_run() {
+            // The annotation is gone while the `StatefulSet` is recreated for its volumes.
+            self.cluster.spec.replicas.try_into().ok().filter(|replicas| *replicas > 0)?
+        } else {
+            self.workload_annotation(SURGED_FROM_ANNOTATION)?.parse().ok()?
+        };
+        (self.current_replicas().checked_sub(1) == Some(before)).then_some(before)
     }
 
     /// Returns the size that `spec.autoscaling` asks for: the last recommendation, clamped to the limits (rule Z8, who

@@ -1,8 +1,12 @@
 //! The settings that are pushed to running nodes over the admin service: replication factor and quorums (rule O1, live
 //! settings).
 
-use mizuya_wire::admin::LiveSettings;
+use mizuya_wire::{Reason, admin::LiveSettings};
 
+use super::{
+    capacity::{self, ClusterSize},
+    progress::ClusterProgress,
+};
 use crate::logic::observed::Observed;
 
 /// Returns the spec's settings if they differ from the newest topology's. The generation is raised, because nodes
@@ -11,14 +15,34 @@ pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
     let current = observed.nodes.newest_reply()?.settings.as_ref()?;
     let cluster = &observed.kubernetes.cluster;
     let replication = cluster.spec.effective_replication();
+    let factor = if refused_factor(observed).is_some() { current.factor } else { replication.factor as u32 };
     let desired = LiveSettings {
         generation: current.generation,
-        factor: replication.factor as u32,
-        read_quorum: replication.read_quorum as u32,
-        write_quorum: replication.write_quorum as u32,
+        factor,
+        read_quorum: factor.min(replication.read_quorum as u32),
+        write_quorum: factor.min(replication.write_quorum as u32),
         member_count_quorum: replication.member_count_quorum.to_wire(),
     };
     let generation = (cluster.metadata.generation.unwrap_or_default() as u64).max(current.generation + 1);
     let has_changed = desired != *current && observed.kubernetes.is_clustered();
     has_changed.then_some(LiveSettings { generation, ..desired })
+}
+
+/// Returns why a higher factor is held back: more copies leave less capacity, as a scale-down does (rule O6,
+/// preflight). Only pods that serve count, so memory that the same change adds comes first.
+pub fn refused_factor(observed: &Observed) -> Option<ClusterProgress> {
+    let kubernetes = &observed.kubernetes;
+    let current = observed.nodes.newest_reply()?.settings.as_ref()?.factor;
+    let serving = kubernetes.pods.range(..kubernetes.desired_replicas()).filter(|(_, pod)| pod.is_serving());
+    let size = ClusterSize::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
+    let wanted = kubernetes.cluster.spec.effective_replication().factor as u32;
+    if !kubernetes.is_clustered() || wanted.min(kubernetes.desired_replicas()) <= current {
+        return None;
+    }
+    let shortfall = capacity::check(observed, size).err()?;
+    let message = format!(
+        "replication.factor stays at {current}: {shortfall}. Raise the memory, raise replicas, or allow evictions with \
+         scaleDown.allowEviction"
+    );
+    Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }

@@ -311,6 +311,11 @@ impl Plan {
             self.progress =
                 ClusterProgress::in_progress(Reason::ApplyingSettings, "sending the new settings to the nodes");
         }
+        if self.progress == ClusterProgress::Complete
+            && let Some(refusal) = live_settings::refused_factor(observed)
+        {
+            self.progress = refusal;
+        }
         let behind = nodes_behind(observed, &revision);
         if self.progress == ClusterProgress::Complete && !behind.is_empty() {
             let pods: Vec<String> = behind.into_iter().map(|ordinal| kubernetes.pod_name(ordinal)).collect();
@@ -357,6 +362,7 @@ impl Plan {
             id: observed.id(),
             replicas: replicas as i32,
             stopped_replicas,
+            surged_from: surge::surged_from(observed, self.replicas),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),

@@ -12,6 +12,12 @@ pub fn with_surge(observed: &Observed, replicas: u32) -> u32 {
     if is_needed(observed) { replicas + 1 } else { replicas }
 }
 
+/// Returns `replicas` from the moment a surge pod is added until it is removed. A cache whose spec has no `replicas`
+/// keeps its size, and would otherwise keep the surge pod.
+pub fn surged_from(observed: &Observed, replicas: u32) -> Option<u32> {
+    (is_needed(observed) || observed.kubernetes.surged_from() == Some(replicas)).then_some(replicas)
+}
+
 /// Whether a surge pod must be added before the next pod is replaced.
 pub fn is_needed(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
@@ -32,7 +38,9 @@ pub fn roll_needs_memory(observed: &Observed) -> bool {
     }
     let outdated = kubernetes.outdated_pods().unwrap_or_default();
     let is_replaced = |(ordinal, pod): (&u32, &PodState)| {
-        outdated.contains(ordinal) && in_place::stage(observed, *ordinal, pod).is_none()
+        // The surge pod must exist before the claim templates do, or Kubernetes can't create it.
+        let awaits_volume = kubernetes.cluster.spec.storage.is_some() && pod.claim.is_none();
+        awaits_volume || outdated.contains(ordinal) && in_place::stage(observed, *ordinal, pod).is_none()
     };
     let size = ClusterSize::of(observed, &(0..replicas).collect::<Vec<_>>());
     kubernetes.pods.range(..replicas).any(is_replaced)

@@ -1,6 +1,12 @@
 //! Changes of `storage`, `mode` and `environment` of a running cache. Each keeps the keys.
 
-use mizuya_operator::crd::{Environment, Mode, Storage};
+use mizuya_operator::{
+    crd::{Environment, Mode, Storage},
+    logic::{
+        plan::plan,
+        report::{ApplyOutcome, report},
+    },
+};
 use mizuya_wire::settings::Environments;
 
 use super::world::World;
@@ -42,6 +48,49 @@ fn a_pod_that_is_lost_while_volumes_are_added_comes_back() {
     world.kubernetes.terminate(3);
     settle(&mut world);
     assert_eq!(pods_with_volumes(&world), 4);
+}
+
+#[test]
+fn volumes_are_added_to_a_cache_that_needs_a_surge_pod() {
+    for has_replicas in [true, false] {
+        let mut world = World::filled(3, "256Mi", 85);
+        if !has_replicas {
+            world.somebody_applies(&serde_json::json!({ "f:spec": { "f:partitions": {} } }));
+        }
+        world.edit(|spec| spec.replication.write_quorum = 2);
+        settle(&mut world);
+        world.edit(|spec| spec.storage = Some(Storage::default()));
+        settle(&mut world);
+        assert_eq!(world.steps(&["delete StatefulSet", "lower"]), ["delete StatefulSet", "lower to 3"]);
+        assert_eq!(pods_with_volumes(&world), 3);
+    }
+}
+
+#[test]
+fn a_stop_waits_for_the_volumes_that_the_same_commit_adds() {
+    for replicas in [1, 3] {
+        let mut world = World::filled(replicas, "256Mi", 50);
+        world.edit(|spec| (spec.storage, spec.replicas) = (Some(Storage::default()), 0));
+        world.run_until("stop");
+        assert!(world.nodes.lost.is_empty());
+        assert!(world.observe().kubernetes.pods.values().all(|pod| pod.claim.is_some() || pod.terminating));
+        world.run_until_rest(900);
+        assert!(world.kubernetes.pods.is_empty() && world.kubernetes.claims.len() >= 2.min(replicas as usize));
+        // The modelled nodes save nothing, so every stop counts as a loss.
+        world.nodes.lost.clear();
+        world.edit(|spec| spec.replicas = replicas);
+        settle(&mut world);
+        assert_eq!(pods_with_volumes(&world), replicas as usize);
+    }
+}
+
+#[test]
+fn a_cache_that_has_started_empty_says_so() {
+    let mut world = World::settled(3);
+    world.cluster.status.as_mut().unwrap().cluster_id = Some("former".into());
+    let observed = world.observe();
+    let events = report(&observed, &plan(&observed), &ApplyOutcome::default()).events;
+    assert!(events.iter().any(|event| event.is_warning && event.reason == "StartedEmpty"));
 }
 
 #[test]

@@ -209,3 +209,31 @@ fn a_stateful_set_that_was_deleted_without_its_pods_comes_back_for_all_of_them()
     assert_eq!(world.kubernetes.replicas(), 3);
     world.assert_healthy();
 }
+
+#[test]
+fn a_cache_without_replicas_in_its_spec_does_not_keep_its_surge_pod() {
+    let mut world = World::filled(3, "256Mi", 80);
+    world.somebody_applies(&json!({ "f:spec": { "f:partitions": {} } }));
+    world.edit(|spec| spec.replication.write_quorum = 2);
+    world.run_until_rest(60);
+    world.kubernetes.restart();
+    world.run_until_rest(900);
+    world.assert_healthy();
+    assert_eq!(world.cluster.status.as_ref().unwrap().replicas_from, ReplicasFrom::Default);
+    assert_eq!((world.steps(&["lower"]).len(), world.kubernetes.replicas()), (1, 3));
+}
+
+#[test]
+fn a_higher_factor_waits_until_its_copies_fit() {
+    let factor = |world: &World| world.observe().nodes.newest_reply().unwrap().settings.unwrap().factor;
+    let mut world = World::filled(3, "256Mi", 80);
+    world.edit(|spec| spec.replication.factor = 3);
+    world.run(60);
+    let conditions = &world.cluster.status.as_ref().unwrap().conditions;
+    assert!(conditions.iter().any(|condition| condition.reason == "ScaleInBlocked"), "{conditions:?}");
+    assert_eq!(factor(&world), 2);
+    world.edit(|spec| spec.replicas = 5);
+    world.run_until_rest(600);
+    world.assert_healthy();
+    assert_eq!(factor(&world), 3);
+}

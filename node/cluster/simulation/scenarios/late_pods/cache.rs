@@ -28,6 +28,7 @@ pub(super) const PAGE: &str = "page:";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout {
     pub(super) members: usize,
+    pub(super) partitions: u16,
     pub(super) factor: u32,
     pub(super) write_quorum: u32,
     pub(super) has_volumes: bool,
@@ -38,8 +39,16 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) const HALF_FULL: Self =
-        Self { members: 3, factor: 2, write_quorum: 1, has_volumes: false, zones: &[""], sessions: 0, pages: 50 };
+    pub(super) const HALF_FULL: Self = Self {
+        members: 3,
+        partitions: 32,
+        factor: 2,
+        write_quorum: 1,
+        has_volumes: false,
+        zones: &[""],
+        sessions: 0,
+        pages: 50,
+    };
     pub(super) const FULL: Self = Self { pages: 150, ..Self::HALF_FULL };
 }
 
@@ -54,6 +63,7 @@ enum Stopping {
 pub(super) struct Cache {
     pub(super) cluster: Cluster,
     pub(super) layout: Layout,
+    pub(super) leave_timeout: Duration,
     /// The keys that were there after the last check, and that no client has tried to delete.
     expected: BTreeSet<Bytes>,
     deleted: BTreeSet<Bytes>,
@@ -69,7 +79,7 @@ impl Cache {
             members,
             factor,
             write_quorum,
-            partitions: 32,
+            partitions: layout.partitions,
             max_bytes: MAX_BYTES,
             gossip: true,
             frame_bytes: 8000,
@@ -97,6 +107,7 @@ impl Cache {
         let mut cache = Self {
             cluster,
             layout,
+            leave_timeout: Duration::from_millis(LEAVE_TIMEOUT),
             expected: BTreeSet::new(),
             deleted: BTreeSet::new(),
             stopping: BTreeMap::new(),
@@ -130,7 +141,10 @@ impl Cache {
 
     /// Sends commands to one running node, and returns the replies that arrive, in any order.
     pub(super) fn send(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
-        let Some(host) = self.cluster.random_node() else { return Vec::new() };
+        self.cluster.random_node().map_or_else(Vec::new, |host| self.send_to(host, commands))
+    }
+
+    pub(super) fn send_to(&mut self, host: usize, commands: &[Vec<Bytes>]) -> Vec<Reply> {
         self.cluster.answers.clear();
         for command in commands {
             let random = self.cluster.world.rng.random();
@@ -155,6 +169,12 @@ impl Cache {
         }
     }
 
+    pub(super) fn delete_all(&mut self) {
+        let commands: Vec<_> = self.expected.iter().map(|key| vec!["DEL".into(), key.clone()]).collect();
+        assert!(!self.send(&commands).iter().any(Reply::is_error));
+        self.deleted.append(&mut self.expected);
+    }
+
     /// Lets the transfer of a node's entries take several times `LEAVE_TIMEOUT`.
     pub(super) fn slow_down_transfers(&mut self) {
         self.cluster.spec.frame_bytes = 2000;
@@ -170,7 +190,7 @@ impl Cache {
     pub(super) fn terminate(&mut self, host: usize) {
         let limits = LeaveLimits {
             began: self.cluster.clock(host).now,
-            leave_timeout: Duration::from_millis(LEAVE_TIMEOUT),
+            leave_timeout: self.leave_timeout,
             grace_period: Duration::from_mins(2),
             has_volume: self.layout.has_volumes,
         };

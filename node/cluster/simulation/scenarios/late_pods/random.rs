@@ -54,6 +54,7 @@ impl History {
             zones,
             sessions,
             pages,
+            ..Layout::HALF_FULL
         };
         let mut cache = Cache::new(layout, seed);
         if rng.random_ratio(1, 5) {

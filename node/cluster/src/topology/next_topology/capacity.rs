@@ -6,13 +6,15 @@ use crate::{
     membership::member::{MemberId, MemberState},
     topology::{
         Topology,
-        memory_map::{MemoryMap, Size, percent_of},
+        memory_map::{BUILD_BELOW, MemoryMap, Size, percent_of},
     },
 };
 
 /// Maximum number of concurrent copy builds per member, so that the first copies are complete early. Copies that a
 /// partition needs to accept writes are exempt.
 pub(super) const MAX_BUILDS_PER_MEMBER: usize = 32;
+/// The percentage of its budget that a full member's protected entries may take: eviction tolerates a small excess.
+const FULL: u64 = 103;
 
 /// How full a new copy may make its member, in percent of the member's budget.
 #[derive(Clone, Copy)]
@@ -28,6 +30,8 @@ pub(super) enum Limit {
 struct Load {
     /// Includes the whole size of copies that are reserved, or still being built.
     size: Size,
+    /// The size of all partitions of which the member is to be a home.
+    target: Size,
     copies: usize,
     builds: usize,
 }
@@ -38,11 +42,16 @@ pub(super) struct Capacity<'a> {
 }
 
 impl<'a> Capacity<'a> {
-    pub(super) fn new(topology: &Topology, memory: &'a MemoryMap) -> Self {
+    /// `target` has the homes of each partition.
+    pub(super) fn new(topology: &Topology, target: &[Vec<MemberId>], memory: &'a MemoryMap) -> Self {
         let mut capacity = Self { memory, loads: BTreeMap::new() };
         for (partition, assignment) in topology.partitions.iter().enumerate() {
             for member in assignment.copies.iter().map(|copy| &copy.member).chain(&assignment.reserved) {
                 capacity.add_copy(*member, partition);
+            }
+            for home in &target[partition] {
+                let load = capacity.loads.entry(*home).or_default();
+                load.target = load.target + memory.size(partition);
             }
             for copy in assignment.copies.iter().filter(|copy| !copy.in_sync()) {
                 capacity.add_build(copy.member);
@@ -67,6 +76,17 @@ impl<'a> Capacity<'a> {
 
     pub(super) fn is_busy(&self, member: MemberId) -> bool {
         self.load(member).builds >= MAX_BUILDS_PER_MEMBER
+    }
+
+    /// Returns the limit for copies that the cluster didn't have before. If not all of them fit, the member must not be
+    /// filled up: each eviction would make room for the next copy.
+    pub(super) fn limit_for_more_copies(&self, home: MemberId) -> Limit {
+        let all_fit = self.load(home).target.protected_bytes <= percent_of(self.memory.budget(home), FULL);
+        Limit::ProtectedEntries(if all_fit || mutant!("evictions_make_room_for_more_copies") {
+            FULL
+        } else {
+            BUILD_BELOW
+        })
     }
 
     pub(super) fn fits(&self, member: MemberId, partition: usize, limit: Limit) -> bool {

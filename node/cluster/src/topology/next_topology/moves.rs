@@ -16,20 +16,18 @@ use crate::{
     membership::member::{Intent, Member, MemberId, MemberState},
     topology::{
         Assignment, Copy, Purpose, SyncState,
-        memory_map::BUILD_BELOW,
+        memory_map::{BUILD_BELOW, FOR_WRITE_QUORUM},
         placement::{Seat, place},
     },
 };
 
 /// Maximum number of handovers in one topology. Each briefly delays its partition's requests.
 const MAX_HANDOVERS: usize = 64;
-/// The percentage of its budget that a full member's protected entries may take: eviction tolerates a small excess.
-const FULL: u64 = 103;
 
 impl Next<'_> {
     pub(super) fn move_towards_target(&mut self) {
         let Some(target) = self.target() else { return };
-        let mut capacity = Capacity::new(&self.topology, &self.input.memory);
+        let mut capacity = Capacity::new(&self.topology, &target, &self.input.memory);
         let mut partitions: Vec<_> = target.into_iter().enumerate().collect();
         // Time or memory may not suffice for all partitions (rule U5, handover).
         partitions.sort_by_key(|(partition, _)| Reverse(self.input.memory.size(*partition).protected_bytes));
@@ -118,8 +116,11 @@ impl Next<'_> {
             let assignment = &mut self.topology.partitions[partition];
             // A move, or the return of a member, needs no more memory than the cluster had before.
             let is_additional = assignment.copies.len() < homes.len() && !assignment.reserved.contains(&home);
-            let limit =
-                if is_additional && !self.input.allows_eviction { Limit::ProtectedEntries(FULL) } else { Limit::None };
+            let limit = if is_additional && !self.input.allows_eviction {
+                capacity.limit_for_more_copies(home)
+            } else {
+                Limit::None
+            };
             if let Some(copy) = assignment.copies.iter_mut().find(|copy| copy.member == home) {
                 copy.purpose = Purpose::Home;
                 wanted.push(home);
@@ -159,8 +160,8 @@ impl Next<'_> {
                 0 if self.input.restore.is_some() && self.is_restarting(partition) => {
                     (Purpose::Spare, Limit::AllEntries(100))
                 }
-                0 => (Purpose::Repair, Limit::None),
-                _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(100)),
+                0 if !self.awaits_paused_member() => (Purpose::Repair, Limit::None),
+                _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))
                 }
@@ -179,6 +180,12 @@ impl Next<'_> {
                 return;
             }
         }
+    }
+
+    /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.
+    fn awaits_paused_member(&self) -> bool {
+        let is_awaited = |member: &Member| member.may_be_paused() && !self.input.overdue.restore.contains(&member.id);
+        self.topology.members.iter().any(is_awaited)
     }
 
     fn is_restarting(&self, partition: usize) -> bool {
