@@ -100,14 +100,7 @@ demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, w
 	@.ci/tools initdb=postgresql
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
-demo-autobench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
-	@.ci/tools redis-benchmark=redis-tools
-	@scripts/cargo build --release --package mizuya-node --bin mizuya-node
-	@mkdir -p $(STATIC_BUILDS)/measured && cp $(RELEASE)/mizuya-node $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured
-	@$(BIN)/local-kubernetes build-images --load --tag measured --binaries $(STATIC_BUILDS)/measured
-	@$(BIN)/bench-size --image localhost/mizuya/node:measured --memory $(or $(MEMORY),3Gi) $(if $(ONLY),--only "$(ONLY)")
-
-scale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
+demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
