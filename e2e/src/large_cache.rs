@@ -86,7 +86,8 @@ async fn fill(cache: &Cache) -> Result<u64> {
         }
         eprintln!("filling: {} of {} MiB", totals.bytes >> 20, totals.max_bytes >> 20);
         let keys = totals.max_bytes / VALUE_BYTES / 5;
-        let (host, port) = (address.ip(), address.port());
+        let host = address.ip();
+        let port = address.port();
         let flags = format!("-h {host} -p {port} -q -t set -c 6 -P 200 -r 2000000000 -d {VALUE_BYTES} -n {keys}");
         let mut command = Command::new("redis-benchmark");
         command.args(flags.split(' '));
@@ -154,12 +155,7 @@ async fn perform(cache: &Cache, step: Step) -> Result<()> {
         }
         Step::ScaleUp => cache.scale(4).await?,
         Step::ScaleDown => cache.scale(3).await?,
-        Step::Crash => {
-            let pod = cache.pod(1);
-            let restarts = cache.restart_count(&pod).await?;
-            cache.kill_pod(&pod).await?;
-            cache.wait_for_restart(&pod, restarts, TIMEOUT).await?;
-        }
+        Step::Crash => cache.crash_and_restart(&cache.pod(1), TIMEOUT).await?,
         Step::Drains => drain_each_machine(cache).await?,
         Step::AddVolumes => cache.patch(&json!({ "storage": {} })).await?,
         Step::StopAndStart => {

@@ -208,9 +208,7 @@ impl<'a> FaultInjector<'a> {
     }
 
     async fn crash(&self, pod: &str) -> Result<()> {
-        let before = self.cache.restart_count(pod).await?;
-        self.cache.kill_pod(pod).await?;
-        self.cache.wait_for_restart(pod, before, super::RECOVERY_TIMEOUT).await
+        self.cache.crash_and_restart(pod, super::RECOVERY_TIMEOUT).await
     }
 
     async fn replace_late(&self, pod: &str, delay: Duration) -> Result<()> {

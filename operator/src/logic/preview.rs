@@ -77,8 +77,7 @@ impl Preview<'_> {
         // The planner would only check the scale-down after the new template is applied, so check it here.
         let (_, after) = self.cluster_sizes().filter(|(before, after)| after.nodes < before.nodes)?;
         let shortfall = capacity::check(self.observed, after).err()?;
-        let fix = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
-        Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {fix}")))
+        Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {}", capacity::REMEDY)))
     }
 
     fn start_or_stop(&self) -> Option<PlannedChange> {

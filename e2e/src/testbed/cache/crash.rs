@@ -88,6 +88,13 @@ impl Cache {
             .await
     }
 
+    /// Kills a pod's container, and waits until it is ready again.
+    pub async fn crash_and_restart(&self, pod: &str, limit: Duration) -> Result<()> {
+        let before = self.restart_count(pod).await?;
+        self.kill_pod(pod).await?;
+        self.wait_for_restart(pod, before, limit).await
+    }
+
     /// Waits until the cache has this many pods, is ready, and every partition has all its replicas in sync.
     ///
     /// Asks the nodes, because the condition `Ready` may be older than the fault: a container can restart faster than a

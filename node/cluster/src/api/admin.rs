@@ -67,9 +67,10 @@ impl AdminApi<'_> {
         let routing = self.node.shared.view.routing();
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return 0 };
 
-        let unreplicated = self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
-            assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && topology.stays(copy))
-        });
+        let unreplicated =
+            self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
+                assignment.primary() == Some(me) && topology.staying_beside(assignment, me) == 0
+            });
         unreplicated.map(|(replica, _)| replica.lock().store.len() as u64).sum()
     }
 }

@@ -221,7 +221,7 @@ impl Departure {
 /// Whether some partition of this member has no in-sync copy on another member that stays.
 fn has_last_copies(topology: &Topology, me: MemberId) -> bool {
     let mut own = topology.partitions.iter().filter(|assignment| assignment.vouches_for(me));
-    own.any(|assignment| !assignment.in_sync().any(|id| id != me && topology.stays(id)))
+    own.any(|assignment| topology.staying_beside(assignment, me) == 0)
 }
 
 /// Whether this member has last copies, and a paused member may still return to take them (rule U5, handover).

@@ -44,7 +44,7 @@ impl StandIn {
             (topology.is_expendable(assignment, &copy) && !mutant!("spare_copies_are_never_dropped")).then(|| Self {
                 copy,
                 id: copy_id(Partition(number), assignment, copy),
-                is_needed_for_writes: topology.staying_beside(assignment, &copy) < topology.live.write_quorum,
+                is_needed_for_writes: topology.staying_beside(assignment, copy.member) < topology.live.write_quorum,
             })
         });
         own.collect()
@@ -87,7 +87,8 @@ impl Partitions {
         } else {
             self.iter().map(|replica| replica.lock().store.protected_bytes()).sum()
         };
-        let (mut freed, mut freed_protected) = (0, 0);
+        let mut freed = 0;
+        let mut freed_protected = 0;
         // A copy that is still being built protects nothing yet.
         stand_ins.sort_by_key(|stand_in| (stand_in.is_needed_for_writes, stand_in.copy.in_sync()));
         stand_ins.retain(|stand_in| {
@@ -112,10 +113,13 @@ impl Partitions {
             if self.account.excess() == 0 || mutant!("outdated_entries_displace_live_ones") {
                 return;
             }
+            if assignment.holds(me) || !topology.is_held(assignment) {
+                continue;
+            }
             let mut replica = replica.lock();
             // A newer topology may have retired the copy, as a last holder.
             let is_outdated = replica.recovered().is_some_and(|recovered| recovered.final_of != Some(me));
-            if is_outdated && topology.is_held(assignment) && !assignment.holds(me) {
+            if is_outdated {
                 self.accounted(&mut replica, Replica::drop_recovered);
             }
         }

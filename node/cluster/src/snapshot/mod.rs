@@ -78,7 +78,7 @@ pub enum Section {
     },
 }
 
-/// What a partition's sections hold. That is known only after the last page.
+/// The completeness of a partition in a snapshot, which the writer knows only after the last page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Coverage {
     /// Exactly the changes up to `last`.

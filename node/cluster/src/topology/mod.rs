@@ -287,12 +287,12 @@ impl Topology {
         let needed = mutant!("sessions_are_evicted_for_a_write_quorum", self.live.read_quorum, self.live.write_quorum);
         copy.purpose != Purpose::Home
             && assignment.primary() != Some(copy.member)
-            && self.staying_beside(assignment, copy) >= needed
+            && self.staying_beside(assignment, copy.member) >= needed
     }
 
-    /// Counts the other in-sync copies on members that stay.
-    pub(crate) fn staying_beside(&self, assignment: &Assignment, copy: &Copy) -> u32 {
-        assignment.in_sync().filter(|id| *id != copy.member && self.stays(*id)).count() as u32
+    /// Counts the in-sync copies on members that stay, apart from `member`.
+    pub(crate) fn staying_beside(&self, assignment: &Assignment, member: MemberId) -> u32 {
+        assignment.in_sync().filter(|id| *id != member && self.stays(*id)).count() as u32
     }
 
     /// Whether this is the first topology of a cluster that started without volumes' data.

@@ -17,6 +17,9 @@ use crate::logic::{
 /// size.
 const FULL_PERCENT: u64 = 90;
 
+/// The advice that follows a [`Shortfall`] in the status.
+pub const REMEDY: &str = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
+
 /// The number and size of a cache's nodes, now or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterSize {

@@ -40,9 +40,6 @@ pub fn refused_factor(observed: &Observed) -> Option<ClusterProgress> {
         return None;
     }
     let shortfall = capacity::check(observed, size).err()?;
-    let message = format!(
-        "replication.factor stays at {current}: {shortfall}. Raise the memory, raise replicas, or allow evictions with \
-         scaleDown.allowEviction"
-    );
+    let message = format!("replication.factor stays at {current}: {shortfall}. {}", capacity::REMEDY);
     Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }

@@ -73,10 +73,7 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         desired => desired,
     };
     if let Err(shortfall) = capacity::check(observed, ClusterSize { nodes, budget }) {
-        let message = format!(
-            "the memory is not lowered: {shortfall}. Raise the memory, raise replicas, or allow \
-             evictions with scaleDown.allowEviction"
-        );
+        let message = format!("the memory is not lowered: {shortfall}. {}", capacity::REMEDY);
         return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
     // A rolling restart already waits for added nodes. But on a start from volumes, and with a lower `maxMemory`, all
