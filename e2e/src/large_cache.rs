@@ -46,7 +46,13 @@ const STEPS: [(Step, &str, f64); 8] = [
 /// Prints a table with the steps whose name contains `only`. `memory` is the pods' limit, such as `3Gi`. Fails if keys
 /// are lost, or if a planned change fails a command.
 pub async fn run(image: &str, memory: &str, only: &str) -> Result<()> {
-    let steps: Vec<_> = STEPS.into_iter().filter(|(_, name, _)| name.contains(only)).collect();
+    let is_named = |step: Step| STEPS.iter().any(|(other, name, _)| *other == step && name.contains(only));
+    let prepares = |step| match step {
+        Step::ScaleUp => is_named(Step::ScaleDown),
+        Step::AddVolumes => is_named(Step::StopAndStart),
+        _ => false,
+    };
+    let steps: Vec<_> = STEPS.into_iter().filter(|(step, ..)| is_named(*step) || prepares(*step)).collect();
     ensure!(!steps.is_empty(), "no step matches {only:?}; the steps are: {}", STEPS.map(|step| step.1).join(", "));
     Cluster::require_local("measuring large pods")?;
     let kubernetes = Kubernetes::connect().await?;

@@ -28,6 +28,7 @@ const PREFIX: &str = "key-";
 /// The length of a typical key.
 const KEY_BYTES: u64 = 10;
 const READERS: u64 = 16;
+const WRITERS: u64 = 16;
 const TLS_PORT: u16 = 6380;
 /// How long each step may take.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -45,6 +46,9 @@ struct Arguments {
     /// Reads per second. A rate that the members can't reach saturates them
     #[arg(long, default_value_t = 500)]
     rate: u64,
+    /// CPU limit of each member. Needs root
+    #[arg(long)]
+    millicores: Option<u64>,
     /// Cargo passes this flag
     #[arg(long, hide = true)]
     bench: bool,
@@ -55,12 +59,12 @@ fn main() {
     let size = parse_bytes(&arguments.size)
         .unwrap_or_else(|| panic!("--size {} is no size: write it like 64Mi or 1Gi", arguments.size));
     println!("| value | step | seconds | MiB/s | × Valkey | read p99 | failed reads |\n|--:|---|--:|--:|--:|--:|--:|");
-    for value in arguments.value {
-        compare((size / value).max(1), value, arguments.rate);
+    for value in arguments.value.iter().copied() {
+        compare((size / value).max(1), value, &arguments);
     }
 }
 
-fn compare(keys: u64, value: u64, rate: u64) {
+fn compare(keys: u64, value: u64, &Arguments { rate, millicores, .. }: &Arguments) {
     let entries = Keys::new(PREFIX, value as usize);
     let mebibytes = (keys * (value + KEY_BYTES)) as f64 / f64::from(1 << 20);
     let seconds = full_sync(entries, keys / 2).as_secs_f64();
@@ -68,8 +72,16 @@ fn compare(keys: u64, value: u64, rate: u64) {
     println!("| {value} B | Valkey's full sync | {seconds:.1} | {valkey:.0} | | | |");
 
     let max_memory = Some(2 * keys * (value + 100) + (64 << 20));
-    let mut cluster = Cluster::new(3).with(move |it| Settings { partitions: 256, max_memory, ..it }).started();
-    entries.write(&mut cluster.client(1), 0..keys);
+    let mut cluster = Cluster::new(3)
+        .with_cpu_limit(millicores)
+        .with(move |it| Settings { partitions: 256, max_memory, ..it })
+        .started();
+    thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            let mut client = cluster.client(1);
+            scope.spawn(move || entries.write(&mut client, (writer..keys).step_by(WRITERS as usize)));
+        }
+    });
     let mut measure = |name: &str, share: f64, step: &dyn Fn(&mut Cluster)| {
         let readers = Readers::start(&cluster, rate, keys);
         let began = Instant::now();
@@ -81,6 +93,12 @@ fn compare(keys: u64, value: u64, rate: u64) {
         let failed = samples.iter().filter(|sample| !sample.found).count();
         let speed = mebibytes * share / seconds;
         println!("| {value} B | {name} | {seconds:.1} | {speed:.0} | {:.2} | {p99:.1?} | {failed} |", speed / valkey);
+        for member in cluster.running() {
+            assert!(
+                !cluster.process(member).log().contains("declared this node down"),
+                "node {member} was declared down"
+            );
+        }
     };
     measure("at rest", 0.0, &|_| thread::sleep(Duration::from_secs(5)));
     measure("join", 0.5, &|cluster| {

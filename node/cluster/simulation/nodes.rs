@@ -31,6 +31,8 @@ pub(crate) struct Process {
     pub(crate) is_paused: bool,
     /// The process has announced its exit.
     pub(crate) is_exiting: bool,
+    /// The process ends by itself, and is started again.
+    pub(crate) restarts: bool,
     /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
     /// The received bytes and the total size of each long reply, by request.

@@ -28,8 +28,8 @@ pub struct Effects {
     pub notices: Vec<Notice>,
     /// A new topology is committed: other peers may have to be dialled.
     pub topology_changed: bool,
-    /// Set to the reason if this generation can't rejoin its cluster. The process must then exit and restart.
-    pub must_restart: Option<String>,
+    /// This generation can't rejoin its cluster, so the process must exit and restart.
+    pub must_restart: Option<Restart>,
     pub persist: Option<Persist>,
     /// The server must delete the snapshot on the volume (rule S2, writes to the volume).
     pub erase: bool,
@@ -101,6 +101,22 @@ pub enum Level {
     Warn,
     /// Something was lost or refused.
     Error,
+}
+
+/// Why a process must restart, and what becomes of its entries.
+#[derive(Clone, Debug)]
+pub struct Restart {
+    /// A line for the log.
+    pub reason: String,
+    /// The member may be a last holder, and must write a final snapshot first if it has a volume (rule U2, rejoining).
+    pub saves_entries: bool,
+}
+
+impl Restart {
+    /// A restart without a final snapshot, for entries that must never be served again.
+    pub fn discarding(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), saves_entries: false }
+    }
 }
 
 /// A topology for the server to write and fsync before it calls

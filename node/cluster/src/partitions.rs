@@ -47,8 +47,11 @@ const EXPIRED_BATCH: usize = 64;
 const INVALIDATED_BATCH: usize = 256;
 /// Limits a batch of expired fields by the bytes of their names: a few hundred fields.
 const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
-/// Maximum batches per tick for the one partition that has a backlog of expired entries.
+/// Batches per tick for the one partition that has a backlog of expired entries.
 const BATCHES_IF_BEHIND: usize = 16;
+/// A large partition gets one more batch for this many entries: with 256 partitions and 50 ticks a second, a node can
+/// remove all its entries within 45 minutes, however many they are.
+const ENTRIES_PER_EXTRA_BATCH: usize = 1 << 15;
 /// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
 const LOGS_SHARE: u64 = 16;
 const MIN_LOGS_BYTES: usize = 4 << 20;
@@ -310,14 +313,15 @@ impl Partitions {
     /// they are removed.
     pub(crate) fn remove_expired(&self, clock: Clock, outboxes: &Outboxes, effects: &mut Effects) {
         let first = self.expiry.next.fetch_add(SWEPT_PARTITIONS as u64, Ordering::Relaxed) as usize;
-        let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, 1));
-        let behind = self.expiry.behind.lock().take().map(|number| (number, BATCHES_IF_BEHIND));
-        for (number, batches) in behind.into_iter().chain(in_turn) {
+        let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, false));
+        let behind = self.expiry.behind.lock().take().map(|number| (number, true));
+        for (number, is_behind) in behind.into_iter().chain(in_turn) {
             let mut replica = self.replicas[number % self.replicas.len()].lock();
             let is_served = replica.is_primary() && replica.begin_serving(clock.now) == ServingState::Serving;
             if !is_served {
                 continue;
             }
+            let batches = if is_behind { BATCHES_IF_BEHIND + replica.store.len() / ENTRIES_PER_EXTRA_BATCH } else { 1 };
             let mut removed = 0;
             let mut limit = 0;
             while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&replica) {

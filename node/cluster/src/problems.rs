@@ -165,6 +165,21 @@ pub(crate) fn copies_without_memory(
     Some(Problem::new(Reason::NoMemoryForCopies, list(absent().map(|member| &member.name)), message))
 }
 
+/// Reports a drain that waits so that no protected key is evicted (rule U1, spare copies).
+pub(crate) fn drain_without_memory(topology: &Topology, memory: &MemoryMap) -> Option<Problem> {
+    let lacking = topology.partitions.iter().enumerate().filter(|(_, each)| each.lacks_memory);
+    let held = lacking
+        .filter_map(|(number, each)| Some((memory.size(number).bytes, number, topology.departing_holder(each)?)));
+    let (bytes, partition, holder) = held.max()?;
+    let name = &topology.member(holder)?.name;
+    let message = format!(
+        "{name} can't be drained: partition {partition} has {} MiB, and would evict protected keys on any other node. \
+         Keep the node, use more hash tags, or set scaleDown.allowEviction",
+        bytes.div_ceil(1 << 20)
+    );
+    Some(Problem::new(Reason::NoMemoryForCopies, name.to_string(), message))
+}
+
 fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
     let mut problems = Vec::new();
     let unwritten = match (&volume.failed, &volume.snapshot_failed) {

@@ -56,6 +56,9 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
         }
         let sent = chunk.weight();
         messages.extend(chunk.into_messages(clock.now));
+        if let Some(Message::Chunk(chunk)) = messages.last() {
+            outbox.pace(|pace| pace.weigh(chunk.entries.len(), sent));
+        }
         if unsent.entries {
             outbox.pace(|pace| pace.sent(partition, sent, &mut floor.lock(), clock.now));
         }

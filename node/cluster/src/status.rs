@@ -220,6 +220,7 @@ impl ClusterView<'_> {
         let memory = inventory.memory_map(topology, &reachability.heartbeats, self.shared);
         reply.problems.extend(problems::awaited_holders(topology, missing));
         reply.problems.extend(problems::copies_without_memory(topology, &memory, missing));
+        reply.problems.extend(problems::drain_without_memory(topology, &memory));
         reply.partitions_lacking_memory = count(&|each| each.lacks_memory && topology.is_under_replicated(each));
         reply.transfer = inventory.transfer(topology, &memory, self.clock.now);
         if let Some(me) = topology.named(&self.shared.config.identity.name) {

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use mizuya_cluster::{
     BatchContext, ListPart, Node, RoutedCommand, Shedding,
     config::{Config, Identity},
-    effects::{Effects, Level, Notice},
+    effects::{Effects, Level, Notice, Restart},
     message::Lane,
     origin::RequestId,
 };
@@ -66,7 +66,7 @@ pub struct Engine {
     problems: Problems,
     has_events: Notify,
     /// This process can't rejoin its cluster.
-    must_restart: watch::Sender<bool>,
+    must_restart: watch::Sender<Option<Restart>>,
     /// The current `max_memory`, for tasks that size their own buffers by it.
     max_bytes: watch::Sender<u64>,
     started: Millis,
@@ -106,7 +106,7 @@ impl Engine {
             volume,
             problems: Problems::default(),
             has_events: Notify::new(),
-            must_restart: watch::Sender::new(false),
+            must_restart: watch::Sender::new(None),
             started: now.now,
             last_control_tick: AtomicU64::new(now.now.0),
             last_data_tick: AtomicU64::new(now.now.0),
@@ -329,9 +329,9 @@ impl Engine {
         if !effects.discarded.is_empty() {
             tokio::spawn(free(effects.discarded));
         }
-        if let Some(reason) = effects.must_restart {
-            tracing::error!("{reason}");
-            self.must_restart.send_replace(true);
+        if let Some(restart) = effects.must_restart {
+            tracing::error!("{}", restart.reason);
+            self.must_restart.send_modify(|first| _ = first.get_or_insert(restart));
         }
     }
 
@@ -368,10 +368,16 @@ impl Engine {
         if self.settings.mode == Mode::Disabled { Ok(()) } else { self.node.reports().ready(self.clock()) }
     }
 
-    /// Waits until this process can't rejoin its cluster, and has to restart. The log says why.
-    pub async fn until_must_restart(&self) {
-        // Fails only if the sender is gone, which lives as long as this engine.
-        let _ = self.must_restart.subscribe().wait_for(|must_restart| *must_restart).await;
+    /// Waits until this process can't rejoin its cluster, and has to restart.
+    pub async fn until_must_restart(&self) -> Restart {
+        let mut requests = self.must_restart.subscribe();
+        loop {
+            if let Some(restart) = requests.borrow_and_update().clone() {
+                return restart;
+            }
+            // Fails only if the sender is gone, which lives as long as this engine.
+            let _ = requests.changed().await;
+        }
     }
 
     /// Builds the status for the admin service, `/_stats` and the status page.

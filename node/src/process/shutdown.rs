@@ -66,7 +66,10 @@ pub async fn until_signal(server: Server, signals: &mut Signals) -> ExitReason {
     let engine = server.engine().clone();
     tokio::select! {
         () = signals.next() => {}
-        () = engine.until_must_restart() => {
+        restart = engine.until_must_restart() => {
+            if let Some(volume) = engine.volume().filter(|_| restart.saves_entries) {
+                volume.write_final_snapshot().await;
+            }
             server.stop().await;
             return ExitReason::MustRestart;
         }

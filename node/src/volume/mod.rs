@@ -29,7 +29,7 @@ use std::{
 
 use mizuya_cluster::{
     Node, Persist,
-    effects::Effects,
+    effects::{Effects, Restart},
     snapshot::{Cursor, Section},
     topology::Topology,
 };
@@ -114,8 +114,8 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
 fn wait_for_load(loading: &Receiver<Result<(), StartError>>, engine: &Weak<Engine>) {
     while loading.recv_timeout(LOAD_STALLS_AFTER).is_ok() {}
     if let Some(engine) = engine.upgrade().filter(|engine| engine.node().volume().is_loading()) {
-        let reason = "loading the snapshot makes no progress; check the volume".to_owned();
-        engine.apply(Effects { must_restart: Some(reason), ..Effects::default() });
+        let reason = "loading the snapshot makes no progress; check the volume";
+        engine.apply(Effects { must_restart: Some(Restart::discarding(reason)), ..Effects::default() });
     }
 }
 

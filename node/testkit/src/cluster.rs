@@ -12,7 +12,7 @@ use mizuya_wire::settings::Settings;
 use crate::{
     network::Network,
     process::{Process, node_program},
-    root::{NameService, mark_packets},
+    root::{Cgroup, NameService, mark_packets},
 };
 
 /// Members are numbered from 1. Queries, such as [`Network::client`], are those of the cluster's network.
@@ -24,6 +24,8 @@ pub struct Cluster {
     has_volumes: bool,
     zones: &'static [&'static str],
     names: Option<NameService>,
+    millicores: Option<u64>,
+    cgroups: BTreeMap<u8, Cgroup>,
     network: Network,
 }
 
@@ -37,6 +39,8 @@ impl Cluster {
             has_volumes: false,
             zones: &[""],
             names: None,
+            millicores: None,
+            cgroups: BTreeMap::new(),
             network: Network::default(),
         }
     }
@@ -55,6 +59,11 @@ impl Cluster {
     /// Assigns these zones to the members in turn.
     pub fn with_zones(self, zones: &'static [&'static str]) -> Self {
         Self { zones, ..self }
+    }
+
+    /// Limits the CPU of each node, unless `millicores` is `None`. Needs root.
+    pub fn with_cpu_limit(self, millicores: Option<u64>) -> Self {
+        Self { millicores, ..self }
     }
 
     /// Names the members `PREFIX-0`, `PREFIX-1` and so on, instead of by their addresses. Needs root.
@@ -92,7 +101,12 @@ impl Cluster {
     /// Starts a node, and doesn't wait. A member beyond the founders joins them.
     pub fn start(&mut self, member: u8) {
         assert!(!self.processes.contains_key(&member), "node {member} is already running");
-        let mut command = self.names.as_ref().map_or_else(|| Command::new(node_program()), NameService::node);
+        let mut command = match (&self.names, self.millicores) {
+            (None, None) => Command::new(node_program()),
+            (Some(names), None) => names.node(),
+            (None, Some(limit)) => self.cgroups.entry(member).or_insert_with(|| Cgroup::with_cpu_limit(limit)).node(),
+            (Some(_), Some(_)) => panic!("a cluster can't have both host names and a CPU limit"),
+        };
         command.args(["--threads", "2", "--zone", self.zones[usize::from(member - 1) % self.zones.len()]]);
         mark_packets(&mut command, member);
         self.processes.insert(member, Process::start_with(&mut command, &self.settings_of(member)));

@@ -211,11 +211,13 @@ impl Cluster {
         if effects.has_events && (self.pubsub.is_some() || self.recorded_deliveries.contains_key(&host)) {
             self.deliver_events(host);
         }
-        if let Some(reason) = effects.must_restart {
-            self.world.log(|| format!("node-{host} must restart: {reason}"));
-            self.crash(host);
-            let at = self.world.now + self.world.rng.random_range(20..500);
-            self.world.schedule(at, Event::Start(host));
+        if let Some(restart) = effects.must_restart {
+            self.world.log(|| format!("node-{host} must restart: {}", restart.reason));
+            if let Some(process) = self.nodes.process_mut(host) {
+                process.restarts = true;
+                process.is_exiting = true;
+            }
+            if restart.saves_entries { self.shut_down(host) } else { self.crash(host) }
         }
     }
 }

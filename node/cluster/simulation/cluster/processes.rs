@@ -51,6 +51,7 @@ impl Cluster {
             failure_detector,
             is_paused: false,
             is_exiting: false,
+            restarts: false,
             inbox: Vec::new(),
             long_replies: BTreeMap::new(),
             pipelines: Pipelines::default(),
@@ -150,6 +151,10 @@ impl Cluster {
         }
         self.close_client_connections(host);
         self.monitor.process_ended(&self.nodes);
+        if process.restarts {
+            let at = self.world.now + self.world.rng.random_range(20..500);
+            self.world.schedule(at, Event::Start(host));
+        }
     }
 
     /// Pauses a process, as a slow machine or a frozen container does. Incoming messages are queued meanwhile.

@@ -476,6 +476,19 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "outdated_entries_displace_live_ones",
         "scenarios::late_pods::the_outdated_entries_of_a_paused_node_displace_no_live_ones",
     ),
+    mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
+    mutant(
+        "drain_ignores_the_sizes_of_partitions",
+        "scenarios::late_pods::a_drain_moves_large_partitions_to_where_they_fit",
+    ),
+    mutant(
+        "drain_evicts_for_a_large_partition",
+        "scenarios::late_pods::a_drain_waits_if_a_large_partition_of_sessions_fits_nowhere",
+    ),
+    mutant(
+        "abandoned_member_saves_nothing",
+        "scenarios::late_pods::last_holders_that_were_paused_while_the_others_stopped_save_their_entries",
+    ),
     mutant(
         "evictions_make_room_for_more_copies",
         "scenarios::late_pods::sessions_are_never_evicted_for_a_higher_factor",

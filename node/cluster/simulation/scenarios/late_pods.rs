@@ -20,6 +20,11 @@ impl Cache {
         topology.partitions.iter().filter(|each| topology.is_under_replicated(each)).count()
     }
 
+    fn partitions_in_one_zone(&self) -> usize {
+        let topology = self.cluster.nodes.topology().expect("a topology");
+        topology.partitions.iter().filter(|each| topology.holders(each).all(|member| member.zone == "a")).count()
+    }
+
     /// Stops the nodes 7 s apart, and starts all but the last, which has the only current copies.
     fn restart_without_the_last_holder(&mut self) {
         for host in 0..3 {
@@ -280,4 +285,72 @@ fn four_nodes_survive_the_zone_with_two_of_them() {
     cache.start(0);
     cache.start(3);
     cache.assert_nothing_lost();
+}
+
+#[test]
+fn a_change_of_zone_evicts_only_pages_after_repair_after() {
+    for (sessions, pages) in [(0, 150), (150, 0)] {
+        let mut cache =
+            Cache::new(Layout { zones: &["a", "b", "c"], partitions: 128, sessions, pages, ..Layout::FULL }, 0);
+        cache.stop(&[1]);
+        cache.cluster.zones = &["a"];
+        cache.start(1);
+        cache.assert_nothing_lost();
+        let before = cache.partitions_in_one_zone();
+        cache.run_for(REPAIR_AFTER + 5000);
+        if pages > 0 {
+            assert!(cache.partitions_in_one_zone() < before);
+        } else {
+            cache.assert_nothing_lost();
+        }
+    }
+}
+
+#[test]
+fn a_drain_moves_large_partitions_to_where_they_fit() {
+    for seed in 0..12 {
+        let mut cache = Cache::new(Layout { members: 4, partitions: 256, pages: 0, ..Layout::HALF_FULL }, seed);
+        cache.write_tags(7, 7);
+        let keys = cache.keys();
+        cache.cluster.drain(3);
+        cache.cluster.wait_until_empty(3);
+        cache.run_for(2000);
+        assert_eq!(cache.keys().len(), keys.len());
+    }
+}
+
+#[test]
+fn a_drain_waits_if_a_large_partition_of_sessions_fits_nowhere() {
+    let mut held = 0;
+    for seed in 0..20 {
+        let mut cache = Cache::new(Layout { members: 4, pages: 0, ..Layout::HALF_FULL }, seed);
+        cache.write_tags(2, 26);
+        // A node that has both tags is evicting already.
+        if cache.cluster.nodes.processes().any(|process| process.node.memory().bytes() < 100_000) {
+            continue;
+        }
+        cache.cluster.drain(3);
+        cache.run_for(5000);
+        held +=
+            usize::from(cache.problem(0, "NoMemoryForCopies").is_some_and(|text| text.contains("can't be drained")));
+        assert_eq!(cache.under_replicated(), 0);
+        cache.cluster.cancel_drain(3);
+        cache.assert_nothing_lost();
+    }
+    assert!(held > 0);
+}
+
+#[test]
+fn last_holders_that_were_paused_while_the_others_stopped_save_their_entries() {
+    for (layout, paused) in [(Layout { members: 5, ..VOLUMES }, 2), (Layout { factor: 1, ..VOLUMES }, 1)] {
+        let mut cache = Cache::new(layout, 0);
+        (0..paused).for_each(|host| cache.cluster.pause(host, 10_000));
+        cache.run_for(5000);
+        let others: Vec<usize> = (paused..layout.members).collect();
+        cache.stop(&others);
+        cache.run_for(6000);
+        (paused..layout.members).for_each(|host| cache.start(host));
+        cache.allow_restarts(paused);
+        cache.assert_nothing_lost();
+    }
 }

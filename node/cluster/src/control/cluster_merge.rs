@@ -13,7 +13,13 @@ use std::time::Duration;
 use mizuya_store::clock::Millis;
 
 use super::{departure::Departure, handshake::Handshakes};
-use crate::{call::CallContext, effects::Level, membership::member::MemberName, message::Hello, topology::Topology};
+use crate::{
+    call::CallContext,
+    effects::{Level, Restart},
+    membership::member::MemberName,
+    message::Hello,
+    topology::Topology,
+};
 
 /// A cluster counts as serving if a member had a lease within this time.
 const SERVED_LATELY: Duration = Duration::from_secs(3);
@@ -97,11 +103,11 @@ impl ClusterMerge {
         let name = &hello.name;
         if mutant!("older_cluster_gives_way", this < other, this > other) {
             let keys = cx.shared.totals().keys;
-            cx.effects.must_restart = Some(format!(
+            cx.effects.must_restart = Some(Restart::discarding(format!(
                 "{name} is in another cluster of the same name, which {}; restarting to join it, and discarding this \
                  node's {keys} keys",
                 if other.0 && !this.0 { "is serving clients while this cluster is not" } else { "is older" }
-            ));
+            )));
         } else if self.gave_way.as_ref().is_none_or(|(known, _)| known != name) {
             cx.log(
                 Level::Warn,

@@ -34,7 +34,7 @@ use super::{
 use crate::{
     call::CallContext,
     config::Config,
-    effects::Level,
+    effects::{Level, Restart},
     membership::member::{Member, MemberId, MemberName, MemberState},
     message::{Hello, Message},
     topology::{
@@ -356,11 +356,10 @@ impl Coordinator {
         let config = &cx.shared.config;
         let is_outdated = local.liveness().may_be_outdated(base, &self.proposer.promises(), config.timing.lease);
         if is_outdated && config.restore != Some(Restore::Lossy) {
-            cx.effects.must_restart = Some(
+            cx.effects.must_restart = Some(Restart::discarding(
                 "the other members have restarted, and may have accepted writes without this node; its entries may be \
-                 outdated, so it restarts empty"
-                    .to_owned(),
-            );
+                 outdated, so it restarts empty",
+            ));
             return false;
         }
         // The lost voters may have committed topologies without this member, so skip the counters that they may have

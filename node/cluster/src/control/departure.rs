@@ -7,7 +7,7 @@ use mizuya_store::clock::Millis;
 use super::{missing::MissingMembers, volume::Volume};
 use crate::{
     call::{CallContext, Shared},
-    effects::Level,
+    effects::{Level, Restart},
     membership::member::{Intent, Member, MemberId, MemberState},
     message::TopologyChange,
     topology::{Routing, Topology, next_topology::drained},
@@ -123,6 +123,12 @@ impl Departure {
         Some(change)
     }
 
+    /// Leaves without telling the cluster, because no member is left to hear it. The caller must end the lease.
+    pub(super) fn abandon(&mut self) {
+        self.intent = Some(Intent::Restart);
+        self.said_goodbye = true;
+    }
+
     /// Stops serving, because the committed topology excludes this member. Returns its ID if it is to rejoin. A member
     /// that is no longer listed must restart, unless it meant to leave.
     pub(super) fn removed_from_topology(
@@ -139,8 +145,10 @@ impl Departure {
             return None;
         }
         let Some(own) = own else {
-            cx.effects.must_restart =
-                Some(format!("{} is no longer a member of the cluster; restarting to join it again", cx.own_name()));
+            cx.effects.must_restart = Some(Restart::discarding(format!(
+                "{} is no longer a member of the cluster; restarting to join it again",
+                cx.own_name()
+            )));
             return None;
         };
         if self.down_since.is_none() {

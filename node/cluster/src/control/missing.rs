@@ -16,7 +16,7 @@ use super::absent::SILENCE_LIMIT;
 use crate::{
     call::CallContext,
     config::{Config, RepairPolicy},
-    membership::member::{Member, MemberId},
+    membership::member::{Member, MemberId, MemberState},
     topology::{Topology, next_topology::Overdue},
 };
 
@@ -35,11 +35,22 @@ pub(crate) struct MissingMembers {
     pub(super) has_volumes: bool,
     absences: BTreeMap<MemberId, Absence>,
     ticked: Millis,
+    /// How long all members have been active.
+    undisturbed: Duration,
+    /// Reveals a restart that was too quick for the member to be missed.
+    next_member: u32,
 }
 
 impl MissingMembers {
     pub(super) fn new(config: &Config, now: Millis) -> Self {
-        Self { policy: config.repair, has_volumes: config.restore.is_some(), absences: BTreeMap::new(), ticked: now }
+        Self {
+            policy: config.repair,
+            has_volumes: config.restore.is_some(),
+            absences: BTreeMap::new(),
+            ticked: now,
+            undisturbed: Duration::ZERO,
+            next_member: 0,
+        }
     }
 
     pub(super) fn tick(
@@ -62,6 +73,9 @@ impl MissingMembers {
             (member.id, absence)
         });
         self.absences = updated.collect();
+        let is_disturbed = topology.members.iter().any(|member| member.state != MemberState::Active);
+        let has_admitted = std::mem::replace(&mut self.next_member, topology.next_member) != topology.next_member;
+        self.undisturbed = if is_disturbed || has_admitted { Duration::ZERO } else { self.undisturbed + passed };
     }
 
     fn of(&self, member: &Member) -> Absence {
@@ -103,6 +117,7 @@ impl MissingMembers {
             rejoin: without_time(&|member| self.policy.rejoin_timeout.saturating_sub(self.of(member).duration)),
             restore: without_time(&|member| self.until_given_up(member)),
             repair: without_time(&|member| self.until_repair(member)),
+            rebalance: self.undisturbed >= self.policy.repair_after,
         }
     }
 }

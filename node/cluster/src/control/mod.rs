@@ -73,7 +73,7 @@ use self::{
 use crate::{
     call::{CallContext, Shared},
     config::Config,
-    effects::Level,
+    effects::{Level, Restart},
     membership::member::{Generation, Intent, Member, MemberName, MemberState},
     message::{Hello, Message, Refusal, TopologyChange},
     replica::{CopyReports, ReadyReply},
@@ -533,36 +533,34 @@ impl Control {
         self.voter.committed().is_some_and(|topology| self.departure.has_departed(topology, shared))
     }
 
-    /// Requests a restart if this member can no longer rejoin its cluster.
-    fn restart_if_abandoned(&self, cx: &mut CallContext<'_>) {
-        let Some(topology) = self.voter.committed() else { return };
+    /// Requests a restart if this member can no longer rejoin its cluster. It leaves as it does after a signal, so that
+    /// its snapshot is final.
+    fn restart_if_abandoned(&mut self, cx: &mut CallContext<'_>) {
+        let Some(topology) = self.voter.committed().filter(|_| !self.departure.has_begun()) else { return };
         if self.liveness().has_lost_all_voters(topology, cx) {
-            cx.effects.must_restart =
-                Some("all voters of the cluster stopped while this node was joining; restarting".to_owned());
+            let reason = "all voters of the cluster stopped while this node was joining; restarting";
+            cx.effects.must_restart = Some(Restart::discarding(reason));
+        } else if let Some(reason) = self.why_abandoned(topology, cx) {
+            self.departure.abandon();
+            self.resign(cx.shared);
+            let saves_entries = !mutant!("abandoned_member_saves_nothing");
+            cx.effects.must_restart.get_or_insert(Restart { reason, saves_entries });
         }
+    }
+
+    /// Returns a line for the log if the cluster has continued without this member, and has stopped since.
+    fn why_abandoned(&self, topology: &Topology, cx: &CallContext<'_>) -> Option<String> {
         if let Some(since) = self.departure.rejoining_since() {
-            if !self.departure.has_begun() && self.liveness().waits_in_vain(topology, since, cx) {
-                cx.effects.must_restart = Some(
-                    "the members that declared this node down have stopped; restarting to join the others".to_owned(),
-                );
-            }
-            return;
+            let reason = "the members that declared this node down have stopped; restarting to join the others";
+            return self.liveness().waits_in_vain(topology, since, cx).then(|| reason.to_owned());
         }
-        // A member without a quorum may learn from the volumes of restarted nodes that the cluster continued without
-        // it. Its copies are then stale, so it restarts with the others (rule S1, restored snapshots).
-        if self.reachability.without_lease.is_none_or(|since| cx.now() < since + ABANDONED_AFTER)
-            || self.departure.has_begun()
-        {
-            return;
-        }
-        let Some(accepted) = self.voter.accepted() else { return };
-        let Some(higher) = self.handshakes.remembered(accepted, cx.now()) else { return };
-        if !cx.shared.config.identity.runs_in(&higher) {
-            cx.effects.must_restart = Some(format!(
-                "restarted members have saved topology {}, which excludes this process; restarting",
-                higher.epoch.counter
-            ));
-        }
+        // A member without a quorum may learn it from the volumes of restarted nodes (rule S1, restored snapshots).
+        self.reachability.without_lease.filter(|since| cx.now() >= *since + ABANDONED_AFTER)?;
+        let higher = self.handshakes.remembered(self.voter.accepted()?, cx.now())?;
+        let counter = higher.epoch.counter;
+        (!cx.shared.config.identity.runs_in(&higher)).then(|| {
+            format!("restarted members have saved topology {counter}, which excludes this process; restarting")
+        })
     }
 
     // ---- snapshots

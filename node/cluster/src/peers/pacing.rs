@@ -26,6 +26,8 @@ const CHUNKS_PER_WINDOW: u64 = 4;
 /// Milliseconds that chunks may queue before the window narrows. The link or the receiver may be slower than the floor,
 /// and a handover fails the writes that stay unconfirmed behind chunks.
 const LONGEST_QUEUE: u64 = 50;
+/// Moving an entry takes about as much CPU time as moving this many more bytes (`make bench-transfer`).
+const ENTRY_COST: usize = 400;
 /// A chunk is slow if it takes 1.5 times as long as the fastest chunk, plus this many milliseconds.
 const SLACK: u64 = 4;
 /// Milliseconds of backoff after live messages have filled a frame, and at most.
@@ -83,6 +85,8 @@ pub(crate) struct Pace {
     quickest: Quickest,
     /// The bytes beyond [`WINDOW`] that the peer has proven to take without a long queue.
     proven: u64,
+    /// What the entries of the last chunk cost, in percent of its bytes.
+    surcharge: u64,
     /// Chunks in flight: their bytes, and when they were sent.
     under_way: BTreeMap<Partition, (usize, Millis)>,
 }
@@ -97,13 +101,19 @@ impl Pace {
         let in_transit = if now >= self.backs_off_until {
             FAST * self.quickest().unwrap_or(0)
         } else if has_tokens {
-            floor.bytes_per_ms * self.last_answer.map_or(0, |(_, took)| took.min(LONGEST_QUEUE))
+            // Small entries may not reach the floor at all. A window that insists would only queue ahead of commands.
+            let bytes_per_ms = floor.bytes_per_ms * 100 / (100 + self.surcharge);
+            bytes_per_ms * self.last_answer.map_or(0, |(_, took)| took.min(LONGEST_QUEUE))
         } else {
             return None;
         };
         let window = (WINDOW + in_transit.min(self.proven)).min(WIDEST);
         let bytes: usize = self.under_way.values().map(|(bytes, _)| bytes).sum();
         ((bytes as u64) < window && now >= self.paused_until).then_some((window / CHUNKS_PER_WINDOW) as usize)
+    }
+
+    pub(crate) fn weigh(&mut self, entries: usize, bytes: usize) {
+        self.surcharge = (entries * ENTRY_COST * 100 / bytes.max(1)) as u64;
     }
 
     pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, floor: &mut Floor, now: Millis) {
@@ -228,6 +238,17 @@ mod tests {
         // A stream whose backoff has ended probes with one window.
         assert!((FLOOR_MB..FLOOR_MB * 3 / 2).contains(&sender.rate(15, Frame::HasSpace)));
         assert!(sender.rate(1, Frame::HasSpace) > fast * 9 / 10);
+    }
+
+    #[test]
+    fn small_entries_get_a_narrower_window_under_congestion() {
+        let rate = |entry_bytes| {
+            let mut sender = Sender::new(1);
+            sender.streams[0].weigh(1, entry_bytes);
+            sender.rate(40, Frame::Full)
+        };
+        assert!(rate(10_000) >= FLOOR_MB - 1);
+        assert!((FLOOR_MB / 5..FLOOR_MB / 2).contains(&rate(100)));
     }
 
     #[test]

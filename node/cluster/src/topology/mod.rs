@@ -130,7 +130,7 @@ pub struct Assignment {
     pub former_primary: Option<MemberId>,
     /// Homes that have lost their copy, and get it back when they run (rule U1, spare copies).
     pub reserved: Vec<MemberId>,
-    /// A missing copy is not built, because no member has the memory for it.
+    /// A copy is not built or moved, because no member has the memory for it.
     pub lacks_memory: bool,
 }
 
@@ -250,6 +250,12 @@ impl Topology {
             MemberState::Joining | MemberState::Active | MemberState::Away => true,
         });
         (self.live.factor as usize).min(may.count().max(1))
+    }
+
+    /// Returns a member that has an in-sync copy of the partition, and is being drained.
+    pub(crate) fn departing_holder(&self, assignment: &Assignment) -> Option<MemberId> {
+        let departs = |member: &Member| member.state == MemberState::Leaving(Intent::Depart);
+        assignment.in_sync().find(|id| self.member(*id).is_some_and(departs))
     }
 
     /// Whether a partition has fewer in-sync copies than it can have.

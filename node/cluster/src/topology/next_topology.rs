@@ -17,6 +17,7 @@
 //! is in sync.
 
 mod capacity;
+mod fit;
 mod moves;
 mod restore;
 
@@ -109,7 +110,7 @@ pub struct CoordinatorInput {
     /// partition has no live copy.
     pub returned: BTreeMap<MemberId, Arc<SnapshotIndex>>,
     pub memory: Arc<MemoryMap>,
-    /// The copies of a removed member are rebuilt even if that evicts protected entries.
+    /// The copies of a departing or removed member are rebuilt even if that evicts protected entries.
     pub allows_eviction: bool,
     pub max_voters: MaxVoters,
     /// Whether the voters have been unchanged for at least a lease. Otherwise a member that knows neither of the last
@@ -117,7 +118,7 @@ pub struct CoordinatorInput {
     pub votes_may_move: bool,
 }
 
-/// The missing members that have let each deadline pass.
+/// The deadlines that have passed, with the missing members that have let them pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overdue {
     /// A member that is away now counts as down (rule L1, leaving).
@@ -126,6 +127,8 @@ pub struct Overdue {
     pub restore: BTreeSet<MemberId>,
     /// The member's stand-ins may evict ordinary entries (rule U1, spare copies).
     pub repair: BTreeSet<MemberId>,
+    /// All members have run for `repair_after`, so moves between them may evict ordinary entries.
+    pub rebalance: bool,
 }
 
 struct Next<'a> {

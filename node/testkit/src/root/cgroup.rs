@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
     sync::atomic::{AtomicU32, Ordering},
 };
 
@@ -61,10 +62,14 @@ impl Cgroup {
         fs::write(file.unwrap_or_else(|| panic!("the kernel has none of {files:?}")), value.to_string()).unwrap();
     }
 
+    /// Returns a command that runs a node in this cgroup.
+    pub(crate) fn node(&self) -> Command {
+        node_after(&format!("echo $$ > {}/cgroup.procs", self.folder.display()))
+    }
+
     /// Starts a node in this cgroup, as a pod with a request of 2 CPUs does.
     pub fn start(&self, settings: &Settings) -> Process {
-        let mut command = node_after(&format!("echo $$ > {}/cgroup.procs", self.folder.display()));
-        Process::start_with(command.env("MIZUYA_CPUS", "2"), settings)
+        Process::start_with(self.node().env("MIZUYA_CPUS", "2"), settings)
     }
 }
 

@@ -54,10 +54,10 @@ pub(super) fn search(operations: &[Operation]) -> Verdict {
     order.sort_by_key(|at| (end(&operations[*at]), operations[*at].invoked));
     let earlier: Vec<Option<usize>> = order.iter().map(|at| earlier(operations, *at, &order)).collect();
     let operations: Vec<Operation> = order.iter().map(|at| operations[*at]).collect();
-    let start = (Done(vec![0; operations.len().div_ceil(64)]), None);
+    let start = (Done(vec![0; operations.len().div_ceil(64)]), None, false);
     let mut known = HashSet::from([start.clone()]);
     let mut states = vec![start];
-    while let Some((done, value)) = states.pop() {
+    while let Some((done, value, was_unanswered)) = states.pop() {
         let left = || (0..operations.len()).filter(|at| !done.has(*at));
         // Operations are sorted by completion time, so the first remaining operation completes first.
         let Some(first_end) = left().next().map(|at| end(&operations[at])).filter(|end| *end < u64::MAX) else {
@@ -67,11 +67,16 @@ pub(super) fn search(operations: &[Operation]) -> Verdict {
         let candidates: Vec<usize> = left().filter(|at| operations[*at].invoked <= first_end).filter(is_next).collect();
         // The state that is pushed last is tried next.
         for at in candidates.into_iter().rev() {
+            // An unanswered operation whose effect is overwritten at once might as well never take effect. Without this
+            // shortcut, every subset of the unanswered writes is tried.
+            if was_unanswered && matches!(operations[at].command, Command::Set(_)) {
+                continue;
+            }
             let (after, answer) = operations[at].command.execute(value);
             if operations[at].completed.is_some_and(|(_, seen)| seen != answer) {
                 continue;
             }
-            let next = (done.with(at), after);
+            let next = (done.with(at), after, operations[at].completed.is_none());
             if known.insert(next.clone()) {
                 states.push(next);
             }
@@ -206,6 +211,6 @@ mod tests {
         }
         assert_eq!(search(&history), Verdict::Linearizable);
         history.push(completed(Command::Get, 5000, 5001, value.map(|value| value - 1)));
-        assert_ne!(search(&history), Verdict::Linearizable);
+        assert_eq!(search(&history), Verdict::Refuted);
     }
 }

@@ -70,6 +70,7 @@ pub(super) struct Cache {
     stopping: BTreeMap<usize, Stopping>,
     written: u64,
     starts: u64,
+    allowed_restarts: u64,
 }
 
 impl Cache {
@@ -113,6 +114,7 @@ impl Cache {
             stopping: BTreeMap::new(),
             written: 0,
             starts: members as u64,
+            allowed_restarts: 0,
         };
         cache.write(SESSION, layout.sessions);
         cache.write(PAGE, layout.pages);
@@ -184,6 +186,20 @@ impl Cache {
     pub(super) fn start(&mut self, host: usize) {
         self.starts += 1;
         self.cluster.start(host);
+    }
+
+    /// Accepts that this many nodes may restart by themselves before the next check.
+    pub(super) fn allow_restarts(&mut self, count: usize) {
+        self.allowed_restarts = count as u64;
+    }
+
+    /// Writes sessions that share a few hash tags, so that some partitions are much larger than the others.
+    pub(super) fn write_tags(&mut self, tags: u64, percent_each: u64) {
+        for _ in 0..tags {
+            let tag: u16 = self.cluster.world.rng.random();
+            self.write(&format!("{SESSION}{{{tag}}}"), percent_each);
+        }
+        self.expected = self.keys();
     }
 
     /// Sends SIGTERM, and doesn't wait.
@@ -266,7 +282,9 @@ impl Cache {
         }
         let keys = self.keys();
         self.require(keys.is_disjoint(&self.deleted), "deleted keys stay deleted");
-        self.require(self.cluster.world.statistics.starts == self.starts, "no process exits by itself");
+        let starts = self.cluster.world.statistics.starts;
+        let allowed = std::mem::replace(&mut self.starts, starts) + std::mem::take(&mut self.allowed_restarts);
+        self.require(starts <= allowed, "no process exits by itself");
         let unequal = copies_are_equal::check(&self.cluster.nodes);
         self.require(unequal.is_none(), "all copies are equal");
         std::mem::replace(&mut self.expected, keys).difference(&self.expected).cloned().collect()

@@ -156,11 +156,56 @@ impl History {
         }
     }
 
+    /// A pod is evicted, and returns in another zone.
+    fn change_zone(&mut self) -> Excuse {
+        let Layout { members, factor, has_volumes, .. } = self.cache.layout;
+        let began = self.cache.cluster.world.now;
+        let host = self.hosts(1)[0];
+        self.cache.stop(&[host]);
+        self.cache.cluster.zones = [&["a"], &["b"], &["c"]].choose(&mut self.rng).unwrap().as_slice();
+        self.cache.start(host);
+        if factor == 1 && !has_volumes {
+            Excuse::Handover { fit: Cache::capacity(members - 1, 1) }
+        } else {
+            self.repair(1, began)
+        }
+    }
+
+    /// With volumes, a minority is paused while all other nodes stop and start.
+    fn stop_during_pause(&mut self) -> Excuse {
+        let Layout { members, has_volumes, .. } = self.cache.layout;
+        if !has_volumes {
+            return self.stop();
+        }
+        let began = self.cache.cluster.world.now;
+        let hosts = self.hosts(members);
+        let (paused, others) = hosts.split_at(self.rng.random_range(1..=(members - 1) / 2));
+        for host in paused {
+            self.cache.cluster.pause(*host, self.rng.random_range(1000..15_000));
+        }
+        self.cache.run_for(self.rng.random_range(0..5000));
+        self.cache.stop(others);
+        for host in others {
+            self.cache.run_for(self.rng.random_range(0..3000));
+            self.cache.start(*host);
+        }
+        self.cache.allow_restarts(paused.len());
+        self.repair(members - 1, began)
+    }
+
     fn play_event(&mut self) {
         let emptied = self.cache.cluster.world.statistics.emptied_partitions;
-        let excuse = [Self::crash, Self::pause, Self::restart_and_pause, Self::stop, Self::stop]
-            .choose(&mut self.rng)
-            .unwrap()(self);
+        let excuse = [
+            Self::crash,
+            Self::pause,
+            Self::restart_and_pause,
+            Self::stop,
+            Self::stop,
+            Self::change_zone,
+            Self::stop_during_pause,
+        ]
+        .choose(&mut self.rng)
+        .unwrap()(self);
         let cache = &mut self.cache;
         let lost = cache.lost();
         let has_emptied = cache.cluster.world.statistics.emptied_partitions > emptied;

@@ -14,7 +14,7 @@ use crate::{
 /// partition needs to accept writes are exempt.
 pub(super) const MAX_BUILDS_PER_MEMBER: usize = 32;
 /// The percentage of its budget that a full member's protected entries may take: eviction tolerates a small excess.
-const FULL: u64 = 103;
+pub(super) const FULL: u64 = 103;
 
 /// How full a new copy may make its member, in percent of the member's budget.
 #[derive(Clone, Copy)]
@@ -32,6 +32,7 @@ struct Load {
     size: Size,
     /// The size of all partitions of which the member is to be a home.
     target: Size,
+    is_home: bool,
     copies: usize,
     builds: usize,
 }
@@ -42,22 +43,28 @@ pub(super) struct Capacity<'a> {
 }
 
 impl<'a> Capacity<'a> {
-    /// `target` has the homes of each partition.
-    pub(super) fn new(topology: &Topology, target: &[Vec<MemberId>], memory: &'a MemoryMap) -> Self {
+    pub(super) fn new(topology: &Topology, memory: &'a MemoryMap) -> Self {
         let mut capacity = Self { memory, loads: BTreeMap::new() };
         for (partition, assignment) in topology.partitions.iter().enumerate() {
             for member in assignment.copies.iter().map(|copy| &copy.member).chain(&assignment.reserved) {
                 capacity.add_copy(*member, partition);
-            }
-            for home in &target[partition] {
-                let load = capacity.loads.entry(*home).or_default();
-                load.target = load.target + memory.size(partition);
             }
             for copy in assignment.copies.iter().filter(|copy| !copy.in_sync()) {
                 capacity.add_build(copy.member);
             }
         }
         capacity
+    }
+
+    /// Records the homes that each partition is to have.
+    pub(super) fn set_target(&mut self, target: &[Vec<MemberId>]) {
+        for (partition, homes) in target.iter().enumerate() {
+            for home in homes {
+                let load = self.loads.entry(*home).or_default();
+                load.target = load.target + self.memory.size(partition);
+                load.is_home = true;
+            }
+        }
     }
 
     fn load(&self, member: MemberId) -> Load {
@@ -89,6 +96,20 @@ impl<'a> Capacity<'a> {
         })
     }
 
+    /// Returns the limit for the copies of a departing member. Whoever asked for the drain has compared the total
+    /// sizes, and has accepted evictions if the protected entries don't fit. A large partition may not fit although
+    /// they do.
+    pub(super) fn limit_for_drain(&self) -> Limit {
+        let homes = || self.loads.iter().filter(|(_, load)| load.is_home);
+        let protected = homes().map(|(_, load)| load.target.protected_bytes).fold(0, u64::saturating_add);
+        let budgets = homes().map(|(id, _)| self.memory.budget(*id)).fold(0, u64::saturating_add);
+        if protected <= budgets { Limit::ProtectedEntries(FULL) } else { Limit::None }
+    }
+
+    pub(super) fn percent_used(&self, member: MemberId) -> u64 {
+        self.load(member).size.bytes / percent_of(self.memory.budget(member), 1).max(1)
+    }
+
     pub(super) fn fits(&self, member: MemberId, partition: usize, limit: Limit) -> bool {
         let size = self.load(member).size + self.memory.size(partition);
         let budget = self.memory.budget(member);
@@ -114,10 +135,8 @@ impl<'a> Capacity<'a> {
         let candidates = topology.in_state(MemberState::Active).filter(|member| !others.contains(&member.id));
         let best = candidates.filter(|member| self.fits(member.id, partition, limit)).min_by_key(|member| {
             let shares_zone = !member.zone.is_empty() && staying().any(|other| other.zone == member.zone);
-            let load = self.load(member.id);
-            let percent_used = load.size.bytes / percent_of(self.memory.budget(member.id), 1).max(1);
             let evicts = !self.fits(member.id, partition, Limit::AllEntries(100));
-            (evicts, shares_zone && !evicts, percent_used, load.copies)
+            (evicts, shares_zone && !evicts, self.percent_used(member.id), self.load(member.id).copies)
         });
         best.map(|member| member.id)
     }

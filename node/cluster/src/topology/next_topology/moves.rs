@@ -1,9 +1,9 @@
-//! Moves each partition one step towards its *homes*, the members on which [`place`] puts it (rule T9, placement).
+//! Moves each partition one step towards its *homes*, the members on which the placement puts it (rule T9, placement).
 //!
 //! A member that is restarting or down remains a home. Meanwhile other members may hold *stand-ins* for its copies, as
 //! far as their memory allows (rule U1, spare copies).
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use mizuya_store::version::PartitionEpoch;
 
@@ -17,7 +17,7 @@ use crate::{
     topology::{
         Assignment, Copy, Purpose, SyncState,
         memory_map::{BUILD_BELOW, FOR_WRITE_QUORUM},
-        placement::{Seat, place},
+        placement::{Seat, place_and_adjust},
     },
 };
 
@@ -26,8 +26,9 @@ const MAX_HANDOVERS: usize = 64;
 
 impl Next<'_> {
     pub(super) fn move_towards_target(&mut self) {
-        let Some(target) = self.target() else { return };
-        let mut capacity = Capacity::new(&self.topology, &target, &self.input.memory);
+        let Some((target, postponed)) = self.target() else { return };
+        let mut capacity = Capacity::new(&self.topology, &self.input.memory);
+        capacity.set_target(&target);
         let mut partitions: Vec<_> = target.into_iter().enumerate().collect();
         // Time or memory may not suffice for all partitions (rule U5, handover).
         partitions.sort_by_key(|(partition, _)| Reverse(self.input.memory.size(*partition).protected_bytes));
@@ -48,27 +49,38 @@ impl Next<'_> {
             if !moved {
                 self.drop_surplus(partition, &wanted);
             }
+            // The mark makes the coordinator plan again when sizes change.
+            let assignment = &self.topology.partitions[partition];
+            if postponed.contains(&partition)
+                && assignment.copies.iter().all(|copy| copy.in_sync() && self.topology.stays(copy.member))
+            {
+                self.topology.partitions[partition].lacks_memory = true;
+            }
         }
     }
 
-    /// Returns the homes of each partition, the wanted primary first, or `None` while no member can take partitions.
-    fn target(&self) -> Option<Vec<Vec<MemberId>>> {
+    /// Returns the homes of each partition, the wanted primary first, and the partitions whose moves wait for memory.
+    /// Returns `None` while no member can take partitions.
+    fn target(&self) -> Option<(Vec<Vec<MemberId>>, BTreeSet<usize>)> {
         let topology = &self.topology;
         topology.in_state(MemberState::Active).next()?;
         let seated = topology.members.iter().filter(|member| self.is_seated(member));
         let seats: Vec<Seat<'_>> = seated.map(|member| Seat { id: member.id, zone: &member.zone }).collect();
         let current: Vec<Assignment> =
             topology.partitions.iter().map(|each| self.present_homes(each, &seats)).collect();
-        let mut target = place(&seats, &current, topology.live.factor, topology.hash_seed).copies;
+        let mut postponed = BTreeSet::new();
+        let fit = |homes: &mut [Vec<MemberId>]| postponed = self.fit(&current, homes);
+        let mut target = place_and_adjust(&seats, &current, topology.live.factor, topology.hash_seed, fit).copies;
         let pauses = |member: &Member| {
             matches!(member.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
         };
         if topology.members.iter().any(pauses) {
+            postponed.clear();
             for (homes, current) in target.iter_mut().zip(&current) {
                 *homes = self.without_rebalancing(current, homes);
             }
         }
-        Some(target)
+        Some((target, postponed))
     }
 
     fn is_seated(&self, member: &Member) -> bool {
@@ -108,18 +120,20 @@ impl Next<'_> {
         homes
     }
 
-    /// Starts the missing copies of running homes. Returns the homes that have a copy, or will get one.
+    /// Starts the missing copies of running homes. Returns the homes that have a copy or will get one, and a
+    /// departing member whose copy fits on no home.
     fn build_on_homes(&mut self, partition: usize, homes: &[MemberId], capacity: &mut Capacity<'_>) -> Vec<MemberId> {
         let mut wanted = Vec::new();
+        let departing = self.topology.departing_holder(&self.topology.partitions[partition]);
         for &home in homes {
             let stays = self.topology.stays(home);
             let assignment = &mut self.topology.partitions[partition];
-            // A move, or the return of a member, needs no more memory than the cluster had before.
-            let is_additional = assignment.copies.len() < homes.len() && !assignment.reserved.contains(&home);
-            let limit = if is_additional && !self.input.allows_eviction {
-                capacity.limit_for_more_copies(home)
-            } else {
-                Limit::None
+            // A returning member had this copy before, and a move was checked by `fit`.
+            let limit = match departing {
+                _ if self.input.allows_eviction || assignment.reserved.contains(&home) => Limit::None,
+                _ if assignment.copies.len() < homes.len() => capacity.limit_for_more_copies(home),
+                Some(_) if !mutant!("drain_evicts_for_a_large_partition") => capacity.limit_for_drain(),
+                _ => Limit::None,
             };
             if let Some(copy) = assignment.copies.iter_mut().find(|copy| copy.member == home) {
                 copy.purpose = Purpose::Home;
@@ -131,7 +145,8 @@ impl Next<'_> {
                 assignment.lacks_memory |= stays;
             }
         }
-        let Assignment { reserved, copies, .. } = &mut self.topology.partitions[partition];
+        let Assignment { reserved, copies, lacks_memory, .. } = &mut self.topology.partitions[partition];
+        wanted.extend(departing.filter(|_| *lacks_memory && copies.len() >= homes.len()));
         reserved.retain(|id| homes.contains(id) && copies.iter().all(|copy| copy.member != *id));
         wanted
     }
@@ -148,6 +163,7 @@ impl Next<'_> {
         let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
         let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
         let down = down.count();
+        let is_drain_held = wanted.iter().any(|id| !homes.contains(id));
         let is_any_away = self.topology.in_state(MemberState::Away).next().is_some();
         let needed = if is_any_away && mutant!("leaving_member_counts_while_another_is_away") {
             0
@@ -160,7 +176,7 @@ impl Next<'_> {
                 0 if self.input.restore.is_some() && self.is_restarting(partition) => {
                     (Purpose::Spare, Limit::AllEntries(100))
                 }
-                0 if !self.awaits_paused_member() => (Purpose::Repair, Limit::None),
+                0 if !self.awaits_paused_member() && !is_drain_held => (Purpose::Repair, Limit::None),
                 _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))

@@ -104,7 +104,7 @@ pub(super) struct Flow<'a> {
     /// `None` if the seat may not hold the partition.
     pub(super) grades: Vec<Option<Grade>>,
     pub(super) holders: Vec<Vec<usize>>,
-    pub(super) held: Vec<bool>,
+    held: Vec<bool>,
     /// Number of a partition's units in each zone.
     crowd: Vec<u32>,
     /// Partitions of each seat.

@@ -45,6 +45,17 @@ pub struct Seat<'a> {
 /// `current` has the existing assignments by partition. Copies on members without a seat are replaced; all others stay
 /// wherever the rules allow it. The result depends on nothing else, not even on the order of `seats`.
 pub fn place(seats: &[Seat<'_>], current: &[Assignment], factor: u32, hash_seed: u64) -> Target {
+    place_and_adjust(seats, current, factor, hash_seed, |_| {})
+}
+
+/// As [`place`], but `adjust` may replace the holders of each partition with other seats before primaries are chosen.
+pub(crate) fn place_and_adjust(
+    seats: &[Seat<'_>],
+    current: &[Assignment],
+    factor: u32,
+    hash_seed: u64,
+    adjust: impl FnOnce(&mut [Vec<MemberId>]),
+) -> Target {
     let mut seats = seats.to_vec();
     seats.sort_unstable_by_key(|seat| seat.id);
     seats.dedup_by_key(|seat| seat.id);
@@ -59,23 +70,24 @@ pub fn place(seats: &[Seat<'_>], current: &[Assignment], factor: u32, hash_seed:
     copies.grades = grades.iter().copied().map(Some).collect();
     copies.start(factor, |grade| grade != Grade::New);
     copies.improve();
+    let mut holders: Vec<Vec<MemberId>> =
+        copies.holders.iter().map(|holders| holders.iter().map(|&seat| seats[seat].id).collect()).collect();
+    adjust(&mut holders);
 
     let own_zones = (0..seats.len()).collect();
     let mut primaries = Flow::new(own_zones, &weights, Share::of_primaries(current.len(), seats.len()), PRIMARIES);
-    primaries.grades = grades.iter().zip(&copies.held).map(|(&grade, &held)| held.then_some(grade)).collect();
+    let held = holders.iter().flat_map(|holders| seats.iter().map(|seat| holders.contains(&seat.id)));
+    primaries.grades = grades.iter().zip(held).map(|(&grade, held)| held.then_some(grade)).collect();
     primaries.start(1, |grade| grade == Grade::Primary);
     primaries.improve();
 
-    let ordered = |partition: usize| {
-        let mut list = copies.holders[partition].clone();
-        let now = &current[partition].copies;
-        list.sort_by_key(|&seat| {
-            let place_now = now.iter().position(|copy| copy.member == seats[seat].id).unwrap_or(now.len());
-            (!primaries.holders[partition].contains(&seat), place_now, seats[seat].id)
+    for ((holders, now), primary) in holders.iter_mut().zip(current).zip(&primaries.holders) {
+        holders.sort_by_key(|&id| {
+            let place_now = now.copies.iter().position(|copy| copy.member == id).unwrap_or(now.copies.len());
+            (primary.iter().all(|&seat| seats[seat].id != id), place_now, id)
         });
-        list.into_iter().map(|seat| seats[seat].id).collect()
-    };
-    Target { copies: (0..current.len()).map(ordered).collect() }
+    }
+    Target { copies: holders }
 }
 
 /// Rendezvous weight of each seat for each partition; the lowest wins (Thaler and Ravishankar 1998).
