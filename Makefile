@@ -5,11 +5,13 @@ CLUSTER := local
 demo demo-down: CLUSTER = $(shell command -v kind >/dev/null && docker info >/dev/null 2>&1 && echo kind || echo local)
 endif
 export CLUSTER REGISTRY VERSION
+# Overrides `target-dir` in a user's cargo configuration, where no script would find the programs. CARGO_TARGET_DIR wins.
+export CARGO_BUILD_TARGET_DIR := target
 
 CI_PROFILE := --profile ci
 # Always the whole workspace. For a single package cargo would choose other features of libraries, and build them twice.
 BUILD := scripts/cargo build $(CI_PROFILE) --workspace --bins
-STATIC_BUILDS = $${CARGO_TARGET_DIR:-target}/$(shell . scripts/static-build.sh && echo "$$CARGO_BUILD_TARGET")
+STATIC_BUILDS = "$${CARGO_TARGET_DIR:-target}"/$(shell . scripts/static-build.sh && echo "$$CARGO_BUILD_TARGET")
 BIN = $(STATIC_BUILDS)/ci
 RELEASE = $(STATIC_BUILDS)/release
 LANGUAGES := go python3-venv java=default-jdk-headless mvn=maven npm php=php-cli ruby=ruby-redis

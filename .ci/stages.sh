@@ -13,6 +13,12 @@ rm -rf "$logs"
 mkdir -p "$logs"
 summary=()
 failed_stages=()
+# Any white space separates words, including the line breaks of a workflow.
+read -rd '' -a only_words <<<"${ONLY:-}"
+read -rd '' -a filter_words <<<"${FILTER:-}"
+ONLY=${only_words[*]} FILTER=${filter_words[*]}
+# It would override .config/nextest.toml.
+unset NEXTEST_RETRIES
 
 # declare_stages NAME...: refuses an ONLY that names any other stage, which would pass without testing anything.
 declare_stages() {
@@ -58,12 +64,26 @@ run_tests() {
 # list_tests CARGO_ARGUMENT...: prints the names of the selected tests.
 list_tests() { cargo test --quiet "${workspace[@]}" "$@" -- --list | sed -n 's/: test$//p'; }
 
+# check_filter: refuses a word of FILTER that is in none of the names on the input. Other words would hide the typo.
+check_filter() {
+    local names word
+    names=$(cat)
+    for word in "${filter_words[@]}"; do
+        [[ $word == --* || $names == *"$word"* ]] && continue
+        echo "error: FILTER contains '$word', which matches no test that FILTER can select here"
+        return 1
+    done
+}
+
 # skip REASON CARGO_ARGUMENT...: counts the selected tests as skipped.
 skip() { list_tests "${@:2}" | sed "s/.*/SKIPPED &: $1/"; }
 
+# Prints all logs without colors and NUL bytes, which would hide lines from grep.
+plain_logs() { LC_ALL=C sed 's/\x1b\[[0-9;]*m//g; s/\x00//g' "$logs"/*.log; }
+
 # count PATTERN: sums the numbers before a word in the closing lines of cargo test and nextest.
 count() {
-    grep -hE '^test result: |^ +Summary \[' "$logs"/*.log | grep -oE "[0-9]+ ($1)" | awk '{ sum += $1 } END { print sum + 0 }'
+    plain_logs | grep -E '^test result: |^ +Summary \[' | grep -oE "[0-9]+ ($1)" | awk '{ sum += $1 } END { print sum + 0 }'
 }
 
 # A script redefines this function to remove what it has started.
@@ -72,6 +92,8 @@ clean_up() { :; }
 finish() {
     local status=$? name passed skipped
     trap - EXIT INT TERM
+    # Ctrl-C also ends the reader in `make test-e2e | tee log`. That must not prevent the cleanup.
+    trap '' PIPE
     clean_up
     printf '\n--- stages, with logs in %s\n' "$logs"
     printf '%s\n' "${summary[@]}"
@@ -79,8 +101,8 @@ finish() {
     for name in "${failed_stages[@]}"; do
         status=1
         printf '\n--- errors of %s\n' "$name"
-        { grep -hE -A3 "^ *Error: |panicked at |^error| TIMEOUT " "$logs/$name.log" || tail -n 12 "$logs/$name.log"; } |
-            grep -vE "^--$|RUST_BACKTRACE" | cut -c1-400 | head -n 40
+        { grep -ahE -A3 "^ *Error: |panicked at |^error| TIMEOUT " "$logs/$name.log" || tail -n 12 "$logs/$name.log"; } |
+            grep -avE "^--$|RUST_BACKTRACE" | cut -c1-400 | head -n 40
     done
     passed=$(count passed)
     skipped=$(($(cat "$logs"/*.log | grep -c '^SKIPPED ') + $(count ignored)))
