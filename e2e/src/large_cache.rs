@@ -7,6 +7,7 @@ use crate::load::connection::{Connection, Reply, args};
 use crate::load::{Load, Options, Report, Retries, ledger};
 use crate::testbed::{Cache, Kubernetes, operator, program};
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::join_all;
 use mizuya_local_kubernetes::Cluster;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -17,7 +18,9 @@ use tokio::time::{Instant, interval, sleep};
 const NAMESPACE: &str = "mizuya-large";
 const TIMEOUT: Duration = Duration::from_mins(20);
 const VALUE_BYTES: u64 = 230;
-const READ_INTERVAL: Duration = Duration::from_millis(5);
+/// Enough connections that a read rarely waits for the one before it.
+const READERS: usize = 16;
+const READ_INTERVAL: Duration = Duration::from_millis(80);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -107,6 +110,8 @@ async fn count_keys(cache: &Cache) -> Result<i64> {
     let mut connection = Connection::open(address).await?;
     let deletions: Vec<_> = (0..keys).map(|key| args(["DEL", &ledger::name(&prefix, ledger::Key(key))])).collect();
     connection.execute_all(&deletions).await?;
+    // As in Redis, DBSIZE counts expired keys until they are swept.
+    sleep(Duration::from_secs(2)).await;
     match connection.call(&["DBSIZE"]).await? {
         Reply::Integer(keys) => Ok(keys),
         other => bail!("DBSIZE returned {other:?}"),
@@ -119,12 +124,12 @@ async fn measure(cache: &Cache, step: Step, name: &str, moved_mib: f64) -> Resul
     cache.reset_peak_memory().await?;
     let options = cache.load_options(if step == Step::Crash { Retries::Once } else { Retries::Off }).await?;
     let load = if step == Step::StopAndStart { None } else { Some(Load::start(options.clone()).await?) };
-    let mut latencies = Vec::new();
+    let mut latencies = vec![Vec::new(); READERS];
     let mut peak = 0;
     let began = Instant::now();
     tokio::select! {
         result = perform(cache, step) => result?,
-        () = time_reads(options.address, &mut latencies), if load.is_some() => {}
+        _ = join_all(latencies.iter_mut().map(|each| time_reads(options.address, each))), if load.is_some() => {}
         () = watch_memory(cache, &mut peak) => {}
     }
     let seconds = began.elapsed().as_secs_f64();
@@ -133,6 +138,7 @@ async fn measure(cache: &Cache, step: Step, name: &str, moved_mib: f64) -> Resul
         None => Report::default(),
     };
     let missing = keys_before - count_keys(cache).await?;
+    let mut latencies = latencies.concat();
     latencies.sort();
     let p99 =
         latencies.get(latencies.len() * 99 / 100).map_or("–".to_owned(), |took| format!("{} ms", took.as_millis()));
@@ -145,7 +151,7 @@ async fn measure(cache: &Cache, step: Step, name: &str, moved_mib: f64) -> Resul
     }
     // Partitions differ in size, and a scale-down redistributes them.
     let uneven = if step == Step::ScaleDown { keys_before / 50 } else { 0 };
-    if missing > i64::from(options.keys) + uneven {
+    if !(0..=i64::from(options.keys) + uneven).contains(&missing) {
         faults.push(format!("{missing} of {keys_before} keys are missing"));
     }
     Ok(faults)
@@ -190,6 +196,7 @@ async fn drain_each_machine(cache: &Cache) -> Result<()> {
 /// Reads at a fixed rate forever. A latency starts when its read is due, so that a stall is not hidden. Errors are left
 /// to the checked load.
 async fn time_reads(address: SocketAddr, latencies: &mut Vec<Duration>) {
+    sleep(READ_INTERVAL.mul_f64(rand::random())).await;
     let mut schedule = interval(READ_INTERVAL);
     loop {
         let Ok(mut connection) = Connection::open(address).await else {

@@ -435,6 +435,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         peers: names.iter().map(|name| (name.to_string(), 3322)).collect(),
         max_bytes: 1 << 30,
         eviction: Eviction::Auto,
+        elders: Vec::new(),
         bootstrap_timeout: Duration::from_secs(5),
         repair: RepairPolicy::default(),
         restore: None,

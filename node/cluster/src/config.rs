@@ -26,6 +26,9 @@ pub struct Config {
     pub timing: Timing,
     /// Host and peer port of the other nodes.
     pub peers: Vec<(String, u16)>,
+    /// The first three configured names, which may include this node's. A scale-up appends to the list, so these were
+    /// members before it (rule V3, a start without all).
+    pub elders: Vec<MemberName>,
     /// Budget of all entries at the start. [`MemoryApi::max_bytes`](crate::api::MemoryApi::max_bytes) returns the
     /// current value.
     pub max_bytes: u64,

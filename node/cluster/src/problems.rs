@@ -100,7 +100,8 @@ fn partitions_lost(loss: &Loss, shared: &Shared) -> Problem {
     let cause = match (loss.restarted.is_empty(), loss.missing.is_empty()) {
         (false, true) => "restarted without a final snapshot",
         (false, false) => "restarted without a final snapshot, or did not return in time",
-        (true, _) => "did not return in time",
+        (true, false) => "did not return in time",
+        (true, true) => "were removed, or have lost their volumes",
     };
     let remedy = if loss.had_snapshot && shared.config.restore == Some(Restore::Strict) {
         "Snapshots from before a crash or a backup are served only with restore: lossy; the volumes keep them in the \
@@ -165,7 +166,7 @@ pub(crate) fn copies_without_memory(
     Some(Problem::new(Reason::NoMemoryForCopies, list(absent().map(|member| &member.name)), message))
 }
 
-/// Reports a drain that waits so that no protected key is evicted (rule U1, spare copies).
+/// Reports a drain that waits so that no key is evicted (rule U1, spare copies).
 pub(crate) fn drain_without_memory(topology: &Topology, memory: &MemoryMap) -> Option<Problem> {
     let lacking = topology.partitions.iter().enumerate().filter(|(_, each)| each.lacks_memory);
     let held = lacking
@@ -173,8 +174,8 @@ pub(crate) fn drain_without_memory(topology: &Topology, memory: &MemoryMap) -> O
     let (bytes, partition, holder) = held.max()?;
     let name = &topology.member(holder)?.name;
     let message = format!(
-        "{name} can't be drained: partition {partition} has {} MiB, and would evict protected keys on any other node. \
-         Keep the node, use more hash tags, or set scaleDown.allowEviction",
+        "{name} can't be drained: partition {partition} has {} MiB, and would evict keys on any other node. \
+         Bring missing nodes back, keep this node, or set scaleDown.allowEviction",
         bytes.div_ceil(1 << 20)
     );
     Some(Problem::new(Reason::NoMemoryForCopies, name.to_string(), message))

@@ -92,6 +92,8 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     let bootstrap = Bootstrap {
         own: &own,
         peers: &peers,
+        elders: &shared.config.elders,
+        restore_timeout: control.missing.policy.restore_timeout,
         hellos: control.handshakes.hellos(),
         started: control.started,
         timeout: shared.config.bootstrap_timeout,
@@ -106,9 +108,12 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     let waits = format!("the node is not a member yet and is waiting for a response from {}", missing.join(", "));
     if bootstrap.suffice() {
         let seconds = shared.config.bootstrap_timeout.as_secs();
-        format!("{waits}; after a timeout of {seconds} s, a new cluster starts without the missing nodes")
+        format!("{waits}; after a timeout of {seconds} s or more, a new cluster starts without the missing nodes")
     } else {
-        format!("{waits}; more than half of the configured nodes are needed to start a cluster")
+        format!(
+            "{waits}; more than half of the configured nodes are needed to start a cluster, \
+             including one of the first three"
+        )
     }
 }
 

@@ -28,7 +28,8 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
     let limits = MemoryLimits::read(settings.entries_limit());
     limits.warn_if_unexpected(settings.entries_limit());
     let max_bytes = limits.entries;
-    let peers = settings.peers.iter().filter_map(|peer| parse_peer(peer)).filter(|(host, _)| *host != name).collect();
+    let configured = || settings.peers.iter().filter_map(|peer| parse_peer(peer));
+    let peers = configured().filter(|(host, _)| *host != name).collect();
     Config {
         identity: Identity {
             cluster_name: settings.cluster_name.clone(),
@@ -54,6 +55,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         max_voters: MaxVoters::default(),
         timing: settings.environments().timing(),
         peers: if is_alone { Vec::new() } else { peers },
+        elders: configured().take(3).map(|(host, _)| host.as_str().into()).collect(),
         max_bytes,
         eviction: settings.eviction,
         bootstrap_timeout: if is_alone { Duration::ZERO } else { settings.bootstrap_timeout },

@@ -1,6 +1,9 @@
 //! Processes start, tick, pause and end.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use mizuya_cluster::{
     NearCacheConfig, Node,
@@ -101,6 +104,7 @@ impl Cluster {
             max_voters: spec.max_voters(),
             timing: spec.environments(host).timing(),
             peers: self.faults.peers_of(host).map(|peer| (name_of(peer).to_string(), PEER_PORT)).collect(),
+            elders: self.faults.peers_of(host).collect::<BTreeSet<_>>().into_iter().take(3).map(name_of).collect(),
             max_bytes: spec.max_bytes,
             eviction: Eviction::Auto,
             bootstrap_timeout: Duration::from_millis(if spec.members == 1 { 500 } else { 10_000 }),

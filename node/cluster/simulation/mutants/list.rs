@@ -483,11 +483,27 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "drain_evicts_for_a_large_partition",
-        "scenarios::late_pods::a_drain_waits_if_a_large_partition_of_sessions_fits_nowhere",
+        "scenarios::late_pods::a_drain_waits_if_a_large_partition_fits_nowhere",
     ),
     mutant(
         "abandoned_member_saves_nothing",
         "scenarios::late_pods::last_holders_that_were_paused_while_the_others_stopped_save_their_entries",
+    ),
+    mutant(
+        "drain_evicts_for_a_missing_member",
+        "scenarios::late_pods::a_drain_evicts_nothing_while_another_node_is_missing",
+    ),
+    mutant(
+        "handover_gives_up_without_a_quorum",
+        "scenarios::late_pods::a_node_with_last_copies_waits_for_a_paused_node_although_the_quorum_is_lost",
+    ),
+    mutant(
+        "founders_are_never_outdated",
+        "scenarios::late_pods::the_snapshot_of_a_node_that_was_cut_off_is_not_served_without_a_witness",
+    ),
+    mutant(
+        "added_nodes_start_a_cluster",
+        "scenarios::late_pods::added_nodes_start_no_cluster_while_the_first_three_are_paused",
     ),
     mutant(
         "evictions_make_room_for_more_copies",

@@ -5,11 +5,12 @@ mod random;
 
 use std::time::Duration;
 
-use mizuya_cluster::{message::TopologyChange, topology::LiveSettings};
+use mizuya_cluster::{membership::member::MemberState, message::TopologyChange, topology::LiveSettings};
 use mizuya_store::resp::Reply;
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
 use super::transactions::words;
+use crate::world::Disk;
 
 const SESSIONS: Layout = Layout { sessions: 76, pages: 0, ..Layout::HALF_FULL };
 const VOLUMES: Layout = Layout { has_volumes: true, ..Layout::HALF_FULL };
@@ -310,7 +311,7 @@ fn a_change_of_zone_evicts_only_pages_after_repair_after() {
 fn a_drain_moves_large_partitions_to_where_they_fit() {
     for seed in 0..12 {
         let mut cache = Cache::new(Layout { members: 4, partitions: 256, pages: 0, ..Layout::HALF_FULL }, seed);
-        cache.write_tags(7, 7);
+        cache.write_tags(SESSION, 7, 7);
         let keys = cache.keys();
         cache.cluster.drain(3);
         cache.cluster.wait_until_empty(3);
@@ -320,11 +321,11 @@ fn a_drain_moves_large_partitions_to_where_they_fit() {
 }
 
 #[test]
-fn a_drain_waits_if_a_large_partition_of_sessions_fits_nowhere() {
+fn a_drain_waits_if_a_large_partition_fits_nowhere() {
     let mut held = 0;
     for seed in 0..20 {
         let mut cache = Cache::new(Layout { members: 4, pages: 0, ..Layout::HALF_FULL }, seed);
-        cache.write_tags(2, 26);
+        cache.write_tags(if seed % 2 == 0 { SESSION } else { PAGE }, 2, 26);
         // A node that has both tags is evicting already.
         if cache.cluster.nodes.processes().any(|process| process.node.memory().bytes() < 100_000) {
             continue;
@@ -341,6 +342,32 @@ fn a_drain_waits_if_a_large_partition_of_sessions_fits_nowhere() {
 }
 
 #[test]
+fn a_drain_evicts_nothing_while_another_node_is_missing() {
+    for (seed, (sessions, pages)) in (0..8).zip([(58, 0), (0, 58)].into_iter().cycle()) {
+        let mut cache = Cache::new(Layout { members: 4, partitions: 128, sessions, pages, ..Layout::HALF_FULL }, seed);
+        let keys = cache.keys();
+        cache.cluster.drain(3);
+        cache.cluster.wait_until("the drain has begun", |cluster| {
+            cluster
+                .nodes
+                .topology()
+                .is_some_and(|topology| topology.members.iter().any(|it| it.state != MemberState::Active))
+        });
+        cache.run_for(seed * 10);
+        if seed % 4 < 2 {
+            cache.cluster.crash(1)
+        } else {
+            cache.stop(&[1])
+        }
+        cache.run_for(15_000);
+        cache.start(1);
+        cache.cluster.wait_until_empty(3);
+        cache.run_for(3000);
+        assert_eq!((cache.keys().len(), cache.under_replicated()), (keys.len(), 0), "seed {seed}");
+    }
+}
+
+#[test]
 fn last_holders_that_were_paused_while_the_others_stopped_save_their_entries() {
     for (layout, paused) in [(Layout { members: 5, ..VOLUMES }, 2), (Layout { factor: 1, ..VOLUMES }, 1)] {
         let mut cache = Cache::new(layout, 0);
@@ -353,4 +380,48 @@ fn last_holders_that_were_paused_while_the_others_stopped_save_their_entries() {
         cache.allow_restarts(paused);
         cache.assert_nothing_lost();
     }
+}
+
+#[test]
+fn a_node_with_last_copies_waits_for_a_paused_node_although_the_quorum_is_lost() {
+    let mut cache = Cache::new(Layout { sessions: 40, ..SESSIONS }, 0);
+    cache.stop(&[0]);
+    cache.cluster.pause(1, 12_000);
+    cache.stop(&[2]);
+    cache.start(0);
+    cache.start(2);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn the_snapshot_of_a_node_that_was_cut_off_is_not_served_without_a_witness() {
+    for loses_both_volumes in [false, true] {
+        let mut cache = Cache::new(VOLUMES, 0);
+        cache.cluster.cut_off(0, &[1, 2]);
+        cache.run_for(5000);
+        cache.stop(&[0]);
+        (0..20).for_each(|_| cache.delete_one());
+        cache.stop(&[1, 2]);
+        cache.cluster.reconnect(0, &[1, 2]);
+        cache.cluster.world.disks.hosts[1..=1 + usize::from(loses_both_volumes)].fill_with(Disk::default);
+        cache.start(0);
+        cache.start(1);
+        cache.run_for(35_000);
+        cache.start(2);
+        if loses_both_volumes {
+            cache.lost();
+            assert!(cache.problem(0, "PartitionsLost").is_some_and(|text| text.contains("lossy")));
+        } else {
+            cache.assert_nothing_lost();
+        }
+    }
+}
+
+#[test]
+fn added_nodes_start_no_cluster_while_the_first_three_are_paused() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    (0..3).for_each(|host| cache.cluster.pause(host, 20_000));
+    (3..7).for_each(|host| cache.cluster.faults.expect(host));
+    (3..7).for_each(|host| cache.start(host));
+    cache.assert_nothing_lost();
 }

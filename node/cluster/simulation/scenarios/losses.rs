@@ -61,7 +61,7 @@ impl Cluster {
         }
     }
 
-    fn reconnect(&mut self, host: usize, others: &[usize]) {
+    pub(super) fn reconnect(&mut self, host: usize, others: &[usize]) {
         for other in others {
             self.unblock(host, *other, Cut::Everything);
             self.unblock(*other, host, Cut::Everything);

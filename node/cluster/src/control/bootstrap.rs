@@ -10,9 +10,10 @@ use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     message::{Hello, Refusal},
     topology::{
-        Assignment, ClusterId, Epoch, LiveSettings, Topology,
+        Assignment, ClusterId, Copy, Epoch, LiveSettings, Topology,
         electorate::MaxVoters,
         next_topology::{Joiner, first_topology},
+        saved_state::SavedPartition,
     },
 };
 
@@ -96,17 +97,24 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     None
 }
 
+/// An ID that no member has, so that no snapshot counts as the final one of a last holder.
+const UNKNOWN_HOLDER: MemberId = MemberId(0);
+
 /// The inputs of the decision to start a cluster.
 #[derive(Debug)]
 pub(crate) struct Bootstrap<'a> {
     pub(crate) own: &'a Hello,
     /// Names of the configured peers, excluding this node.
     pub(crate) peers: &'a [MemberName],
+    /// The first configured names, which every earlier size of the cluster had too. May include this node.
+    pub(crate) elders: &'a [MemberName],
     pub(crate) hellos: &'a BTreeMap<MemberName, ReceivedHello>,
     /// When this node started.
     pub(crate) started: Millis,
     /// How long to wait for silent configured peers.
     pub(crate) timeout: Duration,
+    /// How long to wait instead, if only they can show that a final snapshot is current.
+    pub(crate) restore_timeout: Duration,
     pub(crate) now: Millis,
     /// The settings of the new cluster.
     pub(crate) live: LiveSettings,
@@ -130,21 +138,27 @@ impl Bootstrap<'_> {
             return None;
         }
         let missing = self.missing();
+        let founders: Vec<&Hello> = std::iter::once(self.own).chain(everyone).collect();
+        let is_in_doubt = self.remembered(&founders).is_some_and(|former| may_be_outdated(&former, &founders));
+        let timeout = if is_in_doubt { self.timeout.max(self.restore_timeout) } else { self.timeout };
         let is_silent = |name: &&MemberName| {
             let last = self.hellos.get(*name).map_or(self.started, |received| received.at.max(self.started));
-            last + self.timeout <= self.now
+            last + timeout <= self.now
         };
         let may_start = missing.is_empty() || (missing.iter().all(is_silent) && self.suffice());
-        may_start.then(|| std::iter::once(self.own).chain(everyone).collect())
+        may_start.then_some(founders)
     }
 
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
-    /// configured names. With a quorum of 1, any node may start.
+    /// configured names, and not only the nodes that a scale-up has added. With a quorum of 1, any node may start.
     pub(crate) fn suffice(&self) -> bool {
         let configured = self.peers.len() + 1;
         let present = configured - self.missing().len();
         let quorum = self.live.member_quorum.resolve(configured as u32) as usize;
-        quorum == 1 || (present >= quorum && present * 2 > configured)
+        let has_elder = self.elders.is_empty()
+            || self.elders.iter().any(|name| !self.missing().contains(&name))
+            || mutant!("added_nodes_start_a_cluster");
+        quorum == 1 || (present >= quorum && present * 2 > configured && has_elder)
     }
 
     /// The configured peers that have not answered yet.
@@ -219,8 +233,30 @@ impl Bootstrap<'_> {
         topology.elect(self.max_voters);
         let ended = |assignment: &Assignment| Assignment { former_primary: None, ..assignment.clone() };
         topology.partitions = former.partitions.iter().map(ended).collect();
+        if may_be_outdated(former, founders) {
+            for assignment in topology.partitions.iter_mut().filter(|each| !each.copies.is_empty()) {
+                assignment.copies = vec![Copy { member: UNKNOWN_HOLDER, ..assignment.copies[0] }];
+            }
+        }
         topology
     }
+}
+
+/// Whether founders have final snapshots that `former` vouches for, although a quorum of its voters may have continued
+/// without them (rule V7, outdated members). A voter is ruled out by the topology on its volume.
+fn may_be_outdated(former: &Topology, founders: &[&Hello]) -> bool {
+    let remembers =
+        |voter: &Member| founders.iter().any(|hello| hello.name == voter.name && hello.saved.topology.is_some());
+    let unknown = former.voters().filter(|voter| voter.state != MemberState::Away && !remembers(voter)).count();
+    let mut saved = founders.iter().flat_map(|hello| &hello.saved.snapshot.partitions);
+    let is_vouched_for = |kept: &SavedPartition| {
+        former.partitions.get(kept.partition.index()).zip(kept.final_of).is_some_and(|(each, id)| each.holds(id))
+    };
+    former.needs_majority()
+        && !former.closed
+        && unknown >= former.quorum as usize
+        && saved.any(is_vouched_for)
+        && !mutant!("founders_are_never_outdated")
 }
 
 /// If the hello proves that the topology's generation of its sender has exited, returns that member and the new

@@ -504,6 +504,8 @@ impl Coordinator {
         let bootstrap = Bootstrap {
             own,
             peers: &peers,
+            elders: &config.elders,
+            restore_timeout: local.missing.policy.restore_timeout,
             hellos: local.handshakes.hellos(),
             started,
             timeout: if remembers { timeout.max(SILENCE_LIMIT) } else { timeout },

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::{missing::MissingMembers, volume::Volume};
+use super::{absent::SILENCE_LIMIT, missing::MissingMembers, volume::Volume};
 use crate::{
     call::{CallContext, Shared},
     effects::{Level, Restart},
@@ -176,10 +176,24 @@ impl Departure {
 
     /// Notes whether the handover has advanced. `moved_bytes` is the sum over all members, because a leaving replica
     /// waits for the transfers of others. The wait for a paused member has a limit of its own, and counts as progress.
-    pub(super) fn watch_handover(&mut self, moved_bytes: u64, missing: &MissingMembers, cx: &CallContext<'_>) {
+    pub(super) fn watch_handover(
+        &mut self,
+        moved_bytes: u64,
+        missing: &MissingMembers,
+        without_lease: Option<Millis>,
+        cx: &CallContext<'_>,
+    ) {
         let routing = cx.shared.view.routing();
         let state = (routing.epoch, moved_bytes);
-        let is_waiting = cx.shared.view.has_lease(cx.now()) && awaits_taker(&routing, missing);
+        let is_waiting = match without_lease {
+            None => awaits_taker(&routing, missing),
+            // Without a quorum, nobody can declare the paused member down.
+            Some(since) => {
+                cx.now() < since + SILENCE_LIMIT
+                    && has_taker(&routing, missing)
+                    && !mutant!("handover_gives_up_without_a_quorum")
+            }
+        };
         if is_waiting || self.last_advance.is_none_or(|(known, _)| known != state) {
             self.last_advance = Some((state, cx.now()));
         }
@@ -203,8 +217,7 @@ impl Departure {
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
         let must_wait = volume.works() && topology.all_restart() && !topology.closed || is_vote_needed(topology, me);
         // Copies that lack memory are built anyway once the wait for a paused member is over.
-        let has_taker = topology.in_state(MemberState::Active).any(|member| member.id != me) && !missing.has_volumes;
-        let would_lose_keys = awaits_taker(routing, missing) || has_taker && has_last_copies(topology, me);
+        let would_lose_keys = awaits_taker(routing, missing) || has_taker(routing, missing);
         LeaveProgress {
             primaries: holdings.primaries,
             replicas: holdings.replicas,
@@ -230,6 +243,14 @@ impl Departure {
 fn has_last_copies(topology: &Topology, me: MemberId) -> bool {
     let mut own = topology.partitions.iter().filter(|assignment| assignment.vouches_for(me));
     own.any(|assignment| topology.staying_beside(assignment, me) == 0)
+}
+
+/// Whether this member has last copies, no volume to save them, and another member to take them.
+fn has_taker(routing: &Routing, missing: &MissingMembers) -> bool {
+    let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
+    !missing.has_volumes
+        && topology.in_state(MemberState::Active).any(|member| member.id != me)
+        && has_last_copies(topology, me)
 }
 
 /// Whether this member has last copies, and a paused member may still return to take them (rule U5, handover).

@@ -504,7 +504,12 @@ impl Control {
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
         let others = topology.live().filter_map(|member| Some(self.reachability.heartbeats.get(&member.name)?.report));
         let moved = others.chain([cx.shared.heartbeat_report()]).map(|report| report.totals.moved_bytes);
-        self.departure.watch_handover(moved.fold(0, u64::wrapping_add), &self.missing, cx);
+        self.departure.watch_handover(
+            moved.fold(0, u64::wrapping_add),
+            &self.missing,
+            self.reachability.without_lease,
+            cx,
+        );
     }
 
     pub(crate) fn leave_progress(&self, shared: &Shared) -> LeaveProgress {

@@ -193,11 +193,11 @@ impl Cache {
         self.allowed_restarts = count as u64;
     }
 
-    /// Writes sessions that share a few hash tags, so that some partitions are much larger than the others.
-    pub(super) fn write_tags(&mut self, tags: u64, percent_each: u64) {
+    /// Writes keys that share a few hash tags, so that some partitions are much larger than the others.
+    pub(super) fn write_tags(&mut self, prefix: &str, tags: u64, percent_each: u64) {
         for _ in 0..tags {
             let tag: u16 = self.cluster.world.rng.random();
-            self.write(&format!("{SESSION}{{{tag}}}"), percent_each);
+            self.write(&format!("{prefix}{{{tag}}}"), percent_each);
         }
         self.expected = self.keys();
     }

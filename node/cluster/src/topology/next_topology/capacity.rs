@@ -97,13 +97,19 @@ impl<'a> Capacity<'a> {
     }
 
     /// Returns the limit for the copies of a departing member. Whoever asked for the drain has compared the total
-    /// sizes, and has accepted evictions if the protected entries don't fit. A large partition may not fit although
+    /// sizes, and has accepted evictions if the entries don't fit. A large partition may not fit although
     /// they do.
     pub(super) fn limit_for_drain(&self) -> Limit {
         let homes = || self.loads.iter().filter(|(_, load)| load.is_home);
-        let protected = homes().map(|(_, load)| load.target.protected_bytes).fold(0, u64::saturating_add);
+        let total = homes().fold(Size::default(), |total, (_, load)| total + load.target);
         let budgets = homes().map(|(id, _)| self.memory.budget(*id)).fold(0, u64::saturating_add);
-        if protected <= budgets { Limit::ProtectedEntries(FULL) } else { Limit::None }
+        if total.bytes <= percent_of(budgets, BUILD_BELOW) {
+            Limit::AllEntries(FULL)
+        } else if total.protected_bytes <= budgets {
+            Limit::ProtectedEntries(FULL)
+        } else {
+            Limit::None
+        }
     }
 
     pub(super) fn percent_used(&self, member: MemberId) -> u64 {

@@ -124,16 +124,22 @@ impl Next<'_> {
     /// departing member whose copy fits on no home.
     fn build_on_homes(&mut self, partition: usize, homes: &[MemberId], capacity: &mut Capacity<'_>) -> Vec<MemberId> {
         let mut wanted = Vec::new();
+        let while_missing = self.limit_for_disturbed_drain();
         let departing = self.topology.departing_holder(&self.topology.partitions[partition]);
         for &home in homes {
             let stays = self.topology.stays(home);
             let assignment = &mut self.topology.partitions[partition];
             // A returning member had this copy before, and a move was checked by `fit`.
-            let limit = match departing {
-                _ if self.input.allows_eviction || assignment.reserved.contains(&home) => Limit::None,
-                _ if assignment.copies.len() < homes.len() => capacity.limit_for_more_copies(home),
-                Some(_) if !mutant!("drain_evicts_for_a_large_partition") => capacity.limit_for_drain(),
-                _ => Limit::None,
+            let limit = if self.input.allows_eviction || assignment.reserved.contains(&home) {
+                Limit::None
+            } else if let Some(limit) = while_missing {
+                limit
+            } else if assignment.copies.len() < homes.len() {
+                capacity.limit_for_more_copies(home)
+            } else if departing.is_some() && !mutant!("drain_evicts_for_a_large_partition") {
+                capacity.limit_for_drain()
+            } else {
+                Limit::None
             };
             if let Some(copy) = assignment.copies.iter_mut().find(|copy| copy.member == home) {
                 copy.purpose = Purpose::Home;
@@ -146,9 +152,21 @@ impl Next<'_> {
             }
         }
         let Assignment { reserved, copies, lacks_memory, .. } = &mut self.topology.partitions[partition];
-        wanted.extend(departing.filter(|_| *lacks_memory && copies.len() >= homes.len()));
+        wanted.extend(departing.filter(|_| *lacks_memory));
         reserved.retain(|id| homes.contains(id) && copies.iter().all(|copy| copy.member != *id));
         wanted
+    }
+
+    /// Returns the limit for new homes while one member is drained and another is missing. The drain may have been
+    /// planned with the memory of the missing member.
+    fn limit_for_disturbed_drain(&self) -> Option<Limit> {
+        self.topology.in_state(MemberState::Leaving(Intent::Depart)).next()?;
+        let is_missing =
+            |member: &&Member| !member.state.is_live() || member.state == MemberState::Leaving(Intent::Restart);
+        let missing =
+            self.topology.members.iter().filter(is_missing).filter(|_| !mutant!("drain_evicts_for_a_missing_member"));
+        let all_overdue = missing.map(|member| self.input.overdue.repair.contains(&member.id)).min()?;
+        Some(if all_overdue { Limit::ProtectedEntries(100) } else { Limit::AllEntries(BUILD_BELOW) })
     }
 
     /// Adds to `wanted` the stand-ins for homes that are missing or leaving, and starts their builds.
@@ -159,11 +177,11 @@ impl Next<'_> {
         wanted: &mut Vec<MemberId>,
         capacity: &mut Capacity<'_>,
     ) {
-        let at_home = wanted.iter().filter(|id| self.topology.stays(**id)).count();
+        // A departing member is only wanted if it has to keep its copy.
+        let at_home = wanted.iter().filter(|id| self.topology.stays(**id) || !homes.contains(id)).count();
         let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
         let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
         let down = down.count();
-        let is_drain_held = wanted.iter().any(|id| !homes.contains(id));
         let is_any_away = self.topology.in_state(MemberState::Away).next().is_some();
         let needed = if is_any_away && mutant!("leaving_member_counts_while_another_is_away") {
             0
@@ -176,7 +194,7 @@ impl Next<'_> {
                 0 if self.input.restore.is_some() && self.is_restarting(partition) => {
                     (Purpose::Spare, Limit::AllEntries(100))
                 }
-                0 if !self.awaits_paused_member() && !is_drain_held => (Purpose::Repair, Limit::None),
+                0 if !self.awaits_paused_member() => (Purpose::Repair, Limit::None),
                 _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))
