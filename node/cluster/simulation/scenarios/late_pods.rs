@@ -425,3 +425,18 @@ fn added_nodes_start_no_cluster_while_the_first_three_are_paused() {
     (3..7).for_each(|host| cache.start(host));
     cache.assert_nothing_lost();
 }
+
+#[test]
+fn the_snapshot_of_a_node_that_missed_a_whole_run_is_not_served() {
+    let mut cache = Cache::new(VOLUMES, 0);
+    cache.stop(&[0, 1, 2]);
+    (1..3).for_each(|host| cache.start(host));
+    cache.run_for(38_000);
+    (0..20).for_each(|_| cache.delete_one());
+    cache.stop(&[1, 2]);
+    cache.cluster.world.disks.hosts[1] = Disk::default();
+    (0..2).for_each(|host| cache.start(host));
+    cache.run_for(35_000);
+    cache.start(2);
+    cache.assert_nothing_lost();
+}

@@ -247,13 +247,12 @@ impl Bootstrap<'_> {
 fn may_be_outdated(former: &Topology, founders: &[&Hello]) -> bool {
     let remembers =
         |voter: &Member| founders.iter().any(|hello| hello.name == voter.name && hello.saved.topology.is_some());
-    let unknown = former.voters().filter(|voter| voter.state != MemberState::Away && !remembers(voter)).count();
+    let unknown = former.voters().filter(|voter| !remembers(voter)).count();
     let mut saved = founders.iter().flat_map(|hello| &hello.saved.snapshot.partitions);
     let is_vouched_for = |kept: &SavedPartition| {
         former.partitions.get(kept.partition.index()).zip(kept.final_of).is_some_and(|(each, id)| each.holds(id))
     };
     former.needs_majority()
-        && !former.closed
         && unknown >= former.quorum as usize
         && saved.any(is_vouched_for)
         && !mutant!("founders_are_never_outdated")

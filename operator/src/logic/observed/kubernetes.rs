@@ -284,7 +284,8 @@ impl KubernetesState {
     /// Whether a serving pod lacks the volume that the spec gives it, so that a stop would lose its keys (rule O32,
     /// stopping).
     fn awaits_volumes(&self) -> bool {
-        let lacks_volume = |pod: &PodState| pod.is_serving() && pod.claim.is_none();
+        // A terminating pod is still a member, and could become the last holder of its partitions.
+        let lacks_volume = |pod: &PodState| (pod.is_serving() || pod.terminating && pod.running) && pod.claim.is_none();
         self.cluster.spec.storage.is_some() && self.is_clustered() && self.pods.values().any(lacks_volume)
     }
 

@@ -16,6 +16,8 @@ use crate::logic::{
 /// Utilization at which a cache counts as full. Some nodes evict before all are full, because partitions differ in
 /// size.
 const FULL_PERCENT: u64 = 90;
+/// A node above this percentage of the mean has large partitions. Placement alone allows 110 %.
+const UNEVEN_PERCENT: u64 = 115;
 
 /// The advice that follows a [`Shortfall`] in the status.
 pub const REMEDY: &str = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
@@ -87,9 +89,7 @@ impl fmt::Display for Shortfall {
 pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Shortfall> {
     let entries = entry_bytes(observed);
     let capacity = cluster_size.capacity(observed);
-    // A busy cache fills memory as soon as it is added. That must not block the second half of the same change.
-    let loses_no_capacity = last_ready_capacity(observed).is_some_and(|before| capacity >= before);
-    if entries <= capacity || loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction {
+    if entries <= capacity || is_exempt(observed, capacity) {
         return Ok(());
     }
     let shortfall =
@@ -97,6 +97,26 @@ pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Short
     // Judge by the final size of a scale-down, so that it doesn't stop halfway.
     let nodes = cluster_size.nodes.min(observed.kubernetes.desired_replicas()).max(1);
     check_evictions(observed, ClusterSize { nodes, ..cluster_size }).map_err(shortfall)
+}
+
+fn is_exempt(observed: &Observed, capacity: u64) -> bool {
+    // A busy cache fills memory as soon as it is added. That must not block the second half of the same change.
+    let loses_no_capacity = last_ready_capacity(observed).is_some_and(|before| capacity >= before);
+    loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction
+}
+
+/// Returns the ordinal and the bytes of a node whose entries exceed the budget although those of an average node don't.
+/// Hash tags cause this, and [`check`] can't see it.
+pub fn overfull_node(observed: &Observed, cluster_size: ClusterSize) -> Option<(u32, u64)> {
+    let budget = cluster_size.budget;
+    let overfull = |of_node: fn(Totals) -> u64| {
+        let nodes =
+            || observed.nodes.successful().filter_map(|(ordinal, reply)| Some((ordinal, of_node(reply.totals?))));
+        let mean = nodes().map(|(_, bytes)| bytes).sum::<u64>().checked_div(nodes().count() as u64)?;
+        nodes().find(|(_, bytes)| mean <= budget && *bytes > budget.max(mean / 100 * UNEVEN_PERCENT))
+    };
+    let is_exempt = is_exempt(observed, cluster_size.capacity(observed));
+    overfull(|totals| totals.bytes).or_else(|| overfull(|totals| totals.protected_bytes)).filter(|_| !is_exempt)
 }
 
 /// Checks whether a full cache may evict the excess (rule Z7, scale-down of a full cache). The error is a clause for

@@ -76,6 +76,21 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         let message = format!("the memory is not lowered: {shortfall}. {}", capacity::REMEDY);
         return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
+    let is_spread = kubernetes.current_replicas() >= nodes
+        && observed.nodes.show_healthy_cluster()
+        && safety_checks::no_partition_moves(observed).is_ok();
+    if let Some((ordinal, bytes)) =
+        capacity::overfull_node(observed, ClusterSize { nodes, budget }).filter(|_| is_spread)
+    {
+        let message = format!(
+            "the memory is not lowered: {} holds {} where {} would fit, probably because many keys share a hash tag. {}",
+            kubernetes.pod_name(ordinal),
+            human_readable(bytes),
+            human_readable(budget),
+            capacity::REMEDY
+        );
+        return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
+    }
     // A rolling restart already waits for added nodes. But on a start from volumes, and with a lower `maxMemory`, all
     // nodes get the lower budget at the same time.
     let waits = match stop::restoring_replicas(observed) {

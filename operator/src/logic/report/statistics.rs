@@ -40,6 +40,10 @@ pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);
     let Some(totals) = totals else { return previous.cloned() };
     let current = sum(&totals, Time(reconciled.observed.now));
+    // While the cache is stopped, these figures decide whether its memory may be lowered.
+    if reconciled.plan.replicas == 0 && previous.is_none_or(|previous| previous.bytes < current.bytes) {
+        return Some(current);
+    }
     let completes_now = is_complete && reconciled.previous.progress.is_some();
     let occasion = if completes_now { Occasion::SpecReached } else { Occasion::Routine };
     match previous {

@@ -73,7 +73,7 @@ fn a_stop_waits_for_the_volumes_that_the_same_commit_adds() {
         world.edit(|spec| (spec.storage, spec.replicas) = (Some(Storage::default()), 0));
         world.run_until("stop");
         assert!(world.nodes.lost.is_empty());
-        assert!(world.observe().kubernetes.pods.values().all(|pod| pod.claim.is_some() || pod.terminating));
+        assert!(world.observe().kubernetes.pods.values().all(|pod| pod.claim.is_some()));
         world.run_until_rest(900);
         assert!(world.kubernetes.pods.is_empty() && world.kubernetes.claims.len() >= 2.min(replicas as usize));
         // The modelled nodes save nothing, so every stop counts as a loss.

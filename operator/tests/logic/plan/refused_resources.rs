@@ -188,10 +188,24 @@ fn a_lower_max_memory_reaches_the_settings_file_after_the_added_nodes_serve() {
 #[test]
 fn the_entries_on_the_volumes_of_a_stopped_cache_count_too() {
     let mut world = World::settled_with(CacheClusterSpec { storage: Some(Storage::default()), ..Default::default() });
-    world.nodes.is_kept_full = true;
+    world.nodes.weight = 1 << 16;
     world.run(70);
+    // Too briefly for the periodic statistics.
+    world.nodes.is_kept_full = true;
+    world.run(2);
     world.edit(|spec| spec.replicas = 0);
     world.run_until_rest(60);
     world.edit(|spec| spec.resources = Some(memory("128Mi")));
     assert_eq!(reason(&world.decide().1.progress), "ScaleInBlocked");
+}
+
+#[test]
+fn less_memory_than_the_fullest_node_needs_is_blocked() {
+    let mut world = World::filled(3, "256Mi", 30);
+    world.edit(|spec| spec.memory.max_memory = Some("96Mi".into()));
+    assert_ne!(reason(&world.decide().1.progress), "ScaleInBlocked");
+    world.nodes.members.get_mut(&1).unwrap().bytes = 120 << 20;
+    assert!(message(&world.decide().1.progress).contains("-1 holds 120Mi where 96Mi would fit"));
+    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    assert_ne!(reason(&world.decide().1.progress), "ScaleInBlocked");
 }
