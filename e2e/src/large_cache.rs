@@ -5,7 +5,7 @@
 
 use crate::load::connection::{Connection, Reply, args};
 use crate::load::{Load, Options, Report, Retries, ledger};
-use crate::testbed::{Cache, Kubernetes, operator, program};
+use crate::testbed::{Cache, Kubernetes, Wait, operator, program};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use mizuya_local_kubernetes::Cluster;
@@ -177,7 +177,13 @@ async fn perform(cache: &Cache, step: Step) -> Result<()> {
         }
     }
     cache.wait_until_ready(TIMEOUT).await?;
-    cache.wait_for_recovery(if step == Step::ScaleUp { 4 } else { 3 }, TIMEOUT).await
+    cache.wait_for_recovery(if step == Step::ScaleUp { 4 } else { 3 }, TIMEOUT).await?;
+    // A cache is Ready before a new pod has its share.
+    let is_balanced = async || {
+        let status = cache.node_status(&cache.pod(0)).await?;
+        Ok((status.partitions_moving == 0 && status.members.iter().all(|member| member.primaries > 0)).then_some(()))
+    };
+    Wait::new("all partitions to have moved", TIMEOUT).by_polling(is_balanced).await
 }
 
 /// Only the disruption budget holds a drain back until the previous pod has its copies again.

@@ -1619,7 +1619,7 @@ spec:
                     type: integer
                   repairAfter:
                     default: 10m
-                    description: 'How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don''t wait. Default: `10m`.'
+                    description: 'How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don''t wait. A full cache waits as long before it evicts entries to spread its copies over zones again. Default: `10m`.'
                     maxLength: 1024
                     type: string
                   writeQuorum:
