@@ -3,8 +3,7 @@
 use crate::invariants::{
     copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable, memory_and_queues_are_bounded,
     messages_arrive_unchanged, monotonic_reads, no_acknowledged_write_lost, no_foreign_value, no_needless_loss,
-    no_stale_read, one_primary_per_epoch, one_topology, planned_changes_hide_no_key, planned_changes_lose_nothing,
-    planned_changes_refuse_nothing,
+    no_stale_read, one_primary_per_epoch, one_topology, planned_changes_hide_no_key, planned_changes_refuse_nothing,
 };
 
 pub(crate) struct Mutant {
@@ -243,7 +242,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "who_is_down_keeps_its_vote",
         "scenarios::losses::nodes_are_lost_one_after_the_other_and_then_another_one_restarts",
     ),
-    mutant("half_of_the_members_go_on", "scenarios::losses::half_of_a_cluster_does_not_go_on"),
+    mutant("half_of_the_members_go_on", "scenarios::losses::two_of_four_members_do_not_give_up_on_a_silent_voter"),
     mutant(
         "absent_nodes_are_not_counted",
         "scenarios::losses::a_cluster_starts_with_whom_it_has_and_the_others_join_later",
@@ -320,7 +319,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "former_primary_is_not_waited_for",
         "scenarios::planned_changes::a_new_primary_waits_for_a_former_one_that_learns_late_of_the_move",
     ),
-    mutant("departing_member_does_not_wait_for_its_copies", planned_changes_lose_nothing::NAME),
+    mutant(
+        "departing_member_does_not_wait_for_its_copies",
+        "topology::next_topology::tests::a_leaving_member_is_drained_only_after_its_handover",
+    ),
     mutant("partition_is_handed_to_an_incomplete_copy", planned_changes_hide_no_key::NAME),
     // T: the topology
     mutant("member_without_a_vote_counts_itself", "scenarios::voters::a_member_without_a_vote_does_not_count_itself"),

@@ -1,13 +1,17 @@
 //! Heavy load on one partition, replica or client doesn't delay the others.
 
 use bytes::Bytes;
-use mizuya_store::{entries::mix, partition::partition_of, resp::Reply};
+use mizuya_store::{
+    entries::mix,
+    partition::{Partition, partition_of},
+    resp::Reply,
+};
 
 use super::failures::hosts_of;
 use crate::{
     cluster::{Cluster, SLOW_NETWORK},
     spec::ClusterSpec,
-    world::HOSTS,
+    world::{HOSTS, PARTITIONS},
 };
 
 /// Latency limit, in milliseconds, of a command that waits for no other.
@@ -46,7 +50,11 @@ fn large_values_on_their_way_delay_no_lease() {
         let key = Bytes::from(format!("large:{host}"));
         cluster.execute(host, &[Bytes::from_static(b"SET"), key, value.clone()]);
     }
-    cluster.run_for(5000);
+    let has_lost_lease = |c: &Cluster, host| {
+        let requests = c.nodes.node(host).expect("the node runs").requests();
+        !(0..PARTITIONS).any(|partition| requests.serves(Partition(partition), c.clock(host).now))
+    };
+    assert!(!cluster.run_until(5000, |c| (0..3).any(|host| has_lost_lease(c, host))), "{}", cluster.trace());
     cluster.check_without_errors();
 }
 

@@ -215,6 +215,19 @@ fn half_of_a_cluster_does_not_go_on() {
     cluster.assert_kept();
 }
 
+/// Only one of three voters is silent, but the present members are no majority (rule V2, silent voters).
+#[test]
+fn two_of_four_members_do_not_give_up_on_a_silent_voter() {
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 4, ..ClusterSpec::THREE_NODES }, 952);
+    cluster.run_for(2000);
+    cluster.lose(2);
+    cluster.lose(3);
+    cluster.crash(1);
+    cluster.start(1);
+    cluster.run_for(2 * SILENCE_LIMIT);
+    assert!(!cluster.answers(), "{}", cluster.trace());
+}
+
 /// Rule U6, four members.
 #[test]
 fn two_restarted_nodes_of_four_start_no_cluster_beside_two_voters() {

@@ -13,7 +13,6 @@ use crate::{
         Assignment, ClusterId, Copy, Epoch, LiveSettings, Topology,
         electorate::MaxVoters,
         next_topology::{Joiner, first_topology},
-        saved_state::SavedPartition,
     },
 };
 
@@ -242,20 +241,13 @@ impl Bootstrap<'_> {
     }
 }
 
-/// Whether founders have final snapshots that `former` vouches for, although a quorum of its voters may have continued
-/// without them (rule V7, outdated members). A voter is ruled out by the topology on its volume.
+/// Whether a quorum of the voters of `former` may have continued without the founders (rule V7, outdated members). A
+/// voter is ruled out by the topology on its volume.
 fn may_be_outdated(former: &Topology, founders: &[&Hello]) -> bool {
     let remembers =
         |voter: &Member| founders.iter().any(|hello| hello.name == voter.name && hello.saved.topology.is_some());
     let unknown = former.voters().filter(|voter| !remembers(voter)).count();
-    let mut saved = founders.iter().flat_map(|hello| &hello.saved.snapshot.partitions);
-    let is_vouched_for = |kept: &SavedPartition| {
-        former.partitions.get(kept.partition.index()).zip(kept.final_of).is_some_and(|(each, id)| each.holds(id))
-    };
-    former.needs_majority()
-        && unknown >= former.quorum as usize
-        && saved.any(is_vouched_for)
-        && !mutant!("founders_are_never_outdated")
+    former.needs_majority() && unknown >= former.quorum as usize && !mutant!("founders_are_never_outdated")
 }
 
 /// If the hello proves that the topology's generation of its sender has exited, returns that member and the new

@@ -287,3 +287,14 @@ fn a_member_that_dies_while_it_joins_is_removed() {
     assert_eq!(after.members, before.members);
     assert_eq!(after.quorum, before.quorum);
 }
+
+#[test]
+fn a_leaving_member_is_drained_only_after_its_handover() {
+    for intent in [Intent::Restart, Intent::Depart] {
+        let mut cluster = Cluster::new(3, 0, 16, 2);
+        cluster.topology.members[2].state = MemberState::Leaving(intent);
+        assert!(!drained(&cluster.topology, MemberId(2)));
+        cluster.settle(&BTreeMap::new());
+        assert!(drained(&cluster.topology, MemberId(2)));
+    }
+}
