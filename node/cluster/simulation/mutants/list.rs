@@ -345,7 +345,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("missed_topology_is_not_sent_again", one_topology::NAME),
     mutant("lost_copies_are_not_replaced", copies_are_restored::NAME),
     // Q1, F: reading and forwarding
-    mutant("read_quorum_is_ignored", monotonic_reads::NAME),
+    mutant(
+        "read_quorum_is_ignored",
+        "tests::quorums::a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_promoted",
+    ),
     mutant("read_returns_a_value_that_may_be_lost", linearizable::NAME),
     mutant("write_with_unknown_outcome_is_retried", linearizable::NAME),
     mutant("read_is_repeated_after_a_later_write", linearizable::NAME),

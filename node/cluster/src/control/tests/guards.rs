@@ -134,8 +134,8 @@ fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
         let mut handshakes = Handshakes::new(START);
         (1..present).map(name).for_each(|name| handshakes.accept(&name, hello(&name, 1), now));
         let bootstrap = Bootstrap {
-            elders: std::slice::from_ref(&own.name),
-            restore_timeout: Duration::ZERO,
+            elders: &[],
+            restore_timeout: SILENCE_LIMIT,
             own: &hello(&name(0), 1),
             peers: &(1..configured).map(name).collect::<Vec<_>>(),
             hellos: handshakes.hellos(),
