@@ -82,8 +82,11 @@ impl Cluster {
             if lane == Lane::Data
                 && let Some(at) = network.takes_data_at(from, to, self.world.now)
             {
-                network.flush_scheduled[from][to] = true;
-                return self.world.schedule(at, Event::Flush(from, to));
+                // Control messages cause flushes of their own meanwhile.
+                if std::mem::replace(&mut network.data_resumes_at[from][to], at) != at {
+                    self.world.schedule(at, Event::Flush(from, to));
+                }
+                return;
             }
             let name = self.nodes.name(to);
             let mut messages = match lane {

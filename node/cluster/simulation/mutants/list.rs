@@ -349,7 +349,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "read_quorum_is_ignored",
         "tests::quorums::a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_promoted",
     ),
-    mutant("read_returns_a_value_that_may_be_lost", linearizable::NAME),
+    mutant(
+        "read_returns_a_value_that_may_be_lost",
+        "tests::quorums::a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_promoted",
+    ),
     mutant("write_with_unknown_outcome_is_retried", linearizable::NAME),
     mutant("read_is_repeated_after_a_later_write", linearizable::NAME),
     mutant("buffered_read_is_repeated_after_a_later_write", linearizable::NAME),

@@ -75,6 +75,8 @@ pub(crate) struct Network {
     next_stream: u64,
     /// A flush of this link is in the event queue.
     pub(crate) flush_scheduled: [[bool; HOSTS]; HOSTS],
+    /// The time of the last flush that was scheduled because a stream's buffer was full.
+    pub(crate) data_resumes_at: [[u64; HOSTS]; HOSTS],
     /// A stream on this link is being opened.
     pub(crate) connecting: [[bool; HOSTS]; HOSTS],
 }
