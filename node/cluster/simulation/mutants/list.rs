@@ -367,19 +367,19 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "leaving_node_is_a_founder",
-        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+        "control::tests::guards::a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority",
     ),
     mutant(
         "leaving_founder_ignores_its_cluster",
-        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+        "control::tests::guards::a_leaving_founder_waits_for_its_cluster_unless_it_has_announced_its_exit",
     ),
     mutant(
         "founder_exits_before_the_commit",
-        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+        "control::tests::guards::a_leaving_founder_waits_for_its_cluster_unless_it_has_announced_its_exit",
     ),
     mutant(
         "exiting_node_accepts_its_first_topology",
-        "scenarios::interrupted_starts::sigterm_while_a_stopped_cluster_starts_loses_no_key",
+        "control::tests::guards::a_leaving_founder_waits_for_its_cluster_unless_it_has_announced_its_exit",
     ),
     // S1, S2: volumes
     mutant("checksum_of_snapshots_is_ignored", "scenarios::volumes::damaged_parts_of_a_snapshot_are_not_served"),

@@ -8,6 +8,7 @@ use mizuya_wire::{Reason, quorum::MemberQuorum};
 use super::*;
 use crate::{
     Node,
+    config::Config,
     control::{
         Control,
         absent::SILENCE_LIMIT,
@@ -147,6 +148,28 @@ fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
         };
         assert_eq!(bootstrap.founders().is_some(), starts, "{present} of {configured}, {member_quorum:?}");
         assert!(Bootstrap { started: after(1), ..bootstrap }.founders().is_none(), "before the timeout");
+        let mut leaving = Handshakes::new(START);
+        leaving.accept(&name(1), Hello { joining: false, ..hello(&name(1), 1) }, now);
+        assert!(Bootstrap { hellos: leaving.hellos(), ..bootstrap }.missing().contains(&&name(1)), "a leaving node");
+    }
+}
+
+#[test]
+fn a_leaving_founder_waits_for_its_cluster_unless_it_has_announced_its_exit() {
+    for has_announced_exit in [false, true] {
+        let clock = Clock { now: START, wall: 0 };
+        let node =
+            Node::new(Config { partitions: 1, ..config(&name(0), &[], LiveSettings::default(), Generation(1)) }, clock);
+        let mut effects = Effects::default();
+        let mut cx = node.call(clock, 1, &mut effects);
+        let mut control = Control::new(node.config(), START);
+        control.begin_leave(Intent::Restart, cx.shared, START);
+        if has_announced_exit {
+            control.finish_leave(cx.shared, START);
+        }
+        control.accept(&name(1), &Arc::new(topology()), &mut cx);
+        assert_eq!(control.voter.accepted().is_none(), has_announced_exit);
+        assert_eq!(control.leave_progress(cx.shared).drained, has_announced_exit);
     }
 }
 
