@@ -49,8 +49,7 @@ const INVALIDATED_BATCH: usize = 256;
 const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
 /// Batches per tick for the one partition that has a backlog of expired entries.
 const BATCHES_IF_BEHIND: usize = 16;
-/// A large partition gets one more batch for this many entries: with 256 partitions and 50 ticks a second, a node can
-/// remove all its entries within 45 minutes, however many they are.
+/// A large partition gets one more batch for this many entries, so that the rate of expiry grows with its size.
 const ENTRIES_PER_EXTRA_BATCH: usize = 1 << 15;
 /// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
 const LOGS_SHARE: u64 = 16;

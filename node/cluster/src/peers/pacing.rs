@@ -85,7 +85,7 @@ pub(crate) struct Pace {
     quickest: Quickest,
     /// The bytes beyond [`WINDOW`] that the peer has proven to take without a long queue.
     proven: u64,
-    /// What the entries of the last chunk cost, in percent of its bytes.
+    /// The per-entry overhead of the last chunk, in percent of the chunk's bytes.
     surcharge: u64,
     /// Chunks in flight: their bytes, and when they were sent.
     under_way: BTreeMap<Partition, (usize, Millis)>,
@@ -101,7 +101,7 @@ impl Pace {
         let in_transit = if now >= self.backs_off_until {
             FAST * self.quickest().unwrap_or(0)
         } else if has_tokens {
-            // Small entries may not reach the floor at all. A window that insists would only queue ahead of commands.
+            // Small entries may not reach the floor at all. A wider window would only delay commands.
             let bytes_per_ms = floor.bytes_per_ms * 100 / (100 + self.surcharge);
             bytes_per_ms * self.last_answer.map_or(0, |(_, took)| took.min(LONGEST_QUEUE))
         } else {

@@ -96,9 +96,8 @@ impl<'a> Capacity<'a> {
         })
     }
 
-    /// Returns the limit for the copies of a departing member. Whoever asked for the drain has compared the total
-    /// sizes, and has accepted evictions if the entries don't fit. A large partition may not fit although
-    /// they do.
+    /// Returns the limit for the copies of a departing member. The operator or the user has accepted evictions if the
+    /// total size exceeds the remaining memory. Even if the total fits, a large partition may fit on no member.
     pub(super) fn limit_for_drain(&self) -> Limit {
         let homes = || self.loads.iter().filter(|(_, load)| load.is_home);
         let total = homes().fold(Size::default(), |total, (_, load)| total + load.target);

@@ -1,7 +1,7 @@
 //! Corrects a placement, which counts copies, for the sizes of the partitions (rule T9, placement; rule U1, spare
 //! copies).
 //!
-//! Copies that have to move are placed first, by first-fit decreasing. Moves that only improve the placement get the
+//! Copies that have to move are placed first, starting with the largest. Moves that only improve the placement get the
 //! memory that is left.
 
 use std::{cmp::Reverse, collections::BTreeSet};
