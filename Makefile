@@ -109,7 +109,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 .PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
-	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
+	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
 
 sim-operator: ## Simulate random histories of the operator. HISTORIES=n (100).
 	@OPERATOR_HISTORIES=$(or $(HISTORIES),100) scripts/cargo test $(CI_PROFILE) --workspace --test logic simulation::
@@ -123,7 +123,7 @@ sim-porcupine: ## Check simulated histories for linearizability with Porcupine. 
 sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
 	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
 	@# assertions: a test's own checks must find each bug. The unit tests are short, so they are not optimised.
-	@export RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants"; \
+	@export HISTORIES=$(or $(HISTORIES),10000) RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants"; \
 		built=$$(scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --lib --no-run \
 			--config profile.ci.package.mizuya-cluster.opt-level=0 --message-format json-render-diagnostics) && \
 		UNIT_TESTS=$$(printf '%s\n' "$$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') \

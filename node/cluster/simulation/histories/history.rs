@@ -1,5 +1,7 @@
 //! One random history. Its seed decides the cluster, what clients do, and which faults it has.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -19,6 +21,8 @@ const RECOVERY_TIMEOUT: u64 = 60_000;
 const DRAIN_TIMEOUT: u64 = 8500;
 /// One of this many histories encodes its messages. No variation is chosen by this divisor, so each gets its share.
 const ENCODED_ONE_IN: u64 = 7;
+/// An invariant without a file: no node panics.
+const NO_PANIC: &str = "no_panic";
 
 pub(crate) struct Played {
     pub(crate) fault_model: FaultModel,
@@ -42,17 +46,17 @@ pub(crate) fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Clust
     let mut cluster = Cluster::new(fault_model, spec, rng, trace);
     cluster.encodes_messages = seed.is_multiple_of(ENCODED_ONE_IN);
     prepare(&mut cluster);
-    if fault_model == FaultModel::Unlimited && seed % 11 == 3 {
-        start_without_one(&mut cluster);
-    }
-    if cluster.run_until(30_000, Cluster::is_healthy) {
-        cluster.start_clients();
-        cluster.run_for(300);
-        inject_faults(&mut cluster);
-        recover_and_check(&mut cluster);
-    } else {
-        let text = "no cluster formed within 30 s".to_owned();
-        cluster.world.report(Some(Violation::new(one_topology::NAME, text)));
+    let starts_late = fault_model == FaultModel::Unlimited && seed % 11 == 3;
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        if starts_late {
+            start_without_one(&mut cluster);
+        }
+        run(&mut cluster);
+    }));
+    if let Err(cause) = outcome {
+        let text = cause.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| cause.downcast_ref::<&str>().map(ToString::to_string));
+        cluster.world.report(Some(Violation::new(NO_PANIC, text.unwrap_or_default())));
     }
     let world = cluster.world;
     let ledger = &cluster.clients.ledger;
@@ -64,6 +68,18 @@ pub(crate) fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Clust
         ..world.statistics
     };
     Played { fault_model, violation: world.violation, statistics, watched: world.trace.watched, trace: world.trace }
+}
+
+fn run(cluster: &mut Cluster) {
+    if cluster.run_until(30_000, Cluster::is_healthy) {
+        cluster.start_clients();
+        cluster.run_for(300);
+        inject_faults(cluster);
+        recover_and_check(cluster);
+    } else {
+        let text = "no cluster formed within 30 s".to_owned();
+        cluster.world.report(Some(Violation::new(one_topology::NAME, text)));
+    }
 }
 
 /// Delays the start of one node for so long that the others form the cluster without it, if they have a quorum.

@@ -6,7 +6,6 @@ mod report;
 use std::{
     collections::BTreeMap,
     ops::Range,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -16,31 +15,20 @@ use std::{
 
 pub(crate) use self::history::play_with;
 use self::{
-    history::{MIN_COMMANDS, MIN_FAULTS, Played, play},
+    history::{MIN_COMMANDS, MIN_FAULTS, play},
     report::Run,
 };
 use crate::world::{EntryKey, ONLY_INVARIANT, Trace, Violation};
 
-/// Histories of a run, unless `HISTORIES` is set.
-pub(crate) const HISTORIES: u64 = 10_000;
+/// Histories of a run, unless `HISTORIES` is set, as `make sim` and CI do.
+pub(crate) const HISTORIES: u64 = 1000;
 /// In a run of fewer histories, rare events may be missing.
 const ENOUGH_FOR_RARE_EVENTS: u64 = 1000;
-/// An invariant without a file: no node panics.
-const NO_PANIC: &str = "no_panic";
 
 /// A number in an environment variable.
 pub(crate) fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text}")))
-}
-
-/// Plays a history. A panic is a violation too.
-fn play_caught(seed: u64, trace: Trace) -> Result<Played, Violation> {
-    catch_unwind(AssertUnwindSafe(|| play(seed, trace))).map_err(|cause| {
-        let text = cause.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| cause.downcast_ref::<&str>().map(ToString::to_string));
-        Violation::new(NO_PANIC, text.unwrap_or_default())
-    })
 }
 
 /// Calls `play` for each seed, on all cores, until it returns true.
@@ -71,12 +59,12 @@ fn play_all(seeds: Range<u64>, is_enough: impl Fn(&Violation) -> bool + Sync) ->
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     on_all_cores(seeds, |seed| {
-        let played = play_caught(seed, Trace::default());
-        let mut run = run.lock().unwrap_or_else(PoisonError::into_inner);
-        match played {
-            Ok(played) => run.add(seed, played),
-            Err(violation) => drop(run.violations.insert(seed, violation)),
+        let played = play(seed, Trace::default());
+        if let Some(Violation { invariant, text }) = &played.violation {
+            println!("SEED={seed} {invariant}: {text:.300}");
         }
+        let mut run = run.lock().unwrap_or_else(PoisonError::into_inner);
+        run.add(seed, played);
         run.violations.get(&seed).is_some_and(&is_enough)
     });
     std::panic::set_hook(hook);
@@ -87,15 +75,8 @@ fn play_all(seeds: Range<u64>, is_enough: impl Fn(&Violation) -> bool + Sync) ->
 /// that the violation is about.
 fn replay(seed: u64) -> (Option<Violation>, String) {
     let watched = number("KEY").map(|key| EntryKey { map: u8::from(key >= 100), key: (key % 100) as u32 });
-    let watched = match (watched, play_caught(seed, Trace::default())) {
-        (Some(key), _) => Some(key),
-        (None, Ok(played)) => played.watched,
-        (None, Err(violation)) => return (Some(violation), String::new()),
-    };
-    match play_caught(seed, Trace::watching(watched)) {
-        Ok(played) => (played.violation, played.trace.text()),
-        Err(violation) => (Some(violation), String::new()),
-    }
+    let played = play(seed, Trace::watching(watched.or_else(|| play(seed, Trace::default()).watched)));
+    (played.violation, played.trace.text())
 }
 
 /// Plays until this invariant is violated, and prints the line that `make sim-mutants` reads.
@@ -126,9 +107,6 @@ fn no_history_violates_an_invariant() {
     let first = number("FIRST").unwrap_or(0);
     let run = play_all(first..first + histories, |_| false);
     println!("{}", run.summary());
-    for (seed, violation) in run.violations.iter().take(20) {
-        println!("SEED={seed} {}: {}", violation.invariant, violation.text.chars().take(300).collect::<String>());
-    }
     if let Some((seed, _)) = run.violations.first_key_value() {
         println!("{}", replay(*seed).1);
         panic!(

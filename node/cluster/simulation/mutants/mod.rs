@@ -16,10 +16,7 @@ use std::{
 };
 
 use self::list::{MUTANTS, Mutant, REDUNDANT};
-use crate::{
-    histories::{HISTORIES, number},
-    world::ONLY_INVARIANT,
-};
+use crate::world::ONLY_INVARIANT;
 
 /// The variable in which `make sim-mutants` passes the path of the program with the library's unit tests.
 const UNIT_TESTS: &str = "UNIT_TESTS";
@@ -81,7 +78,6 @@ fn catch(mutant: &Mutant) -> (bool, String) {
     let output = program
         .args(["--exact", "histories::no_history_violates_an_invariant", "--nocapture"])
         .env(ONLY_INVARIANT, mutant.caught_by)
-        .env("HISTORIES", number("HISTORIES").unwrap_or(HISTORIES).to_string())
         .env_remove("SEED")
         .output()
         .expect("this program runs");
