@@ -575,6 +575,7 @@ impl Connection {
         self.session.count_read(count);
         self.read_size = next_size(self.read_size, count);
         self.backpressure.unthrottled_bytes = count;
+        self.registration.port.throttle.charge(count);
         if let Some(reservation) = &mut self.backpressure.reservation {
             reservation.on_client_progress(count);
         }

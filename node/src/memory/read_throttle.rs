@@ -3,9 +3,12 @@
 //! Evicting small entries for large ones frees memory only when whole pages become free, and large values can arrive
 //! faster than that. So all connections together may then read about 64 MB/s: a connection waits 4 ms for each 256 KiB
 //! that it has read, and the waits are serialized.
+//!
+//! The memory watcher may be late, and clients can send a gigabyte per second. So each check grants an allowance, and
+//! the throttle switches itself on when that is used up.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicI64, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -17,18 +20,27 @@ use tokio::{
 /// A connection waits for [`PAUSE`] each time it has read this many bytes.
 const BYTES_PER_PAUSE: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
+/// Smaller reads fill memory slowly, and would make the threads contend for the allowance.
+const SMALLEST_CHARGED: usize = 16 << 10;
 
 /// The throttle that all client connections share.
 pub struct ReadThrottle {
     is_on: watch::Sender<bool>,
     /// Bytes read that don't yet add up to a pause.
     unthrottled_bytes: Mutex<usize>,
+    /// Bytes that may be read at full speed until the next check.
+    allowance: AtomicI64,
     waits: AtomicU64,
 }
 
 impl Default for ReadThrottle {
     fn default() -> Self {
-        Self { is_on: watch::Sender::new(false), unthrottled_bytes: Mutex::default(), waits: AtomicU64::new(0) }
+        Self {
+            is_on: watch::Sender::new(false),
+            unthrottled_bytes: Mutex::default(),
+            allowance: AtomicI64::new(i64::MAX),
+            waits: AtomicU64::new(0),
+        }
     }
 }
 
@@ -38,9 +50,21 @@ impl ReadThrottle {
         *self.is_on.borrow()
     }
 
-    /// Switches the throttle on or off. Returns whether that changed its state.
-    pub(super) fn set(&self, on: bool) -> bool {
-        self.is_on.send_if_modified(|is_on| std::mem::replace(is_on, on) != on)
+    /// Replaces the allowance. With 0 bytes, the throttle is on.
+    pub(super) fn allow(&self, bytes: u64) {
+        self.allowance.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+        self.set(bytes == 0);
+    }
+
+    /// Deducts a read from the allowance.
+    pub(crate) fn charge(&self, bytes: usize) {
+        if bytes >= SMALLEST_CHARGED && self.allowance.fetch_sub(bytes as i64, Ordering::Relaxed) <= bytes as i64 {
+            self.set(true);
+        }
+    }
+
+    fn set(&self, on: bool) {
+        self.is_on.send_if_modified(|is_on| std::mem::replace(is_on, on) != on);
     }
 
     /// How often a connection had to wait, for the metrics.
@@ -70,6 +94,18 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn the_throttle_does_not_wait_for_a_late_check() {
+        let throttle = ReadThrottle::default();
+        throttle.allow(1 << 20);
+        throttle.charge(512 << 10);
+        assert!(!throttle.is_on());
+        throttle.charge(512 << 10);
+        assert!(throttle.is_on());
+        throttle.allow(1 << 20);
+        assert!(!throttle.is_on());
+    }
 
     #[tokio::test]
     async fn connections_wait_one_after_the_other_for_what_they_read_until_the_throttle_is_off() {

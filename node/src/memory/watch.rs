@@ -167,7 +167,8 @@ impl Watch {
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
         self.engine.node().executor().set_short_of_memory(is_near_limit);
-        if self.throttle.set(is_near_limit) && is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
+        self.throttle.allow(self.headroom.read_allowance(resident));
+        if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
                 limit_mib = self.headroom.limit() >> 20,

@@ -152,6 +152,11 @@ impl Headroom {
         resident > self.percent_of_ceiling(SLOW_ABOVE)
     }
 
+    /// Returns how many bytes clients may send unthrottled before the next measurement: half of the free memory.
+    pub fn read_allowance(&self, resident: u64) -> u64 {
+        if self.is_near_limit(resident) { 0 } else { (self.ceiling() - resident) / 2 }
+    }
+
     /// Returns the clients that must be shed to avoid an OOM kill. The fewer entries there are, the less eviction can
     /// help, and the earlier shedding begins.
     pub fn shedding(&self, resident: u64, accounted: u64) -> Option<Shedding> {
