@@ -76,12 +76,11 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         let message = format!("the memory is not lowered: {shortfall}. {}", capacity::REMEDY);
         return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
-    let is_spread = kubernetes.current_replicas() >= nodes
-        && observed.nodes.show_healthy_cluster()
-        && safety_checks::no_partition_moves(observed).is_ok();
-    if let Some((ordinal, bytes)) =
-        capacity::overfull_node(observed, ClusterSize { nodes, budget }).filter(|_| is_spread)
-    {
+    // Missing pods may be the reason for the change, so they must not hold it back.
+    let all_run = kubernetes.current_replicas() >= nodes && observed.nodes.show_healthy_cluster();
+    let are_moving = safety_checks::no_partition_moves(observed).is_err();
+    let overfull = capacity::overfull_node(observed, ClusterSize { nodes, budget }).filter(|_| all_run);
+    if let Some((ordinal, bytes)) = overfull.filter(|_| !are_moving) {
         let message = format!(
             "the memory is not lowered: {} holds {} where {} would fit, probably because many keys share a hash tag. {}",
             kubernetes.pod_name(ordinal),
@@ -97,10 +96,9 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         Some(nodes) => capacity::check(observed, ClusterSize { nodes, budget }).is_err(),
         None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {
             let nodes = kubernetes.pods.values().filter(|pod| pod.is_serving()).count() as u32;
-            capacity::check(observed, ClusterSize { nodes, budget }).is_err()
-                || safety_checks::no_partition_moves(observed).is_err()
+            capacity::check(observed, ClusterSize { nodes, budget }).is_err() || are_moving
         }
-        None => false,
+        None => overfull.is_some(),
     };
     waits.then(|| {
         ClusterProgress::in_progress(
