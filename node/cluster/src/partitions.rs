@@ -20,7 +20,7 @@ use mizuya_store::{
     clock::{Clock, Millis},
     commands::{Args, Database, command_table::Command, keyspace_events, max_value_bytes},
     entries::{
-        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op, Store,
+        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op,
         activity::{KeyStatistics, ReportScope},
         miniatures::{Capacity, Counts, Miniatures, Scale},
     },
@@ -427,12 +427,7 @@ impl Partitions {
     }
 
     pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {
-        let size = |store: &Store| Size {
-            bytes: store.bytes(),
-            protected_bytes: store.protected_bytes(),
-            keys: store.visible_len() as u64,
-        };
-        self.primaries().map(|replica| (replica.partition(), size(&replica.store))).collect()
+        self.primaries().map(|replica| (replica.partition(), Size::of(&replica.store))).collect()
     }
 
     pub(crate) fn key_activity(&self, now: Millis) -> KeyActivity {

@@ -140,7 +140,7 @@ pub struct Run {
     /// How long the handover after SIGTERM may make no progress, such as 5s
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub leave_timeout: Option<Duration>,
-    /// How long a new cluster waits for unreachable configured peers before it starts without them
+    /// How long a new cluster waits for unreachable configured peers; at least 30s for the first of them
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub bootstrap_timeout: Option<Duration>,
     /// TTL of the near cache for other members' hot keys, up to 100ms; values may be this stale

@@ -23,6 +23,23 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("missing_member_loses_its_place", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     mutant("spare_copies_are_never_dropped", "scenarios::late_pods::writes_drop_spare_copies_before_they_evict"),
+    mutant("unfinished_stand_in_is_kept", "scenarios::late_pods::stand_ins_whose_source_pauses_displace_no_sessions"),
+    mutant(
+        "drain_evicts_for_a_paused_member",
+        "scenarios::late_pods::a_roll_evicts_nothing_while_another_node_is_paused",
+    ),
+    mutant(
+        "added_nodes_do_not_wait_for_the_first",
+        "scenarios::late_pods::added_nodes_start_no_cluster_while_the_first_ones_are_paused",
+    ),
+    mutant(
+        "restored_partitions_have_no_size",
+        "scenarios::late_pods::a_full_cache_that_starts_without_one_volume_builds_no_spare_copies",
+    ),
+    mutant(
+        "detector_idles_after_a_false_suspicion",
+        "scenarios::late_pods::one_of_two_nodes_that_was_paused_undoes_no_write_of_the_other",
+    ),
     mutant("member_that_was_down_offers_nothing", no_needless_loss::NAME),
     mutant(
         "events_forget_a_member_that_is_down",
@@ -327,6 +344,18 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     // T: the topology
     mutant("member_without_a_vote_counts_itself", "scenarios::voters::a_member_without_a_vote_does_not_count_itself"),
     mutant(
+        "paused_half_outbids_the_half_that_served",
+        "tests::quorums::a_member_that_decides_alone_first_learns_what_the_other_has_decided",
+    ),
+    mutant(
+        "diverged_copy_counts_as_in_sync",
+        "tests::quorums::a_member_whose_promotion_is_undone_discards_its_entries",
+    ),
+    mutant(
+        "nobody_stands_in_for_voters_that_know_more",
+        "control::tests::guards::a_non_voter_stands_in_for_voters_that_have_saved_a_higher_topology",
+    ),
+    mutant(
         "nobody_stands_in_for_lost_voters",
         "scenarios::voters::the_others_keep_the_cluster_when_all_voters_restart_at_once",
     ),
@@ -356,6 +385,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("write_with_unknown_outcome_is_retried", linearizable::NAME),
     mutant("read_is_repeated_after_a_later_write", linearizable::NAME),
     mutant("buffered_read_is_repeated_after_a_later_write", linearizable::NAME),
+    mutant(
+        "buffered_read_is_repeated_after_a_later_read",
+        "tests::forwards::a_buffered_read_is_not_repeated_once_a_later_read_is_answered",
+    ),
     mutant("returned_commands_wait_behind_later_ones", planned_changes_refuse_nothing::NAME),
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),
     mutant("numbers_of_forwards_are_reused", no_foreign_value::NAME),
@@ -511,7 +544,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "added_nodes_start_a_cluster",
-        "scenarios::late_pods::added_nodes_start_no_cluster_while_the_first_three_are_paused",
+        "scenarios::late_pods::added_nodes_start_no_cluster_while_the_first_ones_are_paused",
     ),
     mutant(
         "evictions_make_room_for_more_copies",

@@ -5,12 +5,19 @@ mod random;
 
 use std::time::Duration;
 
-use mizuya_cluster::{membership::member::MemberState, message::TopologyChange, topology::LiveSettings};
+use mizuya_cluster::{
+    membership::member::{Intent, MemberState},
+    message::TopologyChange,
+    topology::{LiveSettings, Purpose},
+};
 use mizuya_store::resp::Reply;
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
 use super::transactions::words;
-use crate::world::Disk;
+use crate::{
+    nodes::{host_of, name_of},
+    world::Disk,
+};
 
 const SESSIONS: Layout = Layout { sessions: 76, pages: 0, ..Layout::HALF_FULL };
 const VOLUMES: Layout = Layout { has_volumes: true, ..Layout::HALF_FULL };
@@ -133,7 +140,7 @@ fn leaving_nodes_wait_for_a_paused_node_that_can_take_their_keys() {
 #[test]
 fn the_outdated_entries_of_a_paused_node_displace_no_live_ones() {
     let mut cache = Cache::new(Layout { partitions: 256, sessions: 92, ..SESSIONS }, 0);
-    cache.cluster.pause(0, 25_000);
+    cache.cluster.pause(0, 28_000);
     cache.run_for(4000);
     cache.delete_all();
     for tag in 0..40 {
@@ -164,7 +171,7 @@ fn two_of_five_nodes_pause_and_lose_nothing() {
     let mut cache = Cache::new(Layout { members: 5, ..Layout::FULL }, 0);
     let topology = cache.cluster.nodes.topology().expect("a topology");
     for holder in topology.holders(&topology.partitions[0]) {
-        cache.cluster.pause(crate::nodes::host_of(&holder.name), 5000);
+        cache.cluster.pause(host_of(&holder.name), 5000);
     }
     cache.run_for(3000);
     (0..20).for_each(|_| cache.delete_one());
@@ -418,12 +425,14 @@ fn the_snapshot_of_a_node_that_was_cut_off_is_not_served_without_a_witness() {
 }
 
 #[test]
-fn added_nodes_start_no_cluster_while_the_first_three_are_paused() {
-    let mut cache = Cache::new(Layout::HALF_FULL, 0);
-    (0..3).for_each(|host| cache.cluster.pause(host, 20_000));
-    (3..7).for_each(|host| cache.cluster.faults.expect(host));
-    (3..7).for_each(|host| cache.start(host));
-    cache.assert_nothing_lost();
+fn added_nodes_start_no_cluster_while_the_first_ones_are_paused() {
+    for (members, after, pause) in [(3, 7, 40_000), (1, 3, 20_000), (2, 5, 20_000)] {
+        let mut cache = Cache::new(Layout { members, ..Layout::HALF_FULL }, 0);
+        (0..members).for_each(|host| cache.cluster.pause(host, pause));
+        (members..after).for_each(|host| cache.cluster.faults.expect(host));
+        (members..after).for_each(|host| cache.start(host));
+        cache.assert_nothing_lost();
+    }
 }
 
 #[test]
@@ -437,6 +446,66 @@ fn the_snapshot_of_a_node_that_missed_a_whole_run_is_not_served() {
     cache.cluster.world.disks.hosts[1] = Disk::default();
     (0..2).for_each(|host| cache.start(host));
     cache.run_for(35_000);
+    cache.start(2);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn a_roll_evicts_nothing_while_another_node_is_paused() {
+    let mut cache = Cache::new(Layout { pages: 85, ..Layout::FULL }, 0);
+    cache.cluster.request_change(2, TopologyChange::SetState(name_of(2), MemberState::Leaving(Intent::Restart)));
+    cache.run_for(1000);
+    cache.cluster.pause(1, 7000);
+    cache.run_for(3000);
+    cache.stop(&[2]);
+    cache.start(2);
+    cache.assert_nothing_lost();
+}
+
+#[test]
+fn stand_ins_whose_source_pauses_displace_no_sessions() {
+    for seed in 0..20 {
+        let mut cache = Cache::new(Layout { members: 4, write_quorum: 2, ..SESSIONS }, seed);
+        cache.slow_down_transfers();
+        cache.cluster.pause(3, 20_000);
+        cache.run_for(1000 + seed * 50);
+        cache.cluster.pause(1, 12_000);
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
+fn one_of_two_nodes_that_was_paused_undoes_no_write_of_the_other() {
+    for seed in 0..40 {
+        let mut cache = Cache::new(Layout { members: 2, pages: 10, ..Layout::HALF_FULL }, seed);
+        cache.cluster.pause(0, 8000);
+        cache.cluster.cut_off(0, &[1]);
+        cache.cluster.wait_until("the paused node is down", |cluster| {
+            cluster.nodes.topology().is_some_and(|topology| topology.live().count() == 1)
+        });
+        let replies = cache.send_to(1, &[words("SET key new")]);
+        cache.require(replies == [Reply::OK], "the other node serves");
+        cache.cluster.reconnect(0, &[1]);
+        cache.assert_nothing_lost();
+        assert_eq!(cache.send(&[words("GET key")]), [Reply::Bulk("new".into())]);
+    }
+}
+
+#[test]
+fn a_full_cache_that_starts_without_one_volume_builds_no_spare_copies() {
+    let mut cache = Cache::new(Layout { has_volumes: true, ..Layout::FULL }, 0);
+    cache.stop(&[0, 1, 2]);
+    (0..2).for_each(|host| cache.start(host));
+    let builds = cache.cluster.run_until(35_000, |cluster| {
+        let mut copies = cluster
+            .nodes
+            .topology()
+            .into_iter()
+            .flat_map(|topology| topology.partitions.clone())
+            .flat_map(|each| each.copies);
+        copies.any(|copy| copy.purpose == Purpose::Spare && !copy.in_sync())
+    });
+    cache.require(!builds, "no spare copy is built");
     cache.start(2);
     cache.assert_nothing_lost();
 }

@@ -147,12 +147,12 @@ fn nobody_waits_for_a_process_that_has_certainly_ended() {
 
 #[test]
 fn a_cluster_starts_with_whom_it_has_and_the_others_join_later() {
-    for (members, late) in [(3, 2), (3, 0), (5, 1)] {
+    for (members, late, timeout) in [(3, 2, 10_000), (3, 0, 30_000), (5, 1, 10_000)] {
         let spec = ClusterSpec { members, ..ClusterSpec::THREE_NODES };
         let mut cluster = Cluster::seeded(spec, 940 + late as u64);
         cluster.faults.absent.insert(late);
         let waited = cluster.wait_until_it_answers();
-        assert!((10_000..13_000).contains(&waited), "{waited} ms\n{}", cluster.trace());
+        assert!((timeout..timeout + 3000).contains(&waited), "{waited} ms\n{}", cluster.trace());
         let topology = cluster.nodes.topology().expect("a topology");
         assert_eq!((topology.members.len(), topology.quorum as usize), (members, (members - 1) / 2 + 1));
         cluster.run_clients_for(500);

@@ -149,7 +149,7 @@ fn saved() -> impl Strategy<Value = SavedState> {
         let kept = kept.into_iter().enumerate();
         kept.map(|(number, (last, final_of))| SavedPartition {
             digest: final_of.map(u64::from),
-            keys: last.sequence,
+            size: Size { bytes: last.epoch.0, protected_bytes: 1, keys: last.sequence },
             partition: Partition(number as u16),
             last,
             final_of: final_of.map(MemberId),

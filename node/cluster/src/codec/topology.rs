@@ -13,6 +13,7 @@ use crate::{
         Assignment, ClusterId, Copy, LiveSettings, Purpose, SyncState, Topology,
         copy_report::{CopyId, Demotion},
         difference::Difference,
+        memory_map::Size,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
     },
 };
@@ -85,7 +86,9 @@ pub(super) fn saved_out(saved: &SavedState) -> wire::SavedState {
         last: Some(version_out(kept.last)),
         final_of: kept.final_of.map(|id| id.0),
         digest: kept.digest,
-        keys: kept.keys,
+        keys: kept.size.keys,
+        bytes: kept.size.bytes,
+        protected_bytes: kept.size.protected_bytes,
     };
     wire::SavedState {
         topology: saved.topology.as_deref().map(topology_out),
@@ -101,7 +104,7 @@ pub(super) fn saved_in(saved: wire::SavedState) -> Result<SavedState, Malformed>
             last: version_in(need(kept.last, "last")?),
             final_of: kept.final_of.map(MemberId),
             digest: kept.digest,
-            keys: kept.keys,
+            size: Size { bytes: kept.bytes, protected_bytes: kept.protected_bytes, keys: kept.keys },
         })
     };
     let mut partitions = saved.snapshot.into_iter().map(partition).collect::<Result<Vec<_>, Malformed>>()?;

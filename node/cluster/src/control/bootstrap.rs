@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use mizuya_store::{clock::Millis, version::Version};
 use mizuya_wire::{Reason, settings::Environments};
 
+use super::absent::SILENCE_LIMIT;
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     message::{Hello, Refusal},
@@ -138,14 +139,24 @@ impl Bootstrap<'_> {
         }
         let missing = self.missing();
         let founders: Vec<&Hello> = std::iter::once(self.own).chain(everyone).collect();
-        let is_in_doubt = self.remembered(&founders).is_some_and(|former| may_be_outdated(&former, &founders));
-        let timeout = if is_in_doubt { self.timeout.max(self.restore_timeout) } else { self.timeout };
+        let timeout = self.timeout.max(self.wait_for_holders(&founders));
         let is_silent = |name: &&MemberName| {
             let last = self.hellos.get(*name).map_or(self.started, |received| received.at.max(self.started));
             last + timeout <= self.now
         };
         let may_start = missing.is_empty() || (missing.iter().all(is_silent) && self.suffice());
         may_start.then_some(founders)
+    }
+
+    /// Returns how long to wait for missing nodes that may have keys (rule U3, last holders).
+    fn wait_for_holders(&self, founders: &[&Hello]) -> Duration {
+        let remembers = self.own.saved.topology.as_ref().is_some_and(|topology| topology.members.len() > 1);
+        // Before a scale-up, the first node may have been the whole cluster.
+        let lacks_first = self.elders.first().is_some_and(|first| self.missing().contains(&first))
+            && !mutant!("added_nodes_do_not_wait_for_the_first");
+        let silent = if remembers || lacks_first { SILENCE_LIMIT } else { Duration::ZERO };
+        let is_in_doubt = self.remembered(founders).is_some_and(|former| may_be_outdated(&former, founders));
+        if is_in_doubt { silent.max(self.restore_timeout) } else { silent }
     }
 
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the

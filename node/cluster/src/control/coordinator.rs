@@ -15,20 +15,12 @@ use std::{
     time::Duration,
 };
 
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, partition::Partition};
 use mizuya_wire::settings::Restore;
 
 use super::{
-    Sender,
-    absent::{Absences, SILENCE_LIMIT},
-    bootstrap::Bootstrap,
-    change_requests::ReceivedRequests,
-    handshake::Handshakes,
-    inventory::Inventory,
-    liveness::Liveness,
-    loopback::Loopback,
-    missing::MissingMembers,
-    reachability::Reachability,
+    Sender, absent::Absences, bootstrap::Bootstrap, change_requests::ReceivedRequests, handshake::Handshakes,
+    inventory::Inventory, liveness::Liveness, loopback::Loopback, missing::MissingMembers, reachability::Reachability,
     volume::Volume,
 };
 use crate::{
@@ -41,7 +33,7 @@ use crate::{
         ClusterId, Epoch, Topology,
         difference::Difference,
         memory_map::MemoryMap,
-        next_topology::{BaseState, CoordinatorInput, next_topology},
+        next_topology::{BaseState, CoordinatorInput, copy_id, next_topology},
         proposer::{HandedOver, Proposer},
         saved_state::SnapshotIndex,
         voter::Voter,
@@ -154,11 +146,12 @@ impl Coordinator {
     }
 
     /// Whether the next topology would only continue a rebalancing, and can wait for `MOVE_INTERVAL`. It can't while a
-    /// partition has too few in-sync copies for a write, or while a member is leaving.
+    /// partition has too few in-sync copies for a write, while a member is leaving, or if transfers would idle.
     pub(super) fn can_wait(&self, base: &Topology, input: &CoordinatorInput, now: Millis) -> bool {
         let Some((before, at)) = &self.last_proposal else { return false };
         let is_writable = |assignment| base.running(assignment).count() >= base.live.write_quorum as usize;
         now.since(*at) < MOVE_INTERVAL
+            && !runs_out_of_builds(base, input)
             && *before == without_progress(input.clone())
             && !base.members.iter().any(|member| matches!(member.state, MemberState::Leaving(_)))
             && base.partitions.iter().all(is_writable)
@@ -247,6 +240,13 @@ impl Coordinator {
         let Some(base) = local.voter.committed().cloned() else { return };
         let Some(accepted) = local.voter.accepted().cloned() else { return };
         if !local.liveness().is_coordinator(&base, cx) || local.reachability.is_too_new_to_take_over(&base, cx.now()) {
+            return;
+        }
+        // Its own promises would not reveal that topology, and its proposal would undo it (rule Q3, half the voters).
+        if !base.needs_majority()
+            && local.reachability.is_behind(&base, cx.now())
+            && !mutant!("paused_half_outbids_the_half_that_served")
+        {
             return;
         }
         let identity = &cx.shared.config.identity;
@@ -498,9 +498,6 @@ impl Coordinator {
     ) {
         let config = &cx.shared.config;
         let peers = config.other_peers();
-        // A node that remembers other members waits longer, because they may have data that it lacks.
-        let remembers = own.saved.topology.as_ref().is_some_and(|topology| topology.members.len() > 1);
-        let timeout = config.bootstrap_timeout;
         let bootstrap = Bootstrap {
             own,
             peers: &peers,
@@ -508,7 +505,7 @@ impl Coordinator {
             restore_timeout: local.missing.policy.restore_timeout,
             hellos: local.handshakes.hellos(),
             started,
-            timeout: if remembers { timeout.max(SILENCE_LIMIT) } else { timeout },
+            timeout: config.bootstrap_timeout,
             now: cx.now(),
             live: config.live,
             max_voters: config.max_voters,
@@ -524,6 +521,15 @@ impl Coordinator {
         self.proposer = Proposer::propose(None, Arc::new(topology), cx.now());
         self.send_proposal(Attempt::First, local, cx);
     }
+}
+
+/// Whether builds are queued, and half of the running ones are complete.
+fn runs_out_of_builds(base: &Topology, input: &CoordinatorInput) -> bool {
+    let builds = base.partitions.iter().zip(0..).flat_map(|(assignment, number)| {
+        let building = assignment.copies.iter().filter(|copy| !copy.in_sync());
+        building.map(move |copy| copy_id(Partition(number), assignment, *copy))
+    });
+    base.queued_builds > 0 && builds.clone().filter(|id| input.in_sync.contains(id)).count() * 2 >= builds.count()
 }
 
 /// Clears the inputs that change during an ordinary rebalancing, so that `can_wait` can compare the rest.

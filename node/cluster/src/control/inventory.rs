@@ -56,6 +56,13 @@ impl Inventory {
         self.sizes.extend(sizes.iter().copied());
     }
 
+    /// Takes the sizes that no primary has reported yet from the members' snapshots.
+    pub(super) fn estimate(&mut self, snapshots: &[&SnapshotIndex]) {
+        for saved in snapshots.iter().flat_map(|index| &index.partitions) {
+            self.sizes.entry(saved.partition).or_insert(saved.size);
+        }
+    }
+
     pub(crate) fn memory_map(&self, topology: &Topology, heartbeats: &Heartbeats, shared: &Shared) -> MemoryMap {
         let budget = |member: &Member| {
             let is_own = member.name == shared.config.identity.name;
@@ -91,7 +98,7 @@ impl Inventory {
                 transfer.bytes_moved = transfer.bytes_moved.saturating_add(size.bytes.saturating_mul(completed));
             }
             if assignment.is_emptied_since(former) && !mutant!("loss_is_not_reported") {
-                let saved = snapshots.iter().filter_map(|index| Some(index.get(partition)?.keys)).max();
+                let saved = snapshots.iter().filter_map(|index| Some(index.get(partition)?.size.keys)).max();
                 let loss = self.loss.get_or_insert_default();
                 loss.at = now;
                 loss.partitions.insert(number);

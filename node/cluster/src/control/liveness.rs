@@ -37,17 +37,27 @@ impl Liveness<'_> {
     /// who may vote; rule W7, leases): a new generation has sent a hello, the operator has asked to forget them, they
     /// had already exited when their delayed hello admitted them, or they are in [`Absences::ended`].
     pub(super) fn replaced(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
-        let lease = cx.shared.config.timing.longest_lease;
-        let now = cx.now();
         // A restarted node whose volume has a higher topology doesn't count yet: that topology must be learned first.
         let knows_more = |received: &ReceivedHello| {
             let memory = received.hello.saved.topology.as_ref();
             memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.epoch > topology.epoch)
         };
+        self.exited(topology, knows_more, cx)
+    }
+
+    /// As [`Liveness::replaced`], with the caller's choice of hellos that don't count.
+    fn exited(
+        &self,
+        topology: &Topology,
+        is_ignored: impl Fn(&ReceivedHello) -> bool,
+        cx: &CallContext<'_>,
+    ) -> Replaced {
+        let lease = cx.shared.config.timing.longest_lease;
+        let now = cx.now();
         let hellos = self.handshakes.hellos().values();
         let settled = hellos.filter(|received| received.is_fresh(now) && received.since + lease <= now);
         let restarted = settled
-            .filter(|received| !knows_more(received))
+            .filter(|received| !is_ignored(received))
             .filter(|received| {
                 let hello = &received.hello;
                 !self.reachability.hears_other_generation(&hello.name, hello.generation, now)
@@ -82,9 +92,14 @@ impl Liveness<'_> {
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
         let first = others.find(|member| self.reachability.reaches(member, cx.now()));
-        let replaced = self.replaced(topology, cx);
+        // Only a coordinator learns the higher topologies on the voters' volumes.
+        let exited = mutant!(
+            "nobody_stands_in_for_voters_that_know_more",
+            self.exited(topology, |_| false, cx),
+            self.replaced(topology, cx)
+        );
         first.is_some_and(|first| first.name == *cx.own_name())
-            && topology.voters().all(|m| replaced.contains(&m.id) || self.handshakes.asks_to_rejoin(m, cx.now()))
+            && topology.voters().all(|m| exited.contains(&m.id) || self.handshakes.asks_to_rejoin(m, cx.now()))
             && !mutant!("nobody_stands_in_for_lost_voters")
     }
 
@@ -126,8 +141,8 @@ impl Liveness<'_> {
         if own.is_none_or(|own| own.state != MemberState::Joining) || !topology.all_vote() {
             return false;
         }
-        let replaced = self.replaced(topology, cx);
+        let exited = self.exited(topology, |_| false, cx);
         let is_gone = |member| self.handshakes.is_in_other_cluster(topology, member, cx.now());
-        topology.voters().all(|member| replaced.contains(&member.id) || is_gone(member))
+        topology.voters().all(|member| exited.contains(&member.id) || is_gone(member))
     }
 }

@@ -179,6 +179,11 @@ impl Reachability {
         accepted.max().unwrap_or_default()
     }
 
+    /// Whether a reachable member has committed a higher topology.
+    pub(super) fn is_behind(&self, topology: &Topology, now: Millis) -> bool {
+        topology.live().any(|member| self.reaches(member, now) && self.heartbeats.committed(member) > topology.epoch)
+    }
+
     /// The member that proposes topologies now: of the reachable voters, the one that joined first (rule T5, the
     /// coordinator).
     pub(crate) fn coordinator<'a>(&self, topology: &'a Topology, now: Millis) -> Option<&'a MemberName> {

@@ -193,7 +193,7 @@ impl<'a> Recovery<'a> {
         self.drop_open_partition();
         let count = self.index.partitions.len();
         if count > 0 {
-            let keys: u64 = self.index.partitions.iter().map(|saved| saved.keys).sum();
+            let keys: u64 = self.index.partitions.iter().map(|saved| saved.size.keys).sum();
             effects.log(Level::Info, format!("loaded {count} partitions from the snapshot, with {keys} keys"));
         }
         if self.is_partial {

@@ -78,6 +78,12 @@ fn a_topology_that_only_continues_a_move_can_wait_and_no_other_one() {
     let mut short = topology.clone();
     short.partitions[0].copies[1].sync_state = SyncState::Building;
     assert!(!coordinator.can_wait(&short, &moves(2), at), "writes wait for that copy");
+    short.live.write_quorum = 1;
+    let completed = moves(short.partitions[0].copies[1].member.0);
+    assert!(coordinator.can_wait(&short, &completed, at));
+    short.queued_builds = 1;
+    assert!(coordinator.can_wait(&short, &CoordinatorInput::default(), at));
+    assert!(!coordinator.can_wait(&short, &completed, at), "the next build can start");
 }
 
 fn hello(name: &MemberName, generation: u64) -> Hello {

@@ -58,6 +58,10 @@ impl Transition<'_> {
             lost += u64::from(former.is_some_and(|former| assignment.is_emptied_since(former)));
             let caught_up =
                 |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
+            let mut replica = cx.shared.partitions.lock(partition);
+            let recovered = replica.recovered();
+            // An unfinished stand-in is no source, and the coordinator counts its memory as free.
+            let may_be_source = recovered.is_some() || mutant!("unfinished_stand_in_is_kept");
             let change = RoleChange {
                 me,
                 counter: topology.epoch.counter,
@@ -66,13 +70,11 @@ impl Transition<'_> {
                 serve_from: versions.get(&partition).map_or(ServeFrom::Now, caught_up),
                 write_quorum: topology.live.write_quorum,
                 read_quorum: topology.live.read_quorum,
-                may_get_copy: !topology.is_held(assignment)
+                may_get_copy: may_be_source && !topology.is_held(assignment)
                     || assignment.reserved.iter().any(|id| topology.heir_of(*id).is_some_and(|heir| heir.id == me)),
                 hands_over: topology.closed
                     || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
             };
-            let mut replica = cx.shared.partitions.lock(partition);
-            let recovered = replica.recovered();
             cx.shared.partitions.accounted(&mut replica, |replica| replica.change_role(&change, cx.now(), &mut due));
             let goes_on = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
             restored.count(recovered.filter(|_| goes_on), former);

@@ -167,7 +167,7 @@ impl Volume {
     /// losses). Call this before the partitions get their roles.
     pub(super) fn keep_if_unserved(&mut self, topology: &Topology, cx: &mut CallContext<'_>) {
         let is_unserved = |saved: &SavedPartition| {
-            saved.keys > 0
+            saved.size.keys > 0
                 && saved.last.epoch.0 < topology.assignment(saved.partition).empty_since
                 && cx.shared.partitions.lock(saved.partition).recovered().is_some()
         };

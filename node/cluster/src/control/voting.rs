@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
-    effects::Level,
+    effects::{Level, Restart},
     membership::member::MemberName,
     message::Message,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Acceptance},
@@ -114,6 +114,18 @@ impl Control {
         if before.is_none() && !self.departure.may_join(topology, cx.shared) {
             return;
         }
+        if let Some((before, own)) = before.as_ref().zip(own)
+            && before.cluster == topology.cluster
+            && before.epoch < topology.epoch
+            && own.state.is_live()
+            && topology.reverts_copy(before, own.id)
+            && !mutant!("diverged_copy_counts_as_in_sync")
+        {
+            let reason =
+                "the other side of a split brain has won, and this node's entries differ from it; restarting empty";
+            cx.effects.must_restart = Some(Restart::discarding(reason));
+            return;
+        }
         if self.volume.is_retired() || !self.voter.commit(topology) {
             return;
         }
@@ -132,11 +144,13 @@ impl Control {
         self.handshakes.admitted(before.as_deref(), topology, cx.now());
         cx.effects.topology_changed = true;
         cx.effects.has_events |= cx.shared.partitions.events.has_prefixes();
+        let others = self.handshakes.hellos().values().map(|received| &received.hello.saved);
+        let snapshots: Vec<_> = others.chain([&self.volume.saved]).map(|saved| &*saved.snapshot).collect();
         if let Some(before) = &before {
-            let others = self.handshakes.hellos().values().map(|received| &received.hello.saved);
-            let snapshots: Vec<_> = others.chain([&self.volume.saved]).map(|saved| &*saved.snapshot).collect();
             self.inventory.record(&cx.shared.primary_sizes());
             self.inventory.observe(before, topology, &snapshots, cx.now());
+        } else if !mutant!("restored_partitions_have_no_size") {
+            self.inventory.estimate(&snapshots);
         }
         let Some(own) = own.filter(|member| member.state.is_live()) else {
             if let Some(me) = self.departure.removed_from_topology(topology, cx) {

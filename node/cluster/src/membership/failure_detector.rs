@@ -260,6 +260,10 @@ impl FailureDetector {
         speaker.order = speaker.order.saturating_add(OUTBID << self.outbid_tries.min(40));
         self.outbid_tries += 1;
         let _ = self.foca.change_identity(speaker, &mut self.events);
+        // foca stops probing until its next update, which never comes if the only peer has just failed.
+        if !mutant!("detector_idles_after_a_false_suspicion") {
+            let _ = self.foca.apply_many(std::iter::empty(), false, &mut self.events);
+        }
         self.search_at = now;
         self.settle(now, output);
     }

@@ -266,9 +266,12 @@ impl Replica {
     }
 
     /// Asks the primary to send its chunk again, because eviction has to catch up first (rule U7, transfers). Returns
-    /// false if the chunk replaces entries, and so may free memory itself.
-    pub(crate) fn decline_chunk(&mut self) -> bool {
-        let Role::Follower(following @ Following { has_entries: false, .. }) = &mut self.role else { return false };
+    /// false if the chunk replaces at least as many entries as it has, and so may free memory itself.
+    pub(crate) fn decline_chunk(&mut self, chunk: &Chunk) -> bool {
+        let Role::Follower(following) = &mut self.role else { return false };
+        if following.has_entries && self.store.keys_between(chunk.from, chunk.next).len() >= chunk.entries.len() {
+            return false;
+        }
         following.confirmation.gap = true;
         following.confirmation.is_due = true;
         true

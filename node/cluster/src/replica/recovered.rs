@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     membership::member::MemberId,
-    topology::{Assignment, saved_state::SavedPartition},
+    topology::{Assignment, memory_map::Size, saved_state::SavedPartition},
 };
 
 /// Metadata of restored entries that no topology has assigned a role yet.
@@ -114,13 +114,7 @@ impl Replica {
     pub(crate) fn saved(&self) -> Option<SavedPartition> {
         let Recovered { last, final_of, exact } = self.recovered?;
         let digest = exact.then(|| self.store.digest());
-        Some(SavedPartition {
-            partition: self.partition,
-            last,
-            final_of,
-            digest,
-            keys: self.store.visible_len() as u64,
-        })
+        Some(SavedPartition { partition: self.partition, last, final_of, digest, size: Size::of(&self.store) })
     }
 
     /// Reads about `max_bytes` of a snapshot, after the pages that were read before. Returns `None` if this member has

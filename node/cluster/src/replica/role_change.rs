@@ -38,7 +38,7 @@ pub struct RoleChange<'a> {
     pub serve_from: ServeFrom,
     pub write_quorum: u32,
     pub read_quorum: u32,
-    /// The partition has no running copy, or a place is reserved for this member, so its entries are kept.
+    /// The partition may be restored from this member, or a place is reserved for it, so its entries are kept.
     pub may_get_copy: bool,
     /// This member has accepted a higher topology that moves its primary role, so it must not execute commands.
     pub hands_over: bool,

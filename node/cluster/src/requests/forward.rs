@@ -108,7 +108,7 @@ impl Forwarder<'_> {
         }
         forwards.last_id = id;
         if queued.request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
-            forwards.later_writes.add(id, origin.sender(), *partition);
+            forwards.later_commands.add(id, origin.sender(), *partition);
         }
         cx.effects.wake_peer(&via);
         if keeps_order {
@@ -175,7 +175,7 @@ impl Forwarder<'_> {
                 && !mutant!("read_is_repeated_after_a_write_of_its_batch")
             {
                 let sender = Sender::Connection(entry.request_id.connection);
-                forwards.later_writes.add(first_id.wrapping_add(index), sender, entry.partition);
+                forwards.later_commands.add(first_id.wrapping_add(index), sender, entry.partition);
             }
             self.queues.forwarded(entry.partition, Some(&commands.primary));
         }

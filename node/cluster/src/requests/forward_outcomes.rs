@@ -48,6 +48,9 @@ impl OutcomeHandler<'_> {
     ) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
+        if let Some(Open { request, .. }) = open.as_ref().filter(|_| forwards.remote.is_overtaken_by(id)) {
+            forwards.later_commands.add(id, request.origin.sender(), request.partition);
+        }
         let remote = forwards.remote.remove(id);
         drop(forwards);
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
@@ -115,13 +118,13 @@ impl OutcomeHandler<'_> {
     pub(super) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         let mut forwards = self.forwards.lock();
         forwards.unbatch_sent_to(peer);
-        let Forwards { open, remote, later_writes, credits, .. } = &mut *forwards;
-        let mut lost = remote.lose(peer, later_writes, cx);
+        let Forwards { open, remote, later_commands, credits, .. } = &mut *forwards;
+        let mut lost = remote.lose(peer, later_commands, cx);
         let mut partitions = Vec::new();
         for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
             credits.release(open.reply_credit);
             partitions.extend(open.request.keeps_order().then_some(open.request.partition));
-            lost.push((later_writes.may_repeat(id, &open.request), open.request));
+            lost.push((later_commands.may_repeat(id, &open.request), open.request));
         }
         drop(forwards);
         for (may_repeat, request) in lost {

@@ -16,7 +16,7 @@ use mizuya_store::{
 
 use super::{
     Envelope,
-    later_writes::LaterWrites,
+    later_commands::LaterCommands,
     long_replies::{RemoteReplies, ReplyCredits},
     near_cache::{ForwardedRead, NearCache},
 };
@@ -37,7 +37,7 @@ pub(super) struct Forwards {
     batched: usize,
     /// Long replies that other members buffer for this member.
     pub(super) remote: RemoteReplies,
-    pub(super) later_writes: LaterWrites,
+    pub(super) later_commands: LaterCommands,
     pub(super) credits: ReplyCredits,
 }
 
@@ -167,7 +167,7 @@ impl Forwards {
             batches: BTreeMap::new(),
             batched: 0,
             remote: RemoteReplies::default(),
-            later_writes: LaterWrites::default(),
+            later_commands: LaterCommands::default(),
             credits: ReplyCredits::new(total_credit),
         }
     }
@@ -240,7 +240,11 @@ impl Forwards {
                 let is_new = batch.remove_from_batch(index);
                 if is_new {
                     self.batched -= 1;
-                    self.credits.release(credit_for(batch.commands.entries[index].command, batch.reply_credit));
+                    let entry = &batch.commands.entries[index];
+                    self.credits.release(credit_for(entry.command, batch.reply_credit));
+                    if self.remote.is_overtaken_by(id) {
+                        self.later_commands.add(id, Origin::Client(entry.request_id).sender(), entry.partition);
+                    }
                 }
                 each(is_new.then_some((batch, index)));
             }
@@ -269,7 +273,7 @@ impl Forwards {
             late.extend(self.remove(id));
         }
         let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied(), self.remote.oldest()];
-        self.later_writes.forget_before(oldest.into_iter().flatten().min().unwrap_or(u64::MAX));
+        self.later_commands.forget_before(oldest.into_iter().flatten().min().unwrap_or(u64::MAX));
         late
     }
 

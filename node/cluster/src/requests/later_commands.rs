@@ -1,7 +1,8 @@
 //! Decides which reads may be retried when their reply is lost (rule F2, order of commands).
 //!
 //! A client may pipeline `GET k` and `SET k 2`. If the reply to the `GET` is lost, a retry would return 2. This holds
-//! even if the `SET` has been answered, because a quorum read may be answered after it.
+//! even if the `SET` has been answered, because a quorum read may be answered after it. Likewise, a retry could
+//! return a newer value than a later read whose reply has arrived.
 
 use hashbrown::HashMap;
 use mizuya_store::{commands::Access, partition::Partition};
@@ -9,29 +10,30 @@ use mizuya_store::{commands::Access, partition::Partition};
 use super::Envelope;
 use crate::origin::Sender;
 
-/// Beyond this many writes, all are forgotten, and no read that was forwarded before them is retried.
-const MAX_WRITES: usize = 16_384;
+/// Beyond this many commands, all are forgotten, and no read that was forwarded before them is retried.
+const MAX_COMMANDS: usize = 16_384;
 
-/// The last write that each sender has forwarded for a partition, if other forwards for that partition were unanswered.
+/// The last forward of each sender and partition that rules out retrying earlier ones: a write that was sent while
+/// other forwards were unanswered, or a read that was answered while earlier replies were buffered.
 #[derive(Default)]
-pub(super) struct LaterWrites {
+pub(super) struct LaterCommands {
     last: HashMap<(Sender, Partition), u64>,
-    /// The forward id at which the table last overflowed. No forward up to this id is retried.
+    /// The highest forward id when the table last overflowed. No forward up to this id is retried.
     forgotten: u64,
 }
 
-impl LaterWrites {
-    /// Records a write that was forwarded with this id.
+impl LaterCommands {
+    /// Records a command that was forwarded with this id.
     pub(super) fn add(&mut self, id: u64, sender: Sender, partition: Partition) {
-        if self.last.len() >= MAX_WRITES {
-            self.last.clear();
-            self.forgotten = id;
+        if self.last.len() >= MAX_COMMANDS {
+            self.forgotten = self.last.drain().map(|(_, last)| last).fold(self.forgotten, u64::max);
         }
-        self.last.insert((sender, partition), id);
+        let last = self.last.entry((sender, partition)).or_default();
+        *last = id.max(*last);
     }
 
-    /// Whether the forward with this id is safe to retry: it changes nothing, no later write affects it, and it can't
-    /// have crashed its primary.
+    /// Whether the forward with this id is safe to retry: it changes nothing, no later command rules it out, and it
+    /// can't have crashed its primary.
     pub(super) fn may_repeat(&self, id: u64, request: &Envelope) -> bool {
         let is_before = |last: &u64| *last < id;
         (request.access() == Access::Read || mutant!("write_with_unknown_outcome_is_retried"))
@@ -41,7 +43,7 @@ impl LaterWrites {
                 || mutant!("read_is_repeated_after_a_later_write"))
     }
 
-    /// Forgets the writes that no longer matter, because all forwards before `oldest` are answered.
+    /// Forgets the commands that no longer matter, because all forwards before `oldest` are answered.
     pub(super) fn forget_before(&mut self, oldest: u64) {
         self.last.retain(|_, last| *last > oldest);
     }

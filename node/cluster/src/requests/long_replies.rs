@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 use bytes::Bytes;
 use mizuya_store::version::PartitionEpoch;
 
-use super::{Envelope, later_writes::LaterWrites};
+use super::{Envelope, later_commands::LaterCommands};
 use crate::{
     call::{CallContext, Shared},
     effects::{Effects, LongReply},
@@ -102,6 +102,11 @@ impl RemoteReplies {
         self.replies.len()
     }
 
+    /// Whether a reply to the forward with this id overtakes a buffered one.
+    pub(super) fn is_overtaken_by(&self, id: u64) -> bool {
+        self.oldest().is_some_and(|oldest| oldest < id) && !mutant!("buffered_read_is_repeated_after_a_later_read")
+    }
+
     pub(super) fn oldest(&self) -> Option<u64> {
         self.replies.first_key_value().map(|(id, _)| *id)
     }
@@ -111,7 +116,7 @@ impl RemoteReplies {
     pub(super) fn lose(
         &mut self,
         peer: &MemberName,
-        later_writes: &LaterWrites,
+        later_commands: &LaterCommands,
         cx: &mut CallContext<'_>,
     ) -> Vec<(bool, Envelope)> {
         let routing = cx.shared.view.routing();
@@ -124,7 +129,7 @@ impl RemoteReplies {
                 let partition = reply.request.partition;
                 let topology = routing.topology.as_ref();
                 let is_same = topology.is_some_and(|topology| topology.assignment(partition).epoch == reply.since);
-                let may_repeat = later_writes.may_repeat(id, &reply.request)
+                let may_repeat = later_commands.may_repeat(id, &reply.request)
                     || mutant!("buffered_read_is_repeated_after_a_later_write");
                 unseen.push((is_same && may_repeat, reply.request));
             }

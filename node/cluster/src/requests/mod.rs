@@ -34,7 +34,7 @@ mod forward;
 mod forward_outcomes;
 mod forward_table;
 mod from_peers;
-mod later_writes;
+mod later_commands;
 mod local_reads;
 mod long_replies;
 pub mod near_cache;

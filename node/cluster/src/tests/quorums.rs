@@ -225,3 +225,42 @@ fn a_value_goes_straight_to_the_client_only_where_this_member_may_answer_alone()
     assert_eq!(net.set(0, own), Reply::OK);
     assert_eq!(writer(&net, own), (false, Bytes::new()));
 }
+
+/// Two members, of which the second has declared the first down. The first has stood still meanwhile.
+fn after_a_pause_of_the_first() -> Net {
+    let mut net = Net::new(2, MemberQuorum::Auto);
+    net.cut(0, 1);
+    while net.topology(1).live().count() == 2 {
+        net.clock.now = net.clock.now + Duration::from_millis(20);
+        let (node, ..) = &net.nodes[1];
+        node.peers().member_down(&net.nodes[0].1, net.nodes[0].2, net.clock, &mut Effects::default());
+        node.tick(net.clock, 1, &mut Effects::default());
+    }
+    net
+}
+
+#[test]
+fn a_member_that_decides_alone_first_learns_what_the_other_has_decided() {
+    let net = after_a_pause_of_the_first();
+    let (before, theirs) = (net.topology(0).epoch, net.topology(1).epoch);
+    let heartbeat = Message::Heartbeat {
+        sent: 0,
+        accepted: theirs,
+        committed: theirs,
+        report: Box::default(),
+        silent: Vec::new(),
+        sizes: [].into(),
+    };
+    net.inject(1, 0, heartbeat);
+    net.nodes[0].0.tick(net.clock, 1, &mut Effects::default());
+    assert_eq!(net.topology(0).epoch, before);
+}
+
+#[test]
+fn a_member_whose_promotion_is_undone_discards_its_entries() {
+    let net = after_a_pause_of_the_first();
+    let mut winner = Topology::clone(&net.topology(0));
+    winner.epoch.counter += 100;
+    let effects = net.inject(0, 1, Message::Committed { topology: winner.into(), handed_over: Vec::new() });
+    assert!(effects.must_restart.is_some_and(|restart| !restart.saves_entries));
+}

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, ops::Add};
 
-use mizuya_store::partition::Partition;
+use mizuya_store::{entries::Store, partition::Partition};
 
 use crate::membership::member::MemberId;
 
@@ -38,6 +38,12 @@ pub struct Size {
     /// The part of `bytes` that is evicted last.
     pub protected_bytes: u64,
     pub keys: u64,
+}
+
+impl Size {
+    pub(crate) fn of(store: &Store) -> Self {
+        Self { bytes: store.bytes(), protected_bytes: store.protected_bytes(), keys: store.visible_len() as u64 }
+    }
 }
 
 impl Add for Size {

@@ -301,6 +301,13 @@ impl Topology {
         assignment.in_sync().filter(|id| *id != member && self.stays(*id)).count() as u32
     }
 
+    /// Whether this topology takes a partition of `member` back to an epoch below the one in `before`. Only the other
+    /// side of a split brain can commit such a topology (rule Q3, half the voters).
+    pub(crate) fn reverts_copy(&self, before: &Self, member: MemberId) -> bool {
+        let mut partitions = self.partitions.iter().zip(&before.partitions);
+        partitions.any(|(now, before)| now.epoch < before.epoch && now.vouches_for(member))
+    }
+
     /// Whether this is the first topology of a cluster that started without volumes' data.
     pub(crate) fn is_first(&self) -> bool {
         self.partitions.iter().all(|assignment| assignment.empty_since == self.epoch.counter)

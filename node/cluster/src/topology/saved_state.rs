@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mizuya_store::{partition::Partition, version::Version};
 
+use super::memory_map::Size;
 use crate::{
     membership::member::MemberId,
     topology::{ClusterId, Topology},
@@ -35,7 +36,7 @@ pub struct SavedPartition {
     pub final_of: Option<MemberId>,
     /// The checksum of the entries, if they are exactly those at `last` (rule U4, equal snapshots).
     pub digest: Option<u64>,
-    pub keys: u64,
+    pub size: Size,
 }
 
 impl SnapshotIndex {

@@ -173,7 +173,9 @@ impl Cache {
 
     pub(super) fn delete_all(&mut self) {
         let commands: Vec<_> = self.expected.iter().map(|key| vec!["DEL".into(), key.clone()]).collect();
-        assert!(!self.send(&commands).iter().any(Reply::is_error));
+        for pipeline in commands.chunks(50) {
+            assert!(!self.send(pipeline).iter().any(Reply::is_error));
+        }
         self.deleted.append(&mut self.expected);
     }
 
@@ -283,8 +285,9 @@ impl Cache {
         let keys = self.keys();
         self.require(keys.is_disjoint(&self.deleted), "deleted keys stay deleted");
         let starts = self.cluster.world.statistics.starts;
-        let allowed = std::mem::replace(&mut self.starts, starts) + std::mem::take(&mut self.allowed_restarts);
-        self.require(starts <= allowed, "no process exits by itself");
+        let planned = std::mem::replace(&mut self.starts, starts);
+        let allowed = planned..=planned + std::mem::take(&mut self.allowed_restarts);
+        self.require(allowed.contains(&starts), "no process exits by itself");
         let unequal = copies_are_equal::check(&self.cluster.nodes);
         self.require(unequal.is_none(), "all copies are equal");
         std::mem::replace(&mut self.expected, keys).difference(&self.expected).cloned().collect()

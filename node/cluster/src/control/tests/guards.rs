@@ -239,3 +239,17 @@ fn a_volume_is_behind_until_its_newest_topology_is_written_and_stuck_after_three
     volume.written(2);
     assert!(!volume.is_behind() && !volume.is_stuck(after(3000)));
 }
+
+#[test]
+fn a_non_voter_stands_in_for_voters_that_have_saved_a_higher_topology() {
+    let mut topology = topology();
+    topology.members.remove(1);
+    topology.members[0].has_vote = false;
+    let clock = Clock { now: after(lease()), wall: 0 };
+    let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
+    let mut control = Control::new(node.config(), START);
+    for at in [START, clock.now] {
+        control.handshakes.accept(&name(2), hello_with_saved(topology.cluster, 2), at);
+    }
+    assert!(control.liveness().is_coordinator(&topology, &node.call(clock, 1, &mut Effects::default())));
+}

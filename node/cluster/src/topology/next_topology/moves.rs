@@ -124,37 +124,41 @@ impl Next<'_> {
     /// departing member whose copy fits on no home.
     fn build_on_homes(&mut self, partition: usize, homes: &[MemberId], capacity: &mut Capacity<'_>) -> Vec<MemberId> {
         let mut wanted = Vec::new();
-        let while_missing = self.limit_for_disturbed_drain();
         let departing = self.topology.departing_holder(&self.topology.partitions[partition]);
         for &home in homes {
             let stays = self.topology.stays(home);
-            let assignment = &mut self.topology.partitions[partition];
-            // A returning member had this copy before, and a move was checked by `fit`.
-            let limit = if self.input.allows_eviction || assignment.reserved.contains(&home) {
-                Limit::None
-            } else if let Some(limit) = while_missing {
-                limit
-            } else if assignment.copies.len() < homes.len() {
-                capacity.limit_for_more_copies(home)
-            } else if departing.is_some() && !mutant!("drain_evicts_for_a_large_partition") {
-                capacity.limit_for_drain()
-            } else {
-                Limit::None
-            };
-            if let Some(copy) = assignment.copies.iter_mut().find(|copy| copy.member == home) {
+            if let Some(copy) = self.topology.partitions[partition].copies.iter_mut().find(|copy| copy.member == home) {
                 copy.purpose = Purpose::Home;
                 wanted.push(home);
-            } else if stays && capacity.fits(home, partition, limit) {
+            } else if stays && capacity.fits(home, partition, self.limit_for_home(partition, home, homes, capacity)) {
                 self.start_build(partition, home, Purpose::Home, capacity);
                 wanted.push(home);
             } else {
-                assignment.lacks_memory |= stays;
+                self.topology.partitions[partition].lacks_memory |= stays;
             }
         }
         let Assignment { reserved, copies, lacks_memory, .. } = &mut self.topology.partitions[partition];
         wanted.extend(departing.filter(|_| *lacks_memory));
         reserved.retain(|id| homes.contains(id) && copies.iter().all(|copy| copy.member != *id));
         wanted
+    }
+
+    /// Returns how full a new copy may make `home`. A returning member had the copy before, and `fit` has checked a
+    /// move.
+    fn limit_for_home(&self, partition: usize, home: MemberId, homes: &[MemberId], capacity: &Capacity<'_>) -> Limit {
+        let assignment = &self.topology.partitions[partition];
+        if self.input.allows_eviction || assignment.reserved.contains(&home) {
+            Limit::None
+        } else if let Some(limit) = self.limit_for_disturbed_drain() {
+            limit
+        } else if assignment.copies.len() < homes.len() {
+            capacity.limit_for_more_copies(home)
+        } else if self.topology.departing_holder(assignment).is_some() && !mutant!("drain_evicts_for_a_large_partition")
+        {
+            capacity.limit_for_drain()
+        } else {
+            Limit::None
+        }
     }
 
     /// Returns the limit for new homes while one member is drained and another is missing. The drain may have been
@@ -194,7 +198,10 @@ impl Next<'_> {
                 0 if self.input.restore.is_some() && self.is_restarting(partition) => {
                     (Purpose::Spare, Limit::AllEntries(100))
                 }
-                0 if !self.awaits_paused_member() => (Purpose::Repair, Limit::None),
+                0 if self.awaits_paused_member() && !mutant!("drain_evicts_for_a_paused_member") => {
+                    (Purpose::Spare, Limit::AllEntries(100))
+                }
+                0 => (Purpose::Repair, Limit::None),
                 _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))

@@ -103,7 +103,7 @@ impl Next<'_> {
             Some(MemberState::Leaving(Intent::Restart)) => self.input.restore.is_none(),
             _ => true,
         });
-        keepers.sort_by_key(|(_, kept)| (kept.last, kept.digest.is_some(), kept.keys));
+        keepers.sort_by_key(|(_, kept)| (kept.last, kept.digest.is_some(), kept.size.keys));
         let (chosen, newest) = *mutant!("oldest_snapshot_is_restored", keepers.last(), keepers.first())?;
         let is_equal = |kept: &SavedPartition| {
             kept.digest.is_some()
