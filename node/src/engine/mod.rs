@@ -89,6 +89,8 @@ pub struct Batch {
     pub effects: Effects,
     /// Whether read-through is configured (`spec.loads`), so that a miss may have to be loaded from the database.
     pub has_loads: bool,
+    /// Whether the HTTP cache owns keys, which clients must not write.
+    pub has_origins: bool,
 }
 
 impl Engine {
@@ -192,10 +194,12 @@ impl Engine {
     #[allow(clippy::inline_always)] // otherwise each read copies the batch
     #[inline(always)]
     pub fn batch(&self) -> Batch {
+        let rules = self.node.protection().rules();
         Batch {
             context: self.node.requests().begin_batch(self.clock(), rand::random()),
             effects: Effects::default(),
-            has_loads: !self.node.protection().rules().loads().is_empty(),
+            has_loads: !rules.loads().is_empty(),
+            has_origins: rules.has_origins(),
         }
     }
 
@@ -406,7 +410,7 @@ impl Engine {
 
 fn set_rules(node: &Node, settings: &Settings, default_map: &str) {
     let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
-    let origin_prefixes = settings.origins.iter().map(|origin| Origin::key_prefix(&origin.name)).collect();
+    let origin_prefixes = settings.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
     let rules = Rules::new(&settings.maps, default_map).with_loads(loads).with_origin_prefixes(origin_prefixes);
     node.protection().set_rules(rules);
     // The settings were checked when they were read.

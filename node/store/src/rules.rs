@@ -47,7 +47,7 @@ pub struct Rules {
     /// A drill delays reads of some keys.
     delay_reads: bool,
     loads: LoadedKeys,
-    /// Key prefixes that the HTTP cache owns, one per entry of `origins`.
+    /// Key prefixes that the HTTP cache owns: of the responses and the tags of each entry of `origins`.
     origin_prefixes: Vec<String>,
 }
 
@@ -306,7 +306,13 @@ impl Rules {
         (map, map.and_then(|map| map.rules.iter().find(|rule| holds(map, rule))))
     }
 
-    fn is_http_cache_key(&self, key: &[u8]) -> bool {
+    /// Whether the HTTP cache owns any keys.
+    #[inline]
+    pub fn has_origins(&self) -> bool {
+        !self.origin_prefixes.is_empty()
+    }
+
+    pub(crate) fn is_http_cache_key(&self, key: &[u8]) -> bool {
         self.origin_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 }

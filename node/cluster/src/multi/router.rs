@@ -69,7 +69,7 @@ pub(super) struct Router {
     /// A write outside of an attempt may have taken effect.
     pub(super) has_written: bool,
     pub(super) has_keyspace_events: bool,
-    rules: Arc<Rules>,
+    pub(super) rules: Arc<Rules>,
     permissions: Option<Bytes>,
     memory: Reservation,
     random: u64,

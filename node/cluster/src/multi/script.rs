@@ -129,7 +129,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                 router.pause().await;
                 Reply::OK
             }
-            Some(args) => match calls.resolve(&borrow_args(&args)) {
+            Some(args) => match calls.resolve(&borrow_args(&args), &router.rules) {
                 Ok(command) => execute(router, calls.database, command, &args, slow.as_deref()).await?,
                 Err(reply) => reply,
             },

@@ -70,7 +70,7 @@ impl Invocation<'_> {
         let call = Call { text: source, keys, args, limits, random: cx.random };
         let mut locked = None;
         let ran = mizuya_script::run(call, &executor.interrupt, |args| {
-            let command = match calls.resolve(args) {
+            let command = match calls.resolve(args, &cx.shared.partitions.protection.rules()) {
                 Ok(command) => command,
                 Err(reply) => return Ok(reply),
             };

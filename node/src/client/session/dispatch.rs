@@ -11,7 +11,7 @@ use mizuya_store::{
     commands::{
         self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
         command_table::{self, Command},
-        copy_args,
+        copy_args, http_keys,
         loaded::is_not_loaded,
         partition,
         request::size_of_args,
@@ -54,8 +54,11 @@ impl Session {
         group: &CommandGroup<'_>,
         parsed: &ParsedCommand,
     ) -> Option<&'static Command> {
-        let is_special =
-            !self.login.is_unrestricted() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
+        let is_special = !self.login.is_unrestricted()
+            || self.is_in_transaction()
+            || batch.has_loads
+            || batch.has_origins
+            || self.gets_pushes();
         if is_special
             && let Some((command, args)) = group.resolve(parsed)
             && self.reject_or_queue(batch, command, args)
@@ -122,8 +125,8 @@ impl Session {
         }
     }
 
-    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key, or
-    /// it was queued in a transaction.
+    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key or
+    /// a key of the HTTP cache, or it was queued in a transaction.
     #[cold]
     fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
         if let Err(reply) = self.admit(batch, command, args) {
@@ -150,6 +153,7 @@ impl Session {
     fn admit(&self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> Result<(), Reply> {
         let database = self.next_database();
         self.authorizer().check(batch, database, command, args)?;
+        http_keys::check_client_command(command, args, &self.port.engine.node().protection().rules())?;
         loads::check_command(&self.port, database, command, args)?;
         let subscriptions = self.pushes.subscriptions();
         if let Some(reply) =

@@ -32,6 +32,7 @@ mod field_expiry;
 mod fill_budget;
 pub mod glob;
 mod hashes;
+pub mod http_keys;
 mod hyperloglog;
 mod keys;
 pub mod keyspace_events;

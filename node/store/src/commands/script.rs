@@ -5,10 +5,13 @@ use bytes::Bytes;
 use super::{
     Access, Args, Database,
     command_table::{self, Command},
-    parse_database,
+    http_keys, parse_database,
     request::Script,
 };
-use crate::resp::{Reply, integer};
+use crate::{
+    resp::{Reply, integer},
+    rules::Rules,
+};
 
 /// `KEYS` and `ARGV` of a script.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +124,7 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
     ///
     /// # Errors
     /// The reply for the script: an error if the call is refused, or the result of `ECHO`, `PING`, `SELECT` or `TIME`.
-    pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Reply> {
+    pub fn resolve(&mut self, args: &Args<'_>, rules: &Rules) -> Result<&'static Command, Reply> {
         let command =
             command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {
                 None => Reply::error("ERR Please specify at least one argument for this redis lib call"),
@@ -139,6 +142,7 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
             let authorize = self.authorize.ok_or_else(|| Reply::error("NOPERM this user can't run scripts here"))?;
             authorize(permissions, command, args, self.database, self.default_map).map_or(Ok(()), Err)?;
         }
+        http_keys::check_client_command(command, args, rules)?;
         if needs_no_entries { Err(self.answer(command, args)) } else { Ok(command) }
     }
 

@@ -60,6 +60,11 @@ impl Origin {
         format!("http:{name}:")
     }
 
+    /// Returns the prefixes of all keys of the origin `name`: of its responses, and of their tags.
+    pub fn key_prefixes(name: &str) -> [String; 2] {
+        [Self::key_prefix(name), format!("{TAG_PREFIX}{name}:")]
+    }
+
     /// Validates the caching options. The error names the setting and the fix.
     fn check_caching(&self) -> Result<(), String> {
         // HTTP counts lifetimes in seconds.
@@ -142,17 +147,16 @@ pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), SettingsErr
         if *port == 0 || taken.contains(port) {
             return invalid(format!("origins: {name}: port {port} is taken by the node; choose another one"));
         }
-        let is_address = |url: &&String| {
+        let is_address = |url: &String| {
             ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()))
         };
-        if !is_address(&url) {
-            return invalid(format!(
-                "origins: {name}: url: '{url}' must be an address such as http://catalog.default.svc:8080"
-            ));
+        // The messages don't quote a URL, because it may contain a password.
+        if !is_address(url) {
+            return invalid(format!("origins: {name}: url must be an address such as http://catalog.default.svc:8080"));
         }
-        if let Some(other) = origin.warm_caches.iter().find(|url| !is_address(url)) {
+        if !origin.warm_caches.iter().all(is_address) {
             return invalid(format!(
-                "origins: {name}: warm_caches: '{other}' must be an address such as https://cache.eu.example.com"
+                "origins: {name}: warm_caches must be addresses such as https://cache.eu.example.com"
             ));
         }
         if origin.max_concurrent_requests == Some(0) {
@@ -168,6 +172,15 @@ pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), SettingsErr
 #[cfg(test)]
 mod tests {
     use crate::settings::Settings;
+
+    #[test]
+    fn an_invalid_url_is_refused_without_showing_its_password() {
+        for urls in ["url: 'htp://a:hunter2@b'", "url: 'http://a', warm_caches: ['a:hunter2@b']"] {
+            let text = format!("mode: single\norigins: [{{name: a, port: 8090, {urls}}}]");
+            let error = Settings::load(&text).unwrap_err().to_string();
+            assert!(error.contains("such as http") && !error.contains("hunter2"), "{error}");
+        }
+    }
 
     #[test]
     fn unusable_timeouts_ttls_and_header_names_are_refused() {

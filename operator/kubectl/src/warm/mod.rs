@@ -155,7 +155,7 @@ async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cach
     let options = Options {
         prefix: &arguments.prefix,
         // Cached responses depend on the service behind each cache.
-        skipped_prefixes: cache.spec().origins.iter().map(|origin| Origin::key_prefix(&origin.name)).collect(),
+        skipped_prefixes: cache.spec().origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect(),
         loaded_keys: LoadedKeys::of(cache.spec())?,
         max_ttl: arguments.max_ttl,
         default_ttl: cache.spec().default_ttl.as_deref().and_then(parse_duration),
