@@ -15,7 +15,7 @@ use super::origin::{Body, Collected, Error, SOCKET_BUFFER, collect, collect_whil
 /// Longer bodies are not cached.
 pub(crate) const MAX_BODY: usize = 8 << 20;
 /// A body up to this length needs no reservation, because it fits into the socket's buffer.
-const SHORT_BODY: usize = SOCKET_BUFFER / 2;
+pub(crate) const SHORT_BODY: usize = SOCKET_BUFFER / 2;
 /// Copies of a body that may exist while it is passed between nodes.
 const COPIES: usize = 3;
 /// The minimum budget in KiB: enough for one body of the maximum size.

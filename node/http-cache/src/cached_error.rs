@@ -30,7 +30,7 @@ struct Head {
 pub(crate) fn encode(error: &Response<Bytes>, request: &HeaderMap) -> Option<Bytes> {
     let vary = vary(error.headers());
     let sets_cookie = error.headers().contains_key(header::SET_COOKIE);
-    if sets_cookie || forbids_sharing(error.headers()) || vary.iter().any(|name| name == "*") {
+    if sets_cookie || forbids_sharing(error.headers()) {
         return None;
     }
     let headers = error.headers().iter();

@@ -6,13 +6,16 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`proxy`] | serves connections, and chooses between the cluster, the fallback cache and a bypass |
+//! | [`connection`] | serves a client connection, and tunnels upgrades |
+//! | [`proxy`] | checks a request, and chooses between the cluster, the fallback cache and a bypass |
 //! | [`exchange`] | one cacheable request: lookup, fill and comparison |
 //! | [`upstream`] | sends requests to the origin within its limits |
 //! | [`request`], [`response`] | a cacheable request, and the responses that clients get |
 //! | [`request_headers`] | which headers are credentials, and which are ignored |
+//! | [`forwarded`], [`hop_by_hop`] | the headers of an ingress, and those of one connection |
+//! | [`base_url`] | maps paths to the origin's URLs and back, and keeps requests below the base path |
 //! | [`request_key`], [`json_hash`] | which requests get the same response |
-//! | [`freshness`] | decides whether a cached response may be used. No IO |
+//! | [`freshness`], [`cache_control`] | decide whether a cached response may be used. No IO |
 //! | [`stored`], [`cached_error`] | the values in the cache |
 //! | [`storage`], [`fallback`] | the interface to the cluster, and the cache that replaces it |
 //! | [`invalidations`] | deletes responses after a write, also when the cluster returns later |
@@ -22,11 +25,16 @@
 //! | [`origin`] | the HTTP client |
 //! | [`warm`] | tells other caches what to prefetch |
 
+mod base_url;
 mod body_memory;
+mod cache_control;
 mod cached_error;
+mod connection;
 mod exchange;
 mod fallback;
+mod forwarded;
 mod freshness;
+mod hop_by_hop;
 mod invalidations;
 mod json_hash;
 mod latency_estimate;
@@ -45,9 +53,10 @@ mod warm;
 
 pub use self::{
     body_memory::MIN_MEMORY,
+    connection::{refuse_connection, serve_connection},
     fallback::FallbackCache,
     origin::SOCKET_BUFFER,
-    proxy::{Proxy, serve_connection},
+    proxy::Proxy,
     storage::{Cluster, Comparison, Storage, StorageResult, Unavailable},
     upstream::Resources,
 };

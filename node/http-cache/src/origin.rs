@@ -1,24 +1,29 @@
 //! The HTTP client for an origin.
 
-use std::time::Duration;
+use std::{
+    error::Error as _,
+    time::{Duration, SystemTime},
+};
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyDataStream, BodyExt, Full, StreamBody, combinators::BoxBody};
 use hyper::{
-    HeaderMap, Request, Response, Uri,
+    HeaderMap, Request, Response, StatusCode, Version,
     body::{Frame, Incoming},
-    header::{self, HeaderValue},
-    http::{request, uri::PathAndQuery},
+    header,
+    http::request,
 };
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
+    client::legacy::{self, Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
 use mizuya_pki::tls;
 use mizuya_wire::settings::Origin as Settings;
 use tokio::time::timeout;
+
+use super::{base_url::BaseUrl, forwarded::PUBLIC_ADDRESS, freshness::date, hop_by_hop};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Body = BoxBody<Bytes, Error>;
@@ -26,29 +31,20 @@ pub(crate) type Body = BoxBody<Bytes, Error>;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of socket buffers. Kept small, because kernel buffers count toward the container's memory.
 pub const SOCKET_BUFFER: usize = 64 << 10;
-/// These headers describe one connection, and are not forwarded.
-const HOP_BY_HOP: [&str; 8] = [
-    "connection",
-    "keep-alive",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-];
 
 pub(crate) struct Origin {
-    address: Uri,
+    pub(crate) url: BaseUrl,
     /// Timeout until a response begins.
     timeout: Duration,
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    pooled: Client<HttpsConnector<HttpConnector>, Body>,
+    /// Opens a new connection for each request.
+    unpooled: Client<HttpsConnector<HttpConnector>, Body>,
 }
 
 impl Origin {
     /// Takes the timeout and the CAs from `settings`. Fails if the URL or the CA certificate can't be used.
     pub(crate) fn new(url: &str, settings: &Settings) -> Result<Self, Error> {
-        let address: Uri = url.parse()?;
+        let url = BaseUrl::parse(url)?;
         let mut connector = HttpConnector::new();
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         connector.set_nodelay(true);
@@ -60,76 +56,74 @@ impl Origin {
             None => builder.with_provider_and_webpki_roots(tls::provider())?,
         };
         let connector = builder.https_or_http().enable_http1().wrap_connector(connector);
-        Ok(Self {
-            address,
-            timeout: settings.timeout,
-            client: Client::builder(TokioExecutor::new()).http1_max_buf_size(SOCKET_BUFFER).build(connector),
-        })
+        let mut client = Client::builder(TokioExecutor::new());
+        client.http1_max_buf_size(SOCKET_BUFFER);
+        let pooled = client.build(connector.clone());
+        Ok(Self { url, timeout: settings.timeout, pooled, unpooled: client.pool_max_idle_per_host(0).build(connector) })
     }
 
-    /// Forwards a request with the given headers.
+    /// Forwards a request with the given headers, which must describe the body's length.
     pub(crate) async fn ask(
         &self,
         parts: &request::Parts,
         headers: HeaderMap,
-        body: Body,
+        body: Collected,
     ) -> Result<Response<Incoming>, Error> {
-        let mut request = Request::new(body);
+        let may_upgrade = headers.contains_key(header::UPGRADE);
+        let mut request = Request::new(());
         *request.method_mut() = parts.method.clone();
-        *request.uri_mut() = self.uri(&parts.uri)?;
+        *request.uri_mut() = self.url.join(&parts.uri)?;
         *request.headers_mut() = headers;
-        // The HTTP client sets these to match the body and the address.
-        for name in [header::HOST, header::CONTENT_LENGTH, header::EXPECT] {
+        // The HTTP client sets `Host`, and this proxy has answered `Expect`.
+        for name in [header::HOST, header::EXPECT] {
             request.headers_mut().remove(name);
         }
-        let mut answer = timeout(self.timeout, self.client.request(request)).await??;
-        remove_hop_by_hop(answer.headers_mut());
-        join_lines(answer.headers_mut());
+        let mut answer = timeout(self.timeout, self.send(request, body)).await??;
+        match answer.status() {
+            StatusCode::SWITCHING_PROTOCOLS if may_upgrade => hop_by_hop::remove_except_upgrade(answer.headers_mut()),
+            StatusCode::SWITCHING_PROTOCOLS => return Err("status 101 for a request without Upgrade".into()),
+            _ => hop_by_hop::remove(answer.headers_mut()),
+        }
+        // The version belongs to the connection: an HTTP/1.0 origin must not end the client's keep-alive.
+        *answer.version_mut() = Version::HTTP_11;
+        if date(answer.headers(), header::DATE).is_none() {
+            answer.headers_mut().insert(header::DATE, httpdate::fmt_http_date(SystemTime::now()).try_into()?);
+        }
         Ok(answer)
     }
 
-    /// Appends the request's path to the origin's base URL.
-    fn uri(&self, asked: &Uri) -> Result<Uri, Error> {
-        let mut parts = self.address.clone().into_parts();
-        let path = asked.path_and_query().map_or("/", PathAndQuery::as_str);
-        parts.path_and_query = Some(format!("{}{path}", self.address.path().trim_end_matches('/')).parse()?);
-        Ok(Uri::from_parts(parts)?)
+    /// Retries an idempotent request once if its connection is lost: the origin may close an idle connection just as
+    /// the request is sent (RFC 9112, 9.3.1).
+    async fn send(&self, request: Request<()>, body: Collected) -> Result<Response<Incoming>, legacy::Error> {
+        let body = match body {
+            Collected::Whole(body) => body,
+            // A streamed body can't be sent again.
+            Collected::Long(body) => return self.unpooled.request(request.map(|()| body)).await,
+        };
+        match self.pooled.request(request.clone().map(|()| full(body.clone()))).await {
+            Err(error) if request.method().is_idempotent() && is_connection_lost(&error) => {
+                self.unpooled.request(request.map(|()| full(body))).await
+            }
+            result => result,
+        }
     }
 }
 
-/// Copies a request with only the named headers. The copy does not keep the request's read buffer alive.
+fn is_connection_lost(error: &legacy::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
+    !error.is_connect() && cause.is_some_and(|cause| !cause.is_parse() && !cause.is_user())
+}
+
+/// Copies a request with only the named headers and the public address. The copy does not keep the request's read
+/// buffer alive.
 pub(crate) fn only(request: &request::Parts, names: &[String]) -> Option<request::Parts> {
     let mut copy = Request::builder().uri(request.uri.to_string());
-    for name in names {
-        for value in request.headers.get_all(name) {
+    for (name, value) in &request.headers {
+        if names.iter().map(String::as_str).chain(PUBLIC_ADDRESS).any(|kept| name == kept) {
             copy = copy.header(name, value.as_bytes());
         }
     }
     Some(copy.body(()).ok()?.into_parts().0)
-}
-
-pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<String> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(',').map(|name| name.trim().to_owned()))
-        .collect();
-    for name in named.iter().map(String::as_str).chain(HOP_BY_HOP) {
-        headers.remove(name);
-    }
-}
-
-/// Folds repeated headers into one comma-separated line, which is equivalent except for `Set-Cookie`.
-fn join_lines(headers: &mut HeaderMap) {
-    let repeated: Vec<_> =
-        headers.keys().filter(|name| headers.get_all(*name).iter().nth(1).is_some()).cloned().collect();
-    for name in repeated.into_iter().filter(|name| *name != header::SET_COOKIE) {
-        let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
-        if let Ok(joined) = HeaderValue::from_bytes(&values.join(&b", "[..])) {
-            headers.insert(name, joined);
-        }
-    }
 }
 
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {

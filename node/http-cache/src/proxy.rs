@@ -1,7 +1,6 @@
-//! Serves client connections, and routes each request to the cluster, to the fallback cache, or directly to the origin.
+//! Checks each request, and routes it to the cluster, to the fallback cache, or directly to the origin.
 
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,62 +10,38 @@ use std::{
 
 use bytes::Bytes;
 use hyper::{
-    Method, Request, Response,
+    HeaderMap, Method, Request, Response, StatusCode,
     body::{Body as _, Incoming},
-    header,
+    header::{self, HeaderValue},
     http::request,
-    server::conn::http1,
-    service::service_fn,
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
-use mizuya_wire::settings::{Origin as Settings, RequestBodies};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::OwnedSemaphorePermit,
-};
+use mizuya_wire::settings::Origin as Settings;
+use tokio::time::error::Elapsed;
 
 use super::{
-    body_memory::Reservation,
+    body_memory::{MAX_BODY, SHORT_BODY},
+    cache_control::members,
     exchange::Exchange,
-    json_hash,
+    forwarded::{self, PublicAddress},
+    hop_by_hop, json_hash,
     load::Busy,
-    origin::{Body, Collected, Error, SOCKET_BUFFER, full, passed_on, remove_hop_by_hop},
+    origin::{Body, Collected, Error},
     request::{CacheableRequest, Permits},
     request_key,
-    response::{failed, from_fallback, joined},
+    response::{failed, from_fallback, joined, refused},
     storage::{Cluster, Storage},
     upstream::{Resources, Upstream},
 };
 
 /// A `POST` with a longer body bypasses the cache.
 const MAX_REQUEST_BODY: usize = 1 << 20;
-/// How long a client may take to send its headers, and each part of a cacheable body.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may take to send its headers, and each part of a buffered body.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The caching proxy for one origin.
 pub struct Proxy {
     upstream: Arc<Upstream>,
     requests: AtomicU64,
-}
-
-/// Serves HTTP/1.1 until the client closes the connection. `permit` is held until its requests to the origin have ended
-/// too.
-pub async fn serve_connection(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    proxy: Arc<Proxy>,
-    permit: OwnedSemaphorePermit,
-) {
-    let permit = Arc::new(permit);
-    let service = service_fn(move |request| {
-        let proxy = proxy.clone();
-        let permits = Permits { _connection: permit.clone(), body_memory: Reservation::default() };
-        async move { Ok::<_, Infallible>(proxy.respond(request, permits).await) }
-    });
-    let mut connection = http1::Builder::new();
-    connection.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT).max_buf_size(SOCKET_BUFFER);
-    if let Err(error) = connection.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(%error, "an HTTP connection failed");
-    }
 }
 
 impl Proxy {
@@ -95,55 +70,86 @@ impl Proxy {
         self.upstream.invalidations.retry().await;
     }
 
-    async fn respond(&self, request: Request<Incoming>, permits: Permits) -> Response<Body> {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        let (mut parts, body) = request.into_parts();
-        remove_hop_by_hop(&mut parts.headers);
-        let Upstream { settings, header_rules, .. } = &*self.upstream;
-        if request_key::allows_caching(&parts.headers) {
-            if let Some(key) = request_key::of_read(&settings.name, &parts, header_rules)
-                && body.is_end_stream()
-            {
-                return self.respond_from_cache(CacheableRequest::new(key, parts, Bytes::new(), permits)).await;
-            }
-            if let Some(rules) = settings.request_bodies.as_ref().filter(|_| is_json_post(&parts)) {
-                return self.respond_to_json(parts, body, rules, permits).await;
-            }
-        }
-        self.bypass(parts, passed_on(body), permits).await
+    /// Returns the origin's URL without credentials.
+    pub fn url(&self) -> String {
+        self.upstream.url().to_string()
     }
 
-    async fn respond_to_json(
-        &self,
-        parts: request::Parts,
-        body: Incoming,
-        rules: &RequestBodies,
-        mut permits: Permits,
-    ) -> Response<Body> {
-        let Upstream { settings, header_rules, memory, .. } = &*self.upstream;
-        let (body, reservation) = match memory.read(body, MAX_REQUEST_BODY, CLIENT_TIMEOUT, &permits.body_memory).await
-        {
-            Ok(read) => read,
-            Err(error) => return failed(&error),
+    pub(crate) async fn respond(&self, request: Request<Incoming>, mut permits: Permits) -> Response<Body> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let (mut parts, body) = request.into_parts();
+        let base = self.upstream.url();
+        if parts.method == Method::CONNECT || !base.allows(parts.uri.path()) {
+            return refused(StatusCode::BAD_REQUEST, "the target must be a path without '..' segments");
+        }
+        if members(&parts.headers, header::TRANSFER_ENCODING).count() > 1 {
+            return refused(StatusCode::NOT_IMPLEMENTED, "the only supported Transfer-Encoding is chunked");
+        }
+        hop_by_hop::remove_except_upgrade(&mut parts.headers);
+        forwarded::remove_overrides(&mut parts.headers, base);
+        let body = match self.read_body(&mut parts, body, &mut permits).await {
+            Ok(body) => body,
+            Err(error) if error.is::<Elapsed>() => return refused(StatusCode::REQUEST_TIMEOUT, "the body timed out"),
+            Err(error) => return refused(StatusCode::BAD_REQUEST, &error.to_string()),
         };
+        let public = PublicAddress::of(&parts.headers);
+        let mut response = if let Collected::Whole(body) = &body
+            && let Some(key) = self.key(&parts, body)
+        {
+            self.respond_from_cache(CacheableRequest::new(key, parts, body.clone(), permits)).await
+        } else {
+            self.bypass(parts, body, permits).await
+        };
+        public.rewrite_locations(response.headers_mut(), base);
+        response
+    }
+
+    /// Buffers a request's body where that is of use, and sets the header that frames the body.
+    async fn read_body(
+        &self,
+        parts: &mut request::Parts,
+        body: Incoming,
+        permits: &mut Permits,
+    ) -> Result<Collected, Error> {
+        if body.is_end_stream() {
+            return Ok(Collected::Whole(Bytes::new()));
+        }
+        let length = body.size_hint().exact();
+        let limit = match length {
+            // WSGI and CGI applications take a body without `Content-Length` for an empty one.
+            None => MAX_BODY,
+            Some(_) if self.upstream.settings.request_bodies.is_some() && is_json_post(parts) => MAX_REQUEST_BODY,
+            Some(_) => SHORT_BODY,
+        };
+        let (body, reservation) = self.upstream.memory.read(body, limit, CLIENT_TIMEOUT, &permits.body_memory).await?;
         permits.body_memory = reservation;
         // A request's body is not passed between nodes.
         permits.body_memory.shrink_to_one_copy();
-        let body = match body {
-            Collected::Whole(body) => body,
-            Collected::Long(body) => return self.bypass(parts, body, permits).await,
-        };
-        let key = json_hash::of_object(&body, &rules.ignore_fields)
-            .map(|hash| request_key::of_post(&settings.name, &parts, &hash, header_rules));
-        match key {
-            Some(key) => self.respond_from_cache(CacheableRequest::new(key, parts, body, permits)).await,
-            None => self.bypass(parts, full(body), permits).await,
+        set_framing(
+            &mut parts.headers,
+            if let Collected::Whole(body) = &body { Some(body.len() as u64) } else { length },
+        );
+        Ok(body)
+    }
+
+    /// Returns the cache key of a request, or `None` if the request bypasses the cache.
+    fn key(&self, parts: &request::Parts, body: &Bytes) -> Option<Bytes> {
+        let Upstream { settings, header_rules, .. } = &*self.upstream;
+        if !request_key::allows_caching(&parts.headers) {
+            return None;
         }
+        if body.is_empty() {
+            return request_key::of_read(&settings.name, parts, header_rules);
+        }
+        let rules =
+            settings.request_bodies.as_ref().filter(|_| is_json_post(parts) && body.len() <= MAX_REQUEST_BODY)?;
+        let hash = json_hash::of_object(body, &rules.ignore_fields)?;
+        Some(request_key::of_post(&settings.name, parts, &hash, header_rules))
     }
 
     /// Forwards a request uncached. Runs in its own task, so that a write invalidates its URL even if the client
     /// disconnects.
-    async fn bypass(&self, parts: request::Parts, body: Body, permits: Permits) -> Response<Body> {
+    async fn bypass(&self, parts: request::Parts, body: Collected, permits: Permits) -> Response<Body> {
         let upstream = self.upstream.clone();
         let task = tokio::spawn(async move {
             let response = upstream.bypass(&parts, body).await;
@@ -170,6 +176,14 @@ impl Proxy {
         let response = exchange(upstream.fallback.clone()).respond().await;
         from_fallback(response.unwrap_or_else(|error| failed(&error.into())))
     }
+}
+
+fn set_framing(headers: &mut HeaderMap, length: Option<u64>) {
+    match length {
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
+        // Without this header, the HTTP client drops the body of a `GET`.
+        None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+    };
 }
 
 fn is_json_post(parts: &request::Parts) -> bool {

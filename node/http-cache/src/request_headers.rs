@@ -3,7 +3,7 @@
 use hyper::{HeaderMap, header::HeaderName};
 
 /// Headers that vary per call, or only describe the client library. A trailing `*` matches any suffix.
-const IGNORED: [&str; 23] = [
+const IGNORED: [&str; 22] = [
     "b3",
     "baggage",
     "elastic-apm-traceparent",
@@ -24,7 +24,6 @@ const IGNORED: [&str; 23] = [
     "x-datadog-*",
     "x-envoy-*",
     "x-idempotency-key",
-    "x-real-ip",
     "x-request-id",
     "x-stainless-*",
 ];
@@ -77,12 +76,6 @@ impl HeaderRules {
 /// Whether a header is a credential. `name` must be in lower case.
 pub(crate) fn is_credential(name: &str) -> bool {
     CREDENTIAL_WORDS.iter().any(|word| name.contains(word)) && !IGNORED.contains(&name)
-}
-
-/// Whether the header describes the route to this proxy. Any client can forge these, so cacheable requests are sent
-/// without them.
-pub(crate) fn is_forwarding(name: &str) -> bool {
-    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "host")
 }
 
 #[cfg(test)]

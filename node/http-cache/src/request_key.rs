@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `http:NAME:/path`, for a `POST` with `#HASH` | the response without its body, or the names in its `Vary` |
-//! | `…#ID:HASH` | one variant |
+//! | `…#ID:HASH` | one variant, by `Vary` and the public address |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |
 //! | `http-tag:NAME:TAG` | the current version of a tag |
@@ -18,13 +18,16 @@ use mizuya_wire::settings::{Origin, TAG_PREFIX};
 use sha2::{Digest, Sha256};
 
 use super::{
+    base_url::path_and_query,
+    forwarded::{self, PUBLIC_ADDRESS, is_forwarding},
     freshness::has_directive,
-    request_headers::{HeaderRules, is_credential, is_forwarding},
+    request_headers::{HeaderRules, is_credential},
     stored::Variants,
 };
 
-/// The proxy doesn't evaluate ranges and these preconditions, so requests with them bypass the cache.
-const UNSUPPORTED: [HeaderName; 4] = [header::RANGE, header::IF_MATCH, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];
+/// The proxy doesn't evaluate ranges, upgrades and these preconditions, so requests with them bypass the cache.
+const UNSUPPORTED: [HeaderName; 5] =
+    [header::RANGE, header::UPGRADE, header::IF_MATCH, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];
 /// These describe the transfer or address the cache, and don't affect the response to a `POST`.
 const TRANSFER: [HeaderName; 4] = [header::CONTENT_LENGTH, header::EXPECT, header::CACHE_CONTROL, header::PRAGMA];
 
@@ -41,7 +44,12 @@ pub(crate) fn of_read(origin: &str, parts: &Parts, rules: &HeaderRules) -> Optio
 
 /// The key of a `GET` of the request's URL.
 pub(crate) fn of_path(origin: &str, parts: &Parts) -> Bytes {
-    let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+    of_target(origin, &path_and_query(&parts.uri))
+}
+
+/// The key of a `GET` of a path with an optional query and fragment.
+pub(crate) fn of_target(origin: &str, target: &str) -> Bytes {
+    let path = target.split_once('#').map_or(target, |(path, _)| path);
     Bytes::from(Origin::key_prefix(origin) + path)
 }
 
@@ -53,6 +61,9 @@ pub(crate) fn of_post(origin: &str, parts: &Parts, body_hash: &[u8], rules: &Hea
     let mut names: Vec<&str> = names.filter(is_relevant).collect();
     names.sort_unstable();
     let mut hash = header_hash(&parts.headers, &names);
+    let mut shared = parts.headers.clone();
+    forwarded::remove_client(&mut shared);
+    hash.update(fingerprint(&shared, &[]));
     hash.update(body_hash);
     with_suffix(&of_path(origin, parts), &hex(hash))
 }
@@ -73,9 +84,10 @@ pub(crate) fn of_variant(key: &Bytes, variants: &Variants, request: &HeaderMap) 
     with_suffix(key, &format!("{:x}:{}", variants.id, fingerprint(request, &variants.headers)))
 }
 
-/// Hashes the request's values of the named headers.
+/// Hashes the request's public address and its values of the named headers.
 pub(crate) fn fingerprint(request: &HeaderMap, names: &[String]) -> String {
-    hex(header_hash(request, names))
+    let names: Vec<&str> = names.iter().map(String::as_str).chain(PUBLIC_ADDRESS).collect();
+    hex(header_hash(request, &names))
 }
 
 fn with_suffix(key: &Bytes, suffix: &str) -> Bytes {
@@ -83,9 +95,9 @@ fn with_suffix(key: &Bytes, suffix: &str) -> Bytes {
 }
 
 /// The separators are unambiguous, because neither names nor values can contain a line break or a zero byte.
-fn header_hash(headers: &HeaderMap, names: &[impl AsRef<str>]) -> Sha256 {
+fn header_hash(headers: &HeaderMap, names: &[&str]) -> Sha256 {
     let mut hash = Sha256::new();
-    for name in names.iter().map(AsRef::as_ref) {
+    for name in names.iter().copied() {
         hash.update(name);
         for value in headers.get_all(name) {
             hash.update(b"\0");
@@ -134,6 +146,8 @@ mod tests {
         let key = |headers| of_post("llm", &request("POST", headers), b"{}", &HeaderRules::new(&[]));
         assert_eq!(key(&[("a", "1"), ("b", "2")]), key(&[("b", "2"), ("x-forwarded-for", "::1"), ("a", "1")]));
         assert_ne!(key(&[("a", "1"), ("a", "2")]), key(&[("a", "1"), ("a", "3")]));
+        assert_ne!(key(&[("x-forwarded-host", "a")]), key(&[("x-forwarded-host", "b")]));
+        assert_eq!(key(&[("forwarded", "for=a;host=c")]), key(&[("forwarded", "for=b;host=c")]));
         assert_ne!(key(&[("a", "")]), key(&[]));
         assert_ne!(key(&[("x-forwarded-user", "a")]), key(&[("x-forwarded-user", "b")]));
     }

@@ -12,6 +12,8 @@ use tokio::{task::JoinError, time::error::Elapsed};
 
 use super::{
     body_memory::Reservation,
+    cache_control::members,
+    freshness::{date, is_weak_match},
     load::Busy,
     origin::{Body, Error, full},
 };
@@ -56,19 +58,26 @@ pub(crate) fn buffered(
 }
 
 fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
-    fn opaque(tag: &str) -> &str {
-        tag.trim().trim_start_matches("W/")
+    if request.contains_key(header::IF_NONE_MATCH) {
+        let is_current = |tag| response.get(header::ETAG).is_some_and(|etag| is_weak_match(tag, etag.as_bytes()));
+        return members(request, header::IF_NONE_MATCH).any(|tag| tag == b"*" || is_current(tag));
     }
-    if let Some(known) = request.get(header::IF_NONE_MATCH) {
-        let Some(etag) = response.get(header::ETAG).and_then(|etag| etag.to_str().ok()) else { return false };
-        return known
-            .to_str()
-            .unwrap_or_default()
-            .split(',')
-            .any(|tag| tag.trim() == "*" || opaque(tag) == opaque(etag));
-    }
-    // Clients echo the date that they received, so comparing the text is enough.
-    request.get(header::IF_MODIFIED_SINCE).is_some_and(|since| Some(since) == response.get(header::LAST_MODIFIED))
+    let modified = || date(response, header::LAST_MODIFIED).or_else(|| date(response, header::DATE));
+    date(request, header::IF_MODIFIED_SINCE).is_some_and(|since| modified().is_some_and(|modified| modified <= since))
+}
+
+/// Answers a request that is not forwarded.
+pub(crate) fn refused(status: StatusCode, reason: &str) -> Response<Body> {
+    let mut response = Response::new(full(format!("{reason}\n")));
+    *response.status_mut() = status;
+    with_status(response, "detail=refused")
+}
+
+pub(crate) fn too_many_connections() -> Response<Body> {
+    let reason = "too many connections; give the cache more memory or more pods";
+    let mut response = refused(StatusCode::SERVICE_UNAVAILABLE, reason);
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    response
 }
 
 /// The reply to `only-if-cached` on a miss (RFC 9111, 5.2.1.7).

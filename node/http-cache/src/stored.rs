@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::freshness::Freshness;
 
 /// The first byte of each value.
-const FORMAT_VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Stored {

@@ -13,12 +13,14 @@ use mizuya_wire::settings::Origin as Settings;
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
+    base_url::BaseUrl,
     body_memory::BodyMemory,
     fallback::FallbackCache,
+    forwarded::LOCATIONS,
     freshness::has_directive,
     invalidations::{Invalidations, delete_response},
     load::{Load, MAX_QUEUE_WAIT},
-    origin::{Body, Error, Origin, passed_on},
+    origin::{Body, Collected, Error, Origin, passed_on},
     request_headers::HeaderRules,
     request_key,
     response::{failed, not_cached, with_status},
@@ -63,6 +65,10 @@ impl Upstream {
         })
     }
 
+    pub(crate) fn url(&self) -> &BaseUrl {
+        &self.origin.url
+    }
+
     pub(crate) fn sent_requests(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
@@ -78,12 +84,12 @@ impl Upstream {
     }
 
     /// Sends a request as soon as the concurrency limit allows it. A successful write invalidates the response for its
-    /// URL.
+    /// URL, and for the URLs that its response names (RFC 9111, 4.4).
     pub(crate) async fn send(
         &self,
         parts: &request::Parts,
         headers: HeaderMap,
-        body: Body,
+        body: Collected,
         arrived: Instant,
     ) -> Result<Response<Incoming>, Error> {
         let place = self.load.enter(self.cluster.nodes(), arrived).await?;
@@ -95,15 +101,23 @@ impl Upstream {
         self.load.answered(status, response.headers());
         drop(place);
         if !parts.method.is_safe() && (status.is_success() || status.is_redirection()) {
-            let key = request_key::of_path(&self.settings.name, parts);
-            let _ = delete_response(&*self.fallback, key.clone()).await;
-            self.invalidations.invalidate(key).await;
+            let name = &self.settings.name;
+            let mut keys = vec![request_key::of_path(name, parts)];
+            for header in LOCATIONS {
+                let path = response.headers().get(header).and_then(|url| self.url().client_path(url.to_str().ok()?));
+                keys.extend(path.map(|path| request_key::of_target(name, &path)));
+            }
+            keys.dedup();
+            for key in keys {
+                let _ = delete_response(&*self.fallback, key.clone()).await;
+                self.invalidations.invalidate(key).await;
+            }
         }
         Ok(response)
     }
 
     /// Forwards a request unchanged, and streams the response without caching it.
-    pub(crate) async fn bypass(&self, parts: &request::Parts, body: Body) -> Response<Body> {
+    pub(crate) async fn bypass(&self, parts: &request::Parts, body: Collected) -> Response<Body> {
         if parts.method.is_safe() && has_directive(&parts.headers, "only-if-cached") {
             return not_cached();
         }

@@ -15,7 +15,7 @@ use hyper::{
 use mizuya_wire::settings::Origin as Settings;
 use tokio::sync::Semaphore;
 
-use super::origin::{Origin, full, only};
+use super::origin::{Collected, Origin, only};
 
 /// Marks a request as a prefetch, for which no client waits.
 pub(crate) const PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
@@ -26,7 +26,6 @@ const MOST_WAITING: usize = 1000;
 const AT_ONCE: usize = 4;
 
 pub(crate) struct OtherCache {
-    url: String,
     origin: Origin,
     waiting: Arc<Semaphore>,
     running: Semaphore,
@@ -38,10 +37,10 @@ impl OtherCache {
     /// Returns `None`, and logs why, if the URL is unusable.
     pub(crate) fn new(url: &str, settings: &Settings) -> Option<Arc<Self>> {
         let origin = Origin::new(url, settings);
-        let origin =
-            origin.inspect_err(|error| tracing::error!(%error, url, "warmCaches: cannot use this address")).ok()?;
+        let origin = origin
+            .inspect_err(|error| tracing::error!(%error, origin = settings.name, "warmCaches: cannot use an address"))
+            .ok()?;
         Some(Arc::new(Self {
-            url: url.to_owned(),
             origin,
             waiting: Arc::new(Semaphore::new(MOST_WAITING)),
             running: Semaphore::new(AT_ONCE),
@@ -59,13 +58,13 @@ impl OtherCache {
         tokio::spawn(async move {
             let _place = place;
             let Ok(_turn) = cache.running.acquire().await else { return };
-            let result = cache.origin.ask(&parts, parts.headers.clone(), full(Bytes::new())).await;
+            let result = cache.origin.ask(&parts, parts.headers.clone(), Collected::Whole(Bytes::new())).await;
             let had_failed = cache.fails.swap(result.is_err(), Ordering::Relaxed);
             match result {
                 Err(error) if !had_failed => {
-                    tracing::warn!(%error, url = cache.url, "cannot warm another cache: it does not respond");
+                    tracing::warn!(%error, url = %cache.origin.url, "cannot warm another cache: it does not respond");
                 }
-                Ok(_) if had_failed => tracing::info!(url = cache.url, "the cache to warm is reachable again"),
+                Ok(_) if had_failed => tracing::info!(url = %cache.origin.url, "the cache to warm is reachable again"),
                 _ => {}
             }
         });

@@ -15,7 +15,9 @@ use prometheus_client::{
 };
 
 use super::HttpPort;
-use crate::{engine::Engine, memory::limit::resident, threads::usable_cores};
+use crate::{
+    engine::Engine, http_cache::connections::ConnectionCounts, memory::limit::resident, threads::usable_cores,
+};
 
 /// The values of all metrics at one moment.
 pub(super) struct Values {
@@ -40,6 +42,7 @@ pub(super) struct Values {
     pub(super) are_rows_too_old: bool,
     /// For each origin: its name, all requests, and the requests forwarded to it.
     pub(super) http: Vec<(String, u64, u64)>,
+    pub(super) http_connections: ConnectionCounts,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
 }
@@ -123,6 +126,7 @@ impl Values {
             are_rows_too_old: !clients.loads().too_old().is_empty(),
             cross_slot: CrossSlot::read(&engine.node().executor().report),
             http: origins.requests(),
+            http_connections: origins.connections.counts(engine.node().memory().max_bytes()),
             certificates: expiries.into_iter().filter_map(known).collect(),
         }
     }
@@ -138,7 +142,7 @@ pub(super) fn text(values: &Values) -> String {
     volume(&mut registry, &values.volume);
     cross_slot(&mut registry, &values.cross_slot);
     loads(&mut registry, values);
-    http(&mut registry, &values.http);
+    http(&mut registry, &values.http, values.http_connections);
     let help = "Expiry time of each `certificate`: `ca`, `peer` or `client`";
     by_label(&mut registry, "certificate_expiry_timestamp_seconds", help, "certificate", values.certificates.clone());
     let mut text = String::new();
@@ -310,7 +314,7 @@ fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
     );
 }
 
-fn http(registry: &mut Registry, services: &[(String, u64, u64)]) {
+fn http(registry: &mut Registry, services: &[(String, u64, u64)], connections: ConnectionCounts) {
     let requests = Family::<Vec<(String, String)>, Counter>::default();
     let origin_requests = Family::<Vec<(String, String)>, Counter>::default();
     for (name, all, sent) in services {
@@ -320,6 +324,9 @@ fn http(registry: &mut Registry, services: &[(String, u64, u64)]) {
     }
     registry.register("http_requests", "Client requests to the HTTP cache, by `origin`", requests);
     registry.register("http_origin_requests", "Requests that the HTTP cache sent to each `origin`", origin_requests);
+    gauge(registry, "http_connections", "Open client connections of the HTTP cache", connections.open);
+    gauge(registry, "http_max_connections", "Connection limit of the HTTP cache", connections.limit);
+    counter(registry, "http_refused_connections", "Connections above the limit of the HTTP cache", connections.refused);
 }
 
 fn node(registry: &mut Registry, values: &Values) {
@@ -517,6 +524,7 @@ mod tests {
             budget: 3,
             certificates: BTreeMap::from([("peer".to_owned(), 7)]),
             http: vec![("shop".to_owned(), 2, 1)],
+            http_connections: ConnectionCounts::default(),
             volume: Volume { snapshots: 6, ..Volume::default() },
         })
     }

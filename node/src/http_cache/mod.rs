@@ -1,36 +1,38 @@
 //! The ports of the HTTP cache, a caching reverse proxy for the services in `origins`.
 
+pub(crate) mod connections;
 mod storage;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, serve_connection};
+use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
 use mizuya_wire::settings::Origin;
 use parking_lot::Mutex;
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{Semaphore, watch},
     task::JoinSet,
-    time::sleep,
+    time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{either::Either, sync::CancellationToken};
 
-use self::storage::ClusterStorage;
+use self::{
+    connections::{ConnectionPermit, Connections},
+    storage::ClusterStorage,
+};
 use crate::{
     client::{access::Access, stream::Stream},
     engine::Engine,
-    open_files,
     threads::{Threads, listen_at},
 };
 
-/// Connection limit over all origins' ports; a low open file limit reduces it. Further clients wait.
-const MAX_CONNECTIONS: usize = 1000;
+/// How long a client above the connection limit may take to send the request that gets the error.
+const REFUSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The fraction of the entries' budget that in-flight bodies may use, and its bounds in KiB.
 const MEMORY_SHARE: u64 = 16;
 const MEMORY: (u64, u64) = (MIN_MEMORY as u64, 128 << 10);
-/// The kernel closes a connection whose client accepts no data for this long.
-#[cfg(target_os = "linux")]
+/// The kernel closes a connection whose client accepts no data for this long, and probes an idle one.
 const SILENCE: Duration = Duration::from_mins(1);
 /// Pause after a bind or accept error.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -39,16 +41,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 69\r\n\r\n\
     this port accepts only TLS connections; use an address with https://\n";
 
-/// The services that are cached now, by name.
+/// The services that are cached now, by name, and the connections of their clients.
 #[derive(Default)]
-pub(crate) struct Origins(Mutex<BTreeMap<String, Arc<Proxy>>>);
+pub(crate) struct Origins {
+    proxies: Mutex<BTreeMap<String, Arc<Proxy>>>,
+    pub(crate) connections: Connections,
+}
 
 impl Origins {
     /// Applies a new `max_concurrent_requests` in place, so that this change alone closes no connection.
     fn change_limit(&self, origin: &mut Origin, wanted: &[Origin]) {
         let limit_of = |new: &Origin| Origin { max_concurrent_requests: new.max_concurrent_requests, ..origin.clone() };
         let changed = wanted.iter().find(|new| limit_of(new) == **new);
-        if let (Some(new), Some(proxy)) = (changed, self.0.lock().get(&origin.name)) {
+        if let (Some(new), Some(proxy)) = (changed, self.proxies.lock().get(&origin.name)) {
             proxy.set_limit(new.max_concurrent_requests);
             origin.max_concurrent_requests = new.max_concurrent_requests;
         }
@@ -57,7 +62,7 @@ impl Origins {
     /// Returns for each origin its name, all requests, and the requests forwarded to it.
     pub(crate) fn requests(&self) -> Vec<(String, u64, u64)> {
         let count = |(name, proxy): (&String, &Arc<Proxy>)| (name.clone(), proxy.requests(), proxy.origin_requests());
-        self.0.lock().iter().map(count).collect()
+        self.proxies.lock().iter().map(count).collect()
     }
 }
 
@@ -70,8 +75,7 @@ pub(crate) async fn run(
     mut wanted: watch::Receiver<Vec<Origin>>,
 ) {
     let resources = Resources { body_memory: Arc::new(Semaphore::new(0)), fallback: Arc::default() };
-    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS.min(open_files::for_http_services())));
-    let ports = OriginPorts { engine, threads, access, origins: origins.clone(), resources, connections };
+    let ports = OriginPorts { engine, threads, access, origins: origins.clone(), resources };
     let mut running: Vec<(Origin, CancellationToken)> = Vec::new();
     let mut tasks = JoinSet::new();
     tasks.spawn(size_body_memory(ports.resources.body_memory.clone(), ports.engine.watch_max_bytes()));
@@ -84,7 +88,7 @@ pub(crate) async fn run(
             let stays = now.contains(origin);
             if !stays {
                 stop.cancel();
-                origins.0.lock().remove(&origin.name);
+                origins.proxies.lock().remove(&origin.name);
             }
             stays
         });
@@ -131,7 +135,6 @@ struct OriginPorts {
     access: Arc<Access>,
     origins: Arc<Origins>,
     resources: Resources,
-    connections: Arc<Semaphore>,
 }
 
 impl OriginPorts {
@@ -149,28 +152,29 @@ impl OriginPorts {
         let storage = self.threads.least_busy().spawn(async move { ClusterStorage::new(engine) });
         let Ok(storage) = storage.await else { return };
         let name = origin.name.clone();
-        let url = origin.url.clone();
         let proxy = match Proxy::new(origin, Arc::new(storage), self.resources.clone()) {
             Ok(proxy) => Arc::new(proxy),
-            Err(error) => return tracing::error!(%error, origin = name, url, "cannot cache this HTTP service"),
+            Err(error) => return tracing::error!(%error, origin = name, "cannot cache this HTTP service"),
         };
-        self.origins.0.lock().insert(name.clone(), proxy.clone());
-        tracing::info!(origin = name, url, %address, "caching an HTTP service");
+        self.origins.proxies.lock().insert(name.clone(), proxy.clone());
+        tracing::info!(origin = name, url = proxy.url(), %address, "caching an HTTP service");
         tokio::join!(self.accept(listener, &proxy, &name), proxy.retry_invalidations());
     }
 
     async fn accept(&self, listener: TcpListener, proxy: &Arc<Proxy>, name: &str) {
         let mut connections = JoinSet::new();
         loop {
-            // The semaphore is never closed.
-            let Ok(permit) = self.connections.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, _)) => {
+                    let max_bytes = self.engine.node().memory().max_bytes();
+                    let Some(permit) = self.origins.connections.admit(max_bytes) else { continue };
                     let proxy = proxy.clone();
                     let access = self.access.clone();
                     let socket = SockRef::from(&stream);
                     #[cfg(target_os = "linux")]
                     let _ = socket.set_tcp_user_timeout(Some(SILENCE));
+                    // A tunnel has no idle timeout that would notice a vanished client.
+                    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE));
                     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
                     let serve = |stream| async move { serve_client(stream, &access, proxy, permit).await };
                     self.threads.serve(&mut connections, stream, serve).await;
@@ -185,10 +189,16 @@ impl OriginPorts {
     }
 }
 
-async fn serve_client(stream: TcpStream, access: &Access, proxy: Arc<Proxy>, permit: OwnedSemaphorePermit) {
-    match access.accept(stream, NO_TLS).await {
-        Ok(Stream::Plain(stream)) => serve_connection(stream, proxy, permit).await,
-        Ok(Stream::Tls(stream)) => serve_connection(stream, proxy, permit).await,
-        Err(error) => tracing::debug!(%error, "cannot set up an HTTP client connection"),
+async fn serve_client(stream: TcpStream, access: &Access, proxy: Arc<Proxy>, permit: ConnectionPermit) {
+    let stream = match access.accept(stream, NO_TLS).await {
+        Ok(Stream::Plain(stream)) => Either::Left(stream),
+        Ok(Stream::Tls(stream)) => Either::Right(stream),
+        Err(error) => return tracing::debug!(%error, "cannot set up an HTTP client connection"),
+    };
+    match permit {
+        ConnectionPermit::Serve(permit) => serve_connection(stream, proxy, permit).await,
+        ConnectionPermit::Refuse(_permit) => {
+            timeout(REFUSE_TIMEOUT, refuse_connection(stream)).await.unwrap_or_default()
+        }
     }
 }

@@ -11,7 +11,7 @@ use super::{Exchange, Found};
 use crate::{
     freshness::Decision,
     load::is_failure,
-    origin::{Collected, full, only},
+    origin::{Collected, only},
     request_headers::is_credential,
     request_key,
     storage::Comparison,
@@ -58,8 +58,8 @@ impl Exchange {
     /// Whether the origin still has the same response. `None` if the request failed.
     async fn is_current(&self, request: &request::Parts, cached: &CachedResponse) -> Option<bool> {
         let upstream = &self.upstream;
-        let conditions = cached.freshness.conditions(request, SystemTime::now());
-        let response = upstream.send(request, conditions, full(Bytes::new()), Instant::now()).await.ok()?;
+        let conditions = cached.freshness.conditions(request);
+        let response = upstream.send(request, conditions, Collected::Whole(Bytes::new()), Instant::now()).await.ok()?;
         match response.status() {
             StatusCode::NOT_MODIFIED => return Some(true),
             status if is_failure(status) => return None,

@@ -75,16 +75,15 @@ impl Exchange {
         }
         let request = &self.request.to_origin;
         let sent = Instant::now();
-        let now = SystemTime::now();
         let headers = match &found.response {
-            Some(stale) if !self.request.is_post() => stale.freshness.conditions(request, now),
+            Some(stale) if !self.request.is_post() => stale.freshness.conditions(request),
             _ => request.headers.clone(),
         };
-        let mut result = self.send(headers.clone()).await;
+        let mut result = self.send(headers).await;
         if let Ok(response) = &result
             && response.status() == StatusCode::NOT_MODIFIED
         {
-            if let Some(response) = self.store_revalidated(found, lease, &headers, response.headers().clone()).await {
+            if let Some(response) = self.store_revalidated(found, lease, response.headers().clone()).await {
                 return response;
             }
             // The 304 refers to another response, or the body has been evicted.
@@ -105,7 +104,7 @@ impl Exchange {
 
     async fn send(&self, headers: HeaderMap) -> Result<Response<Incoming>, Error> {
         let request = &self.request;
-        self.upstream.send(&request.to_origin, headers, full(request.body.clone()), request.arrived).await
+        self.upstream.send(&request.to_origin, headers, Collected::Whole(request.body.clone()), request.arrived).await
     }
 
     /// Serves the stale response again after a 304, and stores it with its new lifetime.
@@ -113,14 +112,15 @@ impl Exchange {
         &self,
         found: &Found,
         lease: Option<&Lease>,
-        conditions: &HeaderMap,
         not_modified: HeaderMap,
     ) -> Option<Response<Body>> {
         let stale = found.response.as_ref()?;
-        let parts = stale.freshness.confirmed(&self.request.to_origin, conditions, not_modified, SystemTime::now())?;
+        let parts = stale.freshness.confirmed(not_modified)?;
         let (freshness, ttl) = self.freshness(&parts)?;
         let response = self.serve(parts.clone(), stale, "hit; fwd=stale; fwd-status=304").await?;
-        let _ = self.storage.expire(request_key::of_body(&self.request.key, stale.id), ttl).await;
+        if lease.is_some() {
+            let _ = self.storage.expire(request_key::of_body(&self.request.key, stale.id), ttl).await;
+        }
         let stored = Stored::Response(Box::new(CachedResponse { freshness, ..(**stale).clone() }));
         self.commit(found, lease, &parts.headers, NewEntry { stored, body: None, ttl }).await;
         Some(response)
@@ -217,14 +217,14 @@ impl Exchange {
                 return None;
             }
             let rules = settings.request_bodies.as_ref().filter(|_| parts.status == StatusCode::OK)?;
-            return Freshness::of_post(request, parts, rules.ttl, SystemTime::now());
+            return Freshness::of_post(parts, rules.ttl, SystemTime::now());
         }
         let default_ttl = match parts.status {
             StatusCode::NOT_FOUND | StatusCode::GONE => settings.error_ttl,
             status if SUCCESS.contains(&status.as_u16()) => settings.default_ttl,
             _ => Duration::ZERO,
         };
-        Freshness::of_get(request, parts, default_ttl, SystemTime::now())
+        Freshness::of_get(parts, default_ttl, SystemTime::now())
     }
 
     /// Writes the entry and releases the lease. Returns false if nothing was stored, for example because a write
@@ -234,7 +234,8 @@ impl Exchange {
         if !self.renew(lease).await {
             return false;
         }
-        let is_announced = matches!(entry.stored, Stored::Response(_)) && !self.request.is_post();
+        let is_announced = matches!(&entry.stored, Stored::Response(cached) if !cached.freshness.is_always_revalidated())
+            && !self.request.is_post();
         let vary = self.selecting_headers(headers);
         if found.variants.as_ref().is_some_and(|known| vary.iter().any(|name| !known.headers.contains(name))) {
             // The response now varies on more headers. One variant's lease doesn't cover rewriting the variant list, so
@@ -287,7 +288,7 @@ impl Exchange {
             self.storage.set(found.key.clone(), stored.encode(), ttl).await?;
             return self.storage.prolong(key.clone(), ttl).await;
         }
-        if !vary.is_empty() {
+        if !vary.is_empty() || self.request.needs_variant() {
             let variants = Variants { headers: vary.to_vec(), id: rand::random() };
             let variant = request_key::of_variant(key, &variants, &self.request.to_origin.headers);
             self.storage.set(variant, stored.encode(), ttl).await?;

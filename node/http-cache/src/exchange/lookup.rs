@@ -13,7 +13,7 @@ use crate::{
     cached_error,
     freshness::{Decision, demands_revalidation, has_directive},
     load::Busy,
-    origin::{Body, full},
+    origin::{Body, Collected},
     request_key,
     response::{buffered, failed, joined, not_cached, with_status},
     storage::Unavailable,
@@ -55,7 +55,8 @@ impl Exchange {
             if found.is_uncacheable {
                 return Ok(self.bypass().await);
             }
-            let can_share = !demands_revalidation(&request.from_client.headers);
+            let can_share = !demands_revalidation(&request.from_client.headers)
+                && !found.response.as_ref().is_some_and(|cached| cached.freshness.is_always_revalidated());
             let waited = request.arrived.elapsed();
             match self.role(&found).await? {
                 Role::Fill(lease) => return Ok(self.await_fill(found, Some(lease)).await),
@@ -84,6 +85,8 @@ impl Exchange {
             stored = found.value.as_ref().and_then(Stored::decode);
         }
         match stored {
+            // This response is for clients that don't come through an ingress.
+            Some(Stored::Response(_)) if found.variants.is_none() && self.request.needs_variant() => {}
             Some(Stored::Response(response)) => {
                 if tags::are_current(&*self.storage, &self.upstream.settings.name, &response.tags).await? {
                     found.response = Some(response);
@@ -200,6 +203,6 @@ impl Exchange {
     }
 
     async fn bypass(&self) -> Response<Body> {
-        self.upstream.bypass(&self.request.from_client, full(self.request.body.clone())).await
+        self.upstream.bypass(&self.request.from_client, Collected::Whole(self.request.body.clone())).await
     }
 }

@@ -1,7 +1,10 @@
 //! `origins` with real nodes in front of a real HTTP service.
 
+mod django;
 mod failures;
 mod origin;
+mod protocol;
+mod raw;
 mod sharing;
 mod tls;
 

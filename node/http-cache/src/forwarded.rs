@@ -1,0 +1,134 @@
+//! The headers in which an ingress describes the public address and the client.
+//!
+//! Any client can forge them. So for a shared response, each one is either part of the key, or hidden from the origin.
+
+use hyper::{
+    HeaderMap,
+    header::{self, HeaderName, HeaderValue},
+};
+
+use super::{base_url::BaseUrl, cache_control::members};
+
+/// Origins build links and redirects from these headers, so they are part of the key.
+pub(crate) const PUBLIC_ADDRESS: [&str; 10] = [
+    "forwarded",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-proto",
+    "x-forwarded-protocol",
+    "x-forwarded-scheme",
+    "x-forwarded-ssl",
+    "x-scheme",
+    "x-script-name",
+];
+/// Headers with a client's address, besides `Forwarded` and `X-Forwarded-For`.
+const CLIENT_ADDRESS: [&str; 9] = [
+    "cf-connecting-ip",
+    "client-ip",
+    "fastly-client-ip",
+    "true-client-ip",
+    "x-client-ip",
+    "x-cluster-client-ip",
+    "x-envoy-external-address",
+    "x-original-forwarded-for",
+    "x-real-ip",
+];
+/// Some servers route by these headers instead of the request's path.
+const PATH_OVERRIDES: [&str; 4] = ["path-info", "script-name", "x-original-url", "x-rewrite-url"];
+/// Response headers that contain a URL.
+pub(crate) const LOCATIONS: [HeaderName; 2] = [header::LOCATION, header::CONTENT_LOCATION];
+
+/// Whether the header describes the route to this proxy. `name` must be in lower case.
+pub(crate) fn is_forwarding(name: &str) -> bool {
+    name == "host"
+        || name.starts_with("x-forwarded-")
+        || PUBLIC_ADDRESS.iter().chain(&CLIENT_ADDRESS).chain(&PATH_OVERRIDES).any(|known| *known == name)
+}
+
+/// Removes the headers that would get around the key or the base path. CGI and WSGI servers take `X_Forwarded_Host` for
+/// `X-Forwarded-Host`, and PHP does so with dots too.
+pub(crate) fn remove_overrides(headers: &mut HeaderMap, base: &BaseUrl) {
+    remove_if(headers, |name| {
+        name.contains(['_', '.']) && is_forwarding(&name.replace(['_', '.'], "-"))
+            || base.has_path() && PATH_OVERRIDES.contains(&name)
+    });
+}
+
+/// Removes all forwarding information but the public address.
+pub(crate) fn remove_client(headers: &mut HeaderMap) {
+    let pair = |name| Some(format!("{name}={}", forwarded_parameter(headers, name)?));
+    let public: Vec<String> = ["host", "proto"].into_iter().filter_map(pair).collect();
+    match HeaderValue::try_from(public.join(";")) {
+        Ok(value) if !value.is_empty() => headers.insert(header::FORWARDED, value),
+        _ => headers.remove(header::FORWARDED),
+    };
+    remove_if(headers, |name| is_forwarding(name) && !PUBLIC_ADDRESS.contains(&name));
+}
+
+fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
+    let names: Vec<_> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+/// Returns the value from the proxy that is closest to the client.
+fn first<'a>(headers: &'a HeaderMap, name: &'static str) -> Option<&'a str> {
+    str::from_utf8(members(headers, HeaderName::from_static(name)).next()?).ok()
+}
+
+/// Returns a parameter of `Forwarded` (RFC 7239), with its quotes.
+fn forwarded_parameter<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    let mut pairs = first(headers, "forwarded")?.split(';').filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+}
+
+/// The address at which one client reaches the origin.
+pub(crate) struct PublicAddress {
+    scheme: Option<String>,
+    host: Option<String>,
+    prefix: String,
+}
+
+impl PublicAddress {
+    pub(crate) fn of(request: &HeaderMap) -> Self {
+        let parameter = |name| forwarded_parameter(request, name).map(|value| value.trim_matches('"'));
+        let host = first(request, "x-forwarded-host").or_else(|| parameter("host")).or_else(|| first(request, "host"));
+        let prefix = first(request, "x-forwarded-prefix").filter(|prefix| prefix.starts_with('/'));
+        Self {
+            scheme: first(request, "x-forwarded-proto").or_else(|| parameter("proto")).map(str::to_owned),
+            host: host.map(str::to_owned),
+            prefix: prefix.unwrap_or_default().trim_end_matches('/').to_owned(),
+        }
+    }
+
+    /// Replaces the origin's own address in a response. Never store the result: `Host` is not in the key.
+    pub(crate) fn rewrite_locations(&self, response: &mut HeaderMap, base: &BaseUrl) {
+        for name in LOCATIONS {
+            if let Some(value) = response.get_mut(name)
+                && let Ok(location) = str::from_utf8(value.as_bytes())
+                && let Some(Ok(public)) = self.rewrite(location, base).map(HeaderValue::try_from)
+            {
+                *value = public;
+            }
+        }
+    }
+
+    fn rewrite(&self, location: &str, base: &BaseUrl) -> Option<String> {
+        let mut path = base.client_path(location).filter(|path| path != location)?;
+        // An origin that evaluates `X-Forwarded-Prefix` has added the prefix already.
+        if !path.strip_prefix(&self.prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?'])) {
+            path.insert_str(0, &self.prefix);
+        }
+        // Without its scheme, a redirect to HTTPS would loop.
+        let demands_https = location.starts_with("https:") && !base.is_https();
+        let scheme = if demands_https { Some("https") } else { self.scheme.as_deref() };
+        Some(match scheme.zip(self.host.as_ref()) {
+            Some((scheme, host)) => format!("{scheme}://{host}{path}"),
+            // Browsers would take the first segment for a host.
+            None if path[1..].starts_with(['/', '\\', '\t']) => format!("/.{path}"),
+            None => path,
+        })
+    }
+}
