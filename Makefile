@@ -106,7 +106,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
-.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri
+.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri http-cache-tests
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
 	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
@@ -140,6 +140,11 @@ miri: ## Run the tests of the store's unsafe code under Miri. Installs a nightly
 		rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
 	@MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=3 cargo +nightly miri test --locked --package mizuya-store --lib -- \
 		$(or $(ONLY),entries::entry:: entries::defrag::)
+
+http-cache-tests: build ## Run the public conformance suite for HTTP caches, and compare the results with docs/http.md.
+	@.ci/tools npm
+	@npm install --silent --ignore-scripts --prefix target/http-cache-tests http-cache-tests@0.4.5
+	@node scripts/http-cache-tests.mjs $(BIN)/mizuya-node target/http-cache-tests/node_modules/http-cache-tests
 
 ##@ Long suites on Kubernetes
 .PHONY: clients frameworks loads chaos attack monitoring gitops keda update kind-check
