@@ -77,6 +77,8 @@ fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {
 fn to_url(url: &str, own_namespace: &str) -> Vec<Value> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    // A dot in a password would otherwise turn a part of the password into a namespace.
+    let authority = authority.rsplit('@').next().unwrap_or_default();
     let with_port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = with_port.unwrap_or((authority, if scheme == "https" { 443 } else { 80 }));
     let namespace = match host.split('.').collect::<Vec<_>>()[..] {
@@ -117,5 +119,10 @@ mod tests {
                 "{url}"
             );
         }
+    }
+
+    #[test]
+    fn credentials_in_a_url_do_not_affect_the_policy() {
+        assert_eq!(to_url("http://app:top.secret@catalog:8080", "shop"), to_url("http://catalog:8080", "shop"));
     }
 }
