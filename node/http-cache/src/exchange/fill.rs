@@ -234,7 +234,7 @@ impl Exchange {
         if !self.renew(lease).await {
             return false;
         }
-        let is_announced = matches!(&entry.stored, Stored::Response(cached) if !cached.freshness.is_always_revalidated())
+        let is_announced = matches!(&entry.stored, Stored::Response(new) if !new.freshness.is_always_revalidated())
             && !self.request.is_post();
         let vary = self.selecting_headers(headers);
         if found.variants.as_ref().is_some_and(|known| vary.iter().any(|name| !known.headers.contains(name))) {

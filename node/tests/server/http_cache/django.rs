@@ -95,8 +95,8 @@ fn uncached_requests_and_their_responses_are_the_same_as_through_nginx() {
         }
     }
     with_body("POST /a", 3_000_000);
-    let paths = "/ //a//b/ /a/./b /a/../b /a%2Fb%2fc /%7Ea+b%20c /%C3%BC /ü /a;b=c /a? /a?b=1&b=2&c /a?b=/../%zz?[]|{} \
-                 /a:b@c /a\\b http://other/a?b http://other?b";
+    let paths = "/ //a//b/ /a/./b /a/../b /a%2Fb%2fc /%7Ea+b%20c /%C3%BC /ü /a;b=c /a? /a?b=1&b=2&c \
+                 /a?b=/../%zz?[]|{} /a:b@c /a\\b http://other/a?b http://other?b";
     for path in paths.split(' ') {
         compare(&format!("GET {path}"), &[], "");
         with_body(&format!("POST {path}"), 10);
@@ -191,9 +191,9 @@ fn redirects_lead_to_the_public_address() {
 fn no_spelling_of_a_path_leaves_the_base_path() {
     let django = Django::start();
     let (_cluster, proxy) = proxy_for(django.url("/public"), Origin::default());
-    let refused = "/../internal/a /.. /..?a /a/../../b /%2e%2E/a /.%2e/a /..%2fa /a%2F..%2F..%2Fb /..\\a /..%5Ca /..;b/a \
+    let refused = "/../internal/a /.. /..?a /a/../../b /%2e%2E/a /.%2e/a /..%2fa /a%2F..%2F..%2Fb /..\\a /..%5Ca \
                    /..%3b/a /%252e%252e%252fa /%25252525252e./a /%%32%65./a /..%00/a /..%20/a /.%09./a /%c0%ae%c0%ae/a \
-                   /%U002E./a /..%ef%bc%8fa http://other/../a *";
+                   /..;b/a /%U002E./a /..%ef%bc%8fa http://other/../a *";
     for method in ["GET", "POST"] {
         for path in refused.split(' ') {
             let response = ask(proxy, &format!("{method} {path}"), &[], "");
