@@ -12,6 +12,9 @@ use crate::{
     topology::{LiveSettings, Topology, electorate::MaxVoters},
 };
 
+/// How long a silent voter or last holder is waited for (rule V2, silent voters; rule U3, last holders).
+pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Debug)]
 pub struct Config {
     pub identity: Identity,

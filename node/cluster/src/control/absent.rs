@@ -22,12 +22,11 @@ use mizuya_store::clock::Millis;
 use super::{handshake::Handshakes, reachability::Reachability};
 use crate::{
     call::CallContext,
+    config::SILENCE_LIMIT,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     topology::Topology,
 };
 
-/// How long the present members wait for silent voters before they continue without them.
-pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// How long a reported exit is remembered. The operator repeats the report while it matters.
 const REPORT_LIFE: Duration = Duration::from_mins(10);
 /// Maximum number of remembered reports.

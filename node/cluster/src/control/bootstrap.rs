@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use mizuya_store::{clock::Millis, version::Version};
 use mizuya_wire::{Reason, settings::Environments};
 
-use super::absent::SILENCE_LIMIT;
 use crate::{
+    config::SILENCE_LIMIT,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     message::{Hello, Refusal},
     topology::{

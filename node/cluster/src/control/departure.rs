@@ -4,9 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::{absent::SILENCE_LIMIT, missing::MissingMembers, volume::Volume};
+use super::{missing::MissingMembers, volume::Volume};
 use crate::{
     call::{CallContext, Shared},
+    config::SILENCE_LIMIT,
     effects::{Level, Restart},
     membership::member::{Intent, Member, MemberId, MemberState},
     message::TopologyChange,

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, time::Duration};
 use mizuya_store::clock::Millis;
 
 use super::{
-    absent::{Absences, SILENCE_LIMIT},
+    absent::Absences,
     bootstrap::{ReceivedHello, replaces},
     change_requests::ReceivedRequests,
     handshake::Handshakes,
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
+    config::SILENCE_LIMIT,
     membership::member::{Member, MemberId, MemberName, MemberState},
     topology::{Topology, proposer::Replaced},
 };

@@ -12,10 +12,9 @@ use std::{
 
 use mizuya_store::clock::Millis;
 
-use super::absent::SILENCE_LIMIT;
 use crate::{
     call::CallContext,
-    config::{Config, RepairPolicy},
+    config::{Config, RepairPolicy, SILENCE_LIMIT},
     membership::member::{Member, MemberId, MemberState},
     topology::{Topology, next_topology::Overdue},
 };

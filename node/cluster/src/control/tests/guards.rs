@@ -8,10 +8,9 @@ use mizuya_wire::{Reason, quorum::MemberQuorum};
 use super::*;
 use crate::{
     Node,
-    config::Config,
+    config::{Config, SILENCE_LIMIT},
     control::{
         Control,
-        absent::SILENCE_LIMIT,
         bootstrap::{Bootstrap, mismatch},
         change_requests::{OwnRequests, ReceivedRequests},
         volume::Volume,
