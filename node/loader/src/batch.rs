@@ -38,11 +38,13 @@ pub(crate) struct Batch {
     pub(crate) statement: Option<Arc<Statement>>,
     /// `None` until a key needs a query.
     pub(crate) connection: Option<Connection>,
+    /// `None` if no other table needs the connection.
+    pub(crate) lock_timeout: Option<Duration>,
 }
 
 pub(crate) struct Finished {
     pub(crate) batch: Batch,
-    /// Keys whose leases another caller holds.
+    /// Keys whose leases another caller holds, or whose table is locked.
     pub(crate) retries: Vec<Wanted>,
     /// `None` if no key needed a query.
     pub(crate) query: Option<Result<(), QueryError>>,
@@ -88,11 +90,14 @@ impl Batch {
                 retries.extend(resolve_from_cache(&shared, wanted, reply));
             }
         };
-        let (query, ()) = join(self.load(claimed), read_large).await;
+        let mut locked = Vec::new();
+        let (query, ()) = join(self.load(claimed, &mut locked), read_large).await;
+        retries.append(&mut locked);
         Finished { batch: self, retries, query }
     }
 
-    async fn load(&mut self, claimed: Vec<Claimed>) -> Option<Result<(), QueryError>> {
+    /// Queries and fills the keys, or moves them to `locked` if the table is locked.
+    async fn load(&mut self, mut claimed: Vec<Claimed>, locked: &mut Vec<Wanted>) -> Option<Result<(), QueryError>> {
         if claimed.is_empty() {
             return None;
         }
@@ -102,6 +107,14 @@ impl Batch {
         let is_invalid = |statement: &Arc<Statement>| values.iter().all(|value| statement.parameter(value).is_none());
         let result =
             if self.statement.as_ref().is_some_and(is_invalid) { None } else { Some(self.query(&values).await) };
+        if matches!(result, Some(Err(QueryError::Locked))) {
+            let releases = claimed.iter_mut().filter_map(|Claimed { wanted, token }| {
+                Some(self.shared.cache.step(&wanted.key, LoaderStep::Release(token.take()?)))
+            });
+            join_all(releases).await;
+            locked.extend(claimed.into_iter().map(|claimed| claimed.wanted));
+            return Some(Err(QueryError::Locked));
+        }
         let outcome = |key: &[u8]| match &result {
             Some(Ok(found)) => rows.key.value_in(key).and_then(|value| found.get(value)).cloned().transpose(),
             Some(Err(_)) => Err(errors::query_failed()),
@@ -141,7 +154,7 @@ impl Batch {
             found.insert(value.into(), row.and_then(|row| cache.charge_row(row)));
         };
         let begun = Instant::now();
-        connection.query(statement, &parameters, max_bytes, take).await?;
+        connection.query(statement, &parameters, max_bytes, self.lock_timeout, take).await?;
         if !parameters.is_empty() {
             counters.count_query(parameters.len(), begun.elapsed());
         }

@@ -5,7 +5,7 @@
 
 use std::{error::Error as _, pin::pin, time::Duration};
 
-use futures::{TryFutureExt, TryStreamExt, future::try_join3};
+use futures::{TryStreamExt, future::join3};
 use mizuya_postgres::{Database, Login};
 use mizuya_wire::{invalidation::quoted_table, settings::loads::Rows};
 use tokio::{task::AbortHandle, time::Instant};
@@ -43,6 +43,8 @@ pub(crate) enum QueryError {
     Standby,
     #[error("PostgreSQL does not answer")]
     Timeout,
+    #[error("the table is locked; find the session that holds the lock in pg_locks")]
+    Locked,
 }
 
 fn explained(error: &tokio_postgres::Error) -> String {
@@ -59,7 +61,7 @@ fn explained(error: &tokio_postgres::Error) -> String {
 pub(crate) struct Connection {
     client: Client,
     driver: AbortHandle,
-    /// `None` from the start of a transaction until its success.
+    /// `None` from the start of a transaction until its clean end.
     idle_since: Option<Instant>,
 }
 
@@ -89,7 +91,7 @@ impl Connection {
         Ok(Self { client, driver: driver.abort_handle(), idle_since: Some(Instant::now()) })
     }
 
-    /// Whether the connection is open and its last transaction has succeeded within `max_idle`.
+    /// Whether the connection is open and its last transaction has ended cleanly within `max_idle`.
     pub(crate) fn is_reusable(&self, max_idle: Duration) -> bool {
         !self.client.is_closed() && self.idle_since.is_some_and(|since| since.elapsed() < max_idle)
     }
@@ -110,7 +112,7 @@ impl Connection {
             });
             Ok(())
         };
-        self.transaction(DESCRIBE, &[(&name, Type::TEXT), (&rows.key.column(), Type::TEXT)], read).await?;
+        self.transaction(DESCRIBE, &[(&name, Type::TEXT), (&rows.key.column(), Type::TEXT)], None, read).await?;
         let missing = || format!("there is no table {}; write it with its schema, such as public.users", rows.table);
         description.ok_or_else(missing).and_then(|table| Statement::new(rows, &table)).map_err(QueryError::Table)
     }
@@ -122,6 +124,7 @@ impl Connection {
         statement: &Statement,
         values: &[&str],
         max_bytes: usize,
+        lock_timeout: Option<Duration>,
         mut take: impl FnMut(&str, Option<&str>) + Send,
     ) -> Result<(), QueryError> {
         let read = |row: Row| {
@@ -134,7 +137,13 @@ impl Connection {
             }
             Ok(())
         };
-        self.transaction(&statement.sql, &[(&values, Type::TEXT_ARRAY), (&(max_bytes as i64), Type::INT8)], read).await
+        self.transaction(
+            &statement.sql,
+            &[(&values, Type::TEXT_ARRAY), (&(max_bytes as i64), Type::INT8)],
+            lock_timeout,
+            read,
+        )
+        .await
     }
 
     /// Runs one query in a transaction of its own. The three parts are pipelined, and take one round trip.
@@ -142,13 +151,16 @@ impl Connection {
         &mut self,
         sql: &str,
         parameters: &[(&(dyn ToSql + Sync), Type)],
+        lock_timeout: Option<Duration>,
         mut read: impl FnMut(Row) -> Result<(), QueryError> + Send,
     ) -> Result<(), QueryError> {
         self.idle_since = None;
         // With `row_security = off`, a policy that was added later fails the query instead of hiding rows.
         let begin = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL statement_timeout = {}; SET LOCAL row_security = off",
-            QUERY_TIMEOUT.as_millis()
+            "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL statement_timeout = {}; \
+             SET LOCAL lock_timeout = {}; SET LOCAL row_security = off",
+            QUERY_TIMEOUT.as_millis(),
+            lock_timeout.map_or_else(|| "DEFAULT".to_owned(), |timeout| timeout.as_millis().to_string())
         );
         let client = &self.client;
         let query = async {
@@ -158,8 +170,18 @@ impl Connection {
             }
             Ok::<_, QueryError>(())
         };
-        try_join3(client.batch_execute(&begin).err_into(), query, client.batch_execute("COMMIT").err_into()).await?;
+        let (begun, result, ended) = join3(client.batch_execute(&begin), query, client.batch_execute("COMMIT")).await;
+        begun?;
+        let result = match result {
+            // `COMMIT` has rolled the transaction back, so the connection stays usable.
+            Err(QueryError::Postgres(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                Err(QueryError::Locked)
+            }
+            Err(error) => return Err(error),
+            Ok(()) => Ok(()),
+        };
+        ended?;
         self.idle_since = Some(Instant::now());
-        Ok(())
+        result
     }
 }

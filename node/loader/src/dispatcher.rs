@@ -3,6 +3,8 @@
 //!
 //! Each table has a circuit breaker: after a failed query its keys fail fast, and one probe per second detects when the
 //! database is back (rule G10, nil and failures).
+//!
+//! The keys of a locked table wait in their queue instead of in PostgreSQL, so that other tables get the connections.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +16,7 @@ use tokio::{
 
 use crate::{
     batch::{Batch, Finished},
-    connection::{Connection, QueryError},
+    connection::{Connection, QUERY_TIMEOUT, QueryError},
     database_secret::{self, Secret},
     errors,
     queue::{KeyQueue, Wanted},
@@ -24,6 +26,9 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a query may occupy a connection while it waits for a lock.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
+const LOCKED_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A table is checked again after this time, because `ALTER TABLE` is not in the change stream.
 const STATEMENT_LIFETIME: Duration = Duration::from_mins(1);
 const SECRET_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +45,13 @@ struct TableLoads {
     /// The error of the last query, if it failed.
     failure: Option<String>,
     next_probe: Option<Instant>,
+    locked_since: Option<Instant>,
+}
+
+impl TableLoads {
+    fn next_batch(&self) -> Option<Instant> {
+        self.queue.next_due().filter(|_| self.locked_since.is_none())
+    }
 }
 
 struct Dispatcher {
@@ -99,7 +111,7 @@ impl Dispatcher {
     fn next_wake(&self) -> Option<Instant> {
         let housekeeping = (!self.tables.is_empty()).then(|| Instant::now() + HOUSEKEEPING_INTERVAL);
         let has_capacity = self.batches.len() < self.limit();
-        let due = self.tables.iter().filter(|_| has_capacity).filter_map(|table| table.queue.next_due());
+        let due = self.tables.iter().filter(|_| has_capacity).filter_map(TableLoads::next_batch);
         due.chain(housekeeping).min()
     }
 
@@ -112,6 +124,7 @@ impl Dispatcher {
                 queue: KeyQueue::default(),
                 statement: None,
                 failure: None,
+                locked_since: None,
                 // Probe now, so that a wrong setting shows in the status before a client needs the table.
                 next_probe: Some(Instant::now()),
             },
@@ -176,7 +189,7 @@ impl Dispatcher {
                 .for_each(|at| *at = now + PROBE_INTERVAL);
         }
         while self.batches.len() < limit {
-            let due = |table: &TableLoads| table.queue.next_due().into_iter().chain(table.next_probe).min();
+            let due = |table: &TableLoads| table.next_batch().into_iter().chain(table.next_probe).min();
             let oldest = self.tables.iter().enumerate().filter_map(|(at, table)| Some((due(table)?, at))).min();
             let Some((_, at)) = oldest.filter(|(due, _)| *due <= now) else { break };
             if self.tables[at].next_probe.take_if(|due| *due <= now).is_some() {
@@ -193,6 +206,7 @@ impl Dispatcher {
     }
 
     fn batch_for(&mut self, table: usize, now: Instant) -> Batch {
+        let lock_timeout = (self.tables.len() > 1).then_some(LOCK_TIMEOUT);
         let table = &mut self.tables[table];
         table.statement.take_if(|(_, until)| *until <= now);
         Batch {
@@ -201,6 +215,7 @@ impl Dispatcher {
             rows: table.rows.clone(),
             statement: table.statement.as_ref().map(|(statement, _)| statement.clone()),
             connection: self.idle.pop(),
+            lock_timeout,
         }
     }
 
@@ -225,6 +240,11 @@ impl Dispatcher {
         let table = self.tables.iter_mut().find(|table| Arc::ptr_eq(&table.rows, &batch.rows));
         let (Some(table), Some(query)) = (table, query) else { return };
         let now = Instant::now();
+        table.locked_since = matches!(query, Err(QueryError::Locked)).then(|| table.locked_since.unwrap_or(now));
+        if table.locked_since.is_some_and(|since| now < since + QUERY_TIMEOUT) {
+            table.next_probe = Some(now + LOCKED_PROBE_INTERVAL);
+            return;
+        }
         let had_failed = table.failure.is_some();
         table.failure = query.err().map(|error| error.to_string());
         if table.failure.is_some() {

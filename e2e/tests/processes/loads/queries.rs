@@ -179,3 +179,29 @@ async fn loaded_keys_warm_another_cache_which_reads_its_own_database() -> Result
     refusal(&mut other, "PREFETCH user:2002 other", "match a template").await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_locked_table_leaves_even_the_only_connection_to_other_tables() -> Result<()> {
+    let shop = Shop::open().await?;
+    shop.sql("CREATE TABLE admins AS TABLE users; ALTER TABLE admins ADD PRIMARY KEY (id)").await?;
+    let mut admins = users("admin:{id}");
+    admins["table"] = json!("public.admins");
+    let cache =
+        shop.cache(1, json!({ "loads": { "max_connections": 1, "rows": [users("user:{id}"), admins] } })).await?;
+    let mut blocked = cache.connect(0).await?;
+    shop.sql("BEGIN; LOCK admins").await?;
+    let unlock = async {
+        cache.wait_for_metric("mizuya_load_waiting_keys", |keys| keys == 1).await;
+        assert_eq!(send(&mut cache.connect(0).await?, "GET user:2").await?, user(2, 1));
+        shop.sql("COMMIT").await
+    };
+    // If the second read had to wait for the first, the first would time out.
+    assert_eq!(try_join(send(&mut blocked, "GET admin:1"), unlock).await?.0, user(1, 1));
+
+    shop.sql("BEGIN; LOCK admins").await?;
+    refusal(&mut blocked, "GET admin:2", "LOADFAILED").await?;
+    cache.wait_for_problems(|problems| problems.contains("the table is locked"));
+    shop.sql("COMMIT").await?;
+    wait_for_reply(&mut blocked, "GET admin:2", &user(2, 1)).await
+}
