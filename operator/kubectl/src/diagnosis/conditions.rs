@@ -78,7 +78,6 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
         let severity = match code.parse() {
             Ok(
                 Reason::ClustersMerged
-                | Reason::CommitsWaitForCache
                 | Reason::DrillStopped
                 | Reason::InvalidationGap
                 | Reason::LockContention

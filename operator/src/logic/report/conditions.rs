@@ -103,7 +103,7 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
     values.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
     values.extend(users_known(observed));
     values.extend(volumes_large_enough(observed));
-    values.extend(invalidation_is_ready(observed));
+    values.extend(invalidation_is_ready(observed, problems));
     values.extend(loads_ready(reconciled, problems));
     values.into_iter().map(|value| value.into_condition(reconciled)).collect()
 }
@@ -120,9 +120,13 @@ fn users_known(observed: &Observed) -> Option<ConditionValue> {
     })
 }
 
-fn invalidation_is_ready(observed: &Observed) -> Option<ConditionValue> {
+fn invalidation_is_ready(observed: &Observed, problems: &[ProblemStatus]) -> Option<ConditionValue> {
     const KIND: &str = "InvalidationReady";
     if observed.kubernetes.invalidation_is_ready()? {
+        // The pod stays ready while single tables are not streamed.
+        if let Some(problem) = problems.iter().find(|problem| problem.code == Reason::InvalidationStopped.as_str()) {
+            return Some(ConditionValue::no(KIND, Reason::NotReading, &problem.message));
+        }
         return Some(ConditionValue::yes(KIND, Reason::Reading, "changes in the database invalidate their keys"));
     }
     if let Some(name) = &observed.diagnosis.missing_database_secret {

@@ -29,16 +29,24 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     })
 }
 
-/// Returns the nodes' problems, deduplicated by code and subject. A known problem keeps its first message: some
-/// messages contain a counter, and the status must not be written for each change of it.
+/// Returns the nodes' problems, deduplicated by code and subject. A known problem keeps its message while only
+/// numbers differ: some messages contain a counter, and the status must not be written for each change of it.
 fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     let previous = &reconciled.previous.problems;
     if reconciled.observed.nodes.none_replied() && !reconciled.plan.is_stopped() {
         return previous.clone();
     }
     let mut problems: BTreeMap<(String, String), ProblemStatus> = BTreeMap::new();
-    for problem in reconciled.observed.nodes.successful().flat_map(|(_, reply)| &reply.problems) {
-        let known = previous.iter().find(|old| old.code == problem.code && old.subject == problem.subject);
+    let reported = || reconciled.observed.nodes.successful().flat_map(|(_, reply)| &reply.problems);
+    let words = |message: &str| text_limits::message(message).replace(|char: char| char.is_ascii_digit(), "");
+    // Any node's report counts, because nodes may describe one problem differently.
+    let is_current = |old: &&ProblemStatus| {
+        reported()
+            .any(|new| new.code == old.code && new.subject == old.subject && words(&new.message) == words(&old.message))
+    };
+    let current: Vec<_> = previous.iter().filter(is_current).collect();
+    for problem in reported() {
+        let known = current.iter().copied().find(|old| old.code == problem.code && old.subject == problem.subject);
         let entry = known.cloned().unwrap_or_else(|| ProblemStatus {
             code: text_limits::reason(&problem.code),
             subject: problem.subject.clone(),

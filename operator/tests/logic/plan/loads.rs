@@ -118,3 +118,13 @@ fn the_condition_of_loads_names_the_cause_and_what_follows() {
         [Reason::MaxAgeExceeded, Reason::LoadRefused].map(|reason| Problem::new(reason, "", "fix")).into();
     assert_eq!(loads_ready(&world, 1).reason, "LoadRefused");
 }
+
+#[test]
+fn invalidation_is_not_ready_while_one_table_is_not_streamed() {
+    let mut world = running(&json!({}));
+    world.nodes.problems = vec![Problem::new(Reason::InvalidationStopped, "prices", "prices is a view")];
+    let mut observed = world.observe();
+    observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "readyReplicas": 1 } }));
+    let ready = condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "InvalidationReady");
+    assert_eq!([ready.status, ready.message], ["False", "prices is a view"]);
+}

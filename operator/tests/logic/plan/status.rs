@@ -111,6 +111,11 @@ fn a_problem_that_a_node_reports_becomes_a_condition() {
     let before = world.writes;
     world.run(60);
     assert_eq!(world.writes, before, "a problem that stays is written once");
+    for message in ["another cause, 9 times", "another cause, 10 times"] {
+        world.nodes.problems[0].message = message.into();
+        world.run(60);
+        assert_eq!(world.cluster.status.as_ref().unwrap().problems[0].message, "another cause, 9 times");
+    }
     world.nodes.problems.clear();
     world.run(20);
     assert_eq!(condition(&world).status, "False");
