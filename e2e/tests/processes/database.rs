@@ -1,11 +1,15 @@
 //! A node, the change stream of a real PostgreSQL, and clients that refill a key as soon as it is invalidated: the old
 //! row must never stay cached (rule R6, visible commits). Uses the programs in the target folder.
 
+mod freshness;
+mod harm;
+mod random;
+
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::{Postgres, Standby};
-use mizuya_testkit::{Cluster, Process, TIMEOUT, try_wait_until, wait_until_async};
+use mizuya_testkit::{Cluster, Process, TIMEOUT, try_wait_until, wait_until, wait_until_async};
 use mizuya_wire::settings::{Loads, Settings};
 use serde_json::{Value, json};
 use std::fs;
@@ -37,6 +41,8 @@ struct Shop {
     cluster: Cluster,
     /// The node's `loads` setting, or null.
     loads: Value,
+    /// The reader's `tables` setting.
+    tables: Vec<Value>,
 }
 
 impl Shop {
@@ -75,20 +81,48 @@ impl Shop {
              CREATE PUBLICATION {NAME} FOR TABLE products WITH (publish_via_partition_root = true)"
         );
         client.batch_execute(&create).await?;
-        Ok(Self { database, client, cache, stream: None, cluster, loads })
+        let tables = vec![json!({ "name": "public.products", "keys": ["product:{id}"] })];
+        Ok(Self { database, client, cache, stream: None, cluster, loads, tables })
+    }
+
+    async fn sql(&self, statements: &str) -> Result<()> {
+        Ok(self.client.batch_execute(statements).await?)
+    }
+
+    async fn wait_until_gone(&mut self, key: &str) -> Result<()> {
+        try_wait_until(&format!("{key} is invalidated"), async || self.cache.get(key).await, Option::is_none)
+            .await
+            .map(drop)
+    }
+
+    /// Waits until a table's problem is in the status, in the metrics, and in the data of the page and of `doctor`.
+    fn wait_for_problem(&self, table: &str, words: &str) {
+        self.cluster.until(1, &format!("{table} has a problem with '{words}'"), |status| {
+            status.problems.iter().any(|it| it.subject == table && it.message.contains(words))
+        });
+        for (path, text) in
+            [("/metrics", "mizuya_problems{code=\"InvalidationStopped\"}"), ("/_stats", &json!(table).to_string())]
+        {
+            wait_until(&format!("{path} has {text}"), || self.cluster.http(1, path).1, |body| body.contains(text));
+        }
     }
 
     fn start_reader(&mut self) -> Result<()> {
+        self.start_reader_with_scheme("postgresql")
+    }
+
+    fn start_reader_with_scheme(&mut self, scheme: &str) -> Result<()> {
+        self.stream = None;
         let folder = self.cluster.folder();
         // The folder also has the nodes' `ca.crt`, which would make TLS the default.
-        let uri = format!("postgresql://mizuya@127.0.0.1:{}/postgres?sslmode=disable", self.database.port);
+        let uri = format!("{scheme}://mizuya@127.0.0.1:{}/postgres?sslmode=disable", self.database.port);
         fs::write(folder.join("uri"), uri)?;
         let loaded = |rows: &Value| json!({ "table": rows["table"], "key": rows["key"], "columns": rows["columns"] });
         let loads: Vec<Value> = self.loads["rows"].as_array().into_iter().flatten().map(loaded).collect();
         // Every JSON is YAML.
         let settings = json!({
             "version": 3, "nodes": self.cluster.ip(1), "peer_port": 3322, "security_dir": folder, "database_dir": folder, "slot": NAME,
-            "tables": [{ "name": "public.products", "keys": ["product:{id}"] }],
+            "tables": self.tables,
             "loads": loads, "marks": !self.loads["max_age"].is_null(),
         });
         self.stream = Some(self.cluster.start_invalidation(&settings.to_string()));
@@ -296,28 +330,6 @@ async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Res
     standby.resume()?;
     held.await??;
     ensure!(shop.refill(3, &reader).await? == 2);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "needs PostgreSQL"]
-async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so() -> Result<()> {
-    let mut shop = Shop::open().await?;
-    let reader = shop.database.connect().await?;
-    shop.refill(1, &reader).await?;
-    shop.set_standbys("*").await?;
-    let Shop { client, cache, .. } = &mut shop;
-    let changed = async {
-        let change = client.batch_execute("UPDATE products SET version = 2 WHERE id = 1");
-        timeout(TIMEOUT, change).await.context("the commit hangs")??;
-        anyhow::Ok(())
-    };
-    // This client reads the old row, because the commit waits until the nodes have received the invalidation. The key
-    // is invalidated again once the commit is visible.
-    try_join(changed, refill(cache, 1, &reader)).await?;
-    try_wait_until("the old row is gone", async || cache.get(&key(1)).await, |row| row.as_deref() != Some("1")).await?;
-    let message = shop.cluster.until_problem(1, "CommitsWaitForCache", "");
-    ensure!(message.contains("synchronous_standby_names"), "{message}");
     Ok(())
 }
 

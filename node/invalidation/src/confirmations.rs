@@ -1,11 +1,10 @@
-//! Reports to every node which loaded tables are refused, and a watermark: the reading of that node's clock up to which
+//! Reports to every node the problems, the refused loads, and a watermark: the reading of that node's clock up to which
 //! all changes have been invalidated (rule G11, maximum age). Nodes are called independently, so a hung node doesn't
 //! delay the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    future::pending,
     net::SocketAddr,
     pin::pin,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -18,23 +17,24 @@ use futures::{
     stream::{self, FuturesUnordered},
 };
 use mizuya_wire::{
-    admin::{ClockReading, ConfirmChangesRequest, CoveredRows, Problem},
+    Reason,
+    admin::{ClockReading, ConfirmChangesRequest, CoveredRows, InvalidateRequest, Problem},
     invalidation::Settings,
 };
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use super::nodes::Nodes;
+use super::{freshness::Freshness, nodes::Nodes};
 
 /// Interval between DNS lookups of the nodes. A node whose call has failed is retried after the next lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between clock readings. Slightly shorter than the mark interval, so that each mark confirms a recent
 /// reading.
 const READING_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between calls without marks, so that newly started nodes learn which tables are refused.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between calls without marks, so that newly started nodes learn the problems.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The newest clock reading of each node.
 pub(crate) type Readings = BTreeMap<SocketAddr, ClockReading>;
@@ -47,16 +47,27 @@ struct News {
     refused: Vec<Problem>,
 }
 
-#[derive(Default)]
 pub(crate) struct Confirmations {
     /// `None` until the tables are checked, because an earlier call would clear the refusals that nodes know.
     news: watch::Sender<Option<News>>,
     readings: Mutex<Readings>,
+    freshness: Mutex<Freshness>,
 }
 
 impl Confirmations {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let freshness = Mutex::new(Freshness::new(settings, Instant::now()));
+        Self { news: watch::Sender::default(), readings: Mutex::default(), freshness }
+    }
+
+    pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
+        self.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Announces the result of the table checks. Clears the confirmed readings, which applied to the previous tables.
-    pub(crate) fn set_tables(&self, covered: Vec<CoveredRows>, refused: Vec<Problem>) {
+    pub(crate) fn set_tables(&self, covered: Vec<CoveredRows>, problems: Vec<Problem>) {
+        let (refused, others) = problems.into_iter().partition(|problem| problem.code == Reason::LoadRefused.as_str());
+        self.freshness().set_refused(others);
         self.news.send_replace(Some(News { confirmed: Readings::new(), covered, refused }));
     }
 
@@ -70,10 +81,7 @@ impl Confirmations {
     }
 
     pub(crate) async fn keep_calling(&self, nodes: &Nodes, settings: &Settings) -> Infallible {
-        if settings.loads.is_empty() {
-            return pending().await;
-        }
-        let interval = if settings.marks { READING_INTERVAL } else { REFUSAL_INTERVAL };
+        let interval = if settings.marks { READING_INTERVAL } else { REPORT_INTERVAL };
         let mut lookups =
             pin!(stream::iter([Duration::ZERO]).chain(stream::repeat(LOOKUP_INTERVAL)).then(async |pause| {
                 sleep(pause).await;
@@ -105,6 +113,7 @@ impl Confirmations {
     async fn call_until_error(&self, nodes: &Nodes, address: SocketAddr, interval: Duration) -> Result<Infallible> {
         let mut client = nodes.connect(address).await?;
         let mut news = self.news.subscribe();
+        let mut next_report = Instant::now();
         loop {
             let request = news.borrow_and_update().as_ref().map(|news| ConfirmChangesRequest {
                 confirmed: news.confirmed.get(&address).copied(),
@@ -114,6 +123,12 @@ impl Confirmations {
             if let Some(request) = request {
                 let reading = client.confirm_changes(request).await?.into_inner();
                 self.lock_readings().insert(address, reading);
+            }
+            let now = Instant::now();
+            let problems = self.freshness().problems(now).filter(|_| next_report <= now);
+            if let Some(problems) = problems {
+                client.invalidate(InvalidateRequest { problems, ..InvalidateRequest::default() }).await?;
+                next_report = now + REPORT_INTERVAL;
             }
             // A new confirmation or refusal is sent immediately, without waiting for the interval.
             let _ = timeout(interval, news.changed()).await;

@@ -1,23 +1,27 @@
 //! Invalidates keys when rows change in PostgreSQL: `mizuya-node invalidate`.
 //!
-//! PostgreSQL streams committed changes in order from a logical replication slot ([`database`], [`reader`]). Templates
+//! PostgreSQL streams committed changes in order from a logical replication slot ([`slots`], [`reader`]). Templates
 //! map the rows to keys ([`row_changes`]). The keys are held back ([`transactions`]) until their changes are visible to
 //! other sessions ([`visibility`]), and are then invalidated on the nodes ([`nodes`]). Only then is the position
 //! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, changes may have been missed, so all keys
 //! of the templates are invalidated.
 //!
-//! Tables whose rows the nodes load are checked first ([`loaded_tables`]). For `loads.maxAge`, [`marks`] are watermarks
-//! that measure the stream's progress, and [`confirmations`] reports that progress to the nodes.
+//! Only tables that pass the checks of the [`catalog`] enter the [`publication`]. For `loads.maxAge`, [`marks`] are
+//! watermarks that measure the stream's progress. [`confirmations`] reports that progress to the nodes, with the
+//! problems from [`freshness`].
 
+mod catalog;
 mod confirmations;
 mod database;
+mod freshness;
 mod http;
-mod loaded_tables;
 mod marks;
 mod nodes;
+mod publication;
 mod reader;
 mod row_changes;
 mod service_account;
+mod slots;
 mod transactions;
 mod visibility;
 
@@ -31,24 +35,21 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use mizuya_postgres::Database;
-use mizuya_wire::{
-    Reason,
-    admin::Problem,
-    invalidation::{FORMAT_VERSION, Settings},
-};
-use pgwire_replication::PgWireError;
+use mizuya_wire::invalidation::{FORMAT_VERSION, Settings};
+use pgwire_replication::{PgWireError, ReplicationClient};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep},
 };
 
 use self::{
+    catalog::{Catalog, all_keys},
     confirmations::Confirmations,
-    database::{connect, drop_slots, explained, keep_slot, prepare},
+    database::{connect, explained},
     http::ReaderProgress,
     nodes::Nodes,
     reader::{Pipeline, Reader, TablesChanged},
-    row_changes::{Ended, RowChanges},
+    slots::{SlotState, Slots},
     visibility::Observer,
 };
 
@@ -56,8 +57,6 @@ use self::{
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(5);
 /// Backoff after an error.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Errors are reported to the nodes only after they have persisted this long, so a database restart is not reported.
-const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// Number of attempts to drop the slots.
 const ATTEMPTS: u32 = 5;
 
@@ -92,13 +91,24 @@ async fn forget_changes(settings: &Settings) -> Result<()> {
     tracing::info!(slot = settings.slot, "the cache was deleted; dropping its replication slots");
     let database = Database::read(Path::new(&settings.database_dir))?;
     let mut attempt = 0;
-    while let Err(error) = drop_slots(&database, settings).await {
+    while let Err(error) = clean_up(&database, settings).await {
         attempt += 1;
         if attempt == ATTEMPTS {
             return Err(error);
         }
         tracing::warn!("trying again: {error:#}");
         sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Drops the slots, and the publication if this program has created it, unless a successor is using them.
+async fn clean_up(database: &Database, settings: &Settings) -> Result<()> {
+    let mut session = connect(database, settings, &settings.slot).await?;
+    let mut slots = Slots::new(&mut session, settings);
+    slots.drop_except(None).await?;
+    if !slots.is_any_active().await? {
+        publication::drop_own(&mut session, &settings.slot).await?;
     }
     Ok(())
 }
@@ -122,31 +132,30 @@ fn read(file: &Path) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Streams changes, and restarts whenever the settings or the database's address change. Returns only if those are
-/// unusable.
+/// Streams changes, and restarts whenever the settings or the Secret change. Returns only if the settings are unusable.
 async fn until_change(file: &Path, progress: &Arc<ReaderProgress>) -> anyhow::Error {
     loop {
-        let read = || -> Result<_> {
-            let settings = read(file)?;
-            let database = Database::read(Path::new(&settings.database_dir))?;
-            Ok((Nodes::new(&settings), database, settings))
-        };
-        let (nodes, database, settings) = match read() {
-            Ok(read) => read,
+        let settings = match read(file) {
+            Ok(settings) => settings,
             Err(error) => return error,
+        };
+        let nodes = Nodes::new(&settings);
+        let confirmations = Confirmations::new(&settings);
+        let pipeline = Pipeline { settings: &settings, nodes: &nodes, confirmations: &confirmations, progress };
+        let database = tokio::select! {
+            database = wait_for_secret(pipeline) => database,
+            never = confirmations.keep_calling(&nodes, &settings) => match never {},
         };
         let next = async {
             loop {
                 sleep(SETTINGS_INTERVAL).await;
-                match read() {
-                    Ok((_, next, new)) if next == database && new == settings => {}
-                    Ok((_, next, new)) => return next != database || new.slot != settings.slot,
+                match read(file).and_then(|new| Ok((Database::read(Path::new(&new.database_dir))?, new))) {
+                    Ok((next, new)) if next == database && new == settings => {}
+                    Ok((next, new)) => return next.location() != database.location() || new.slot != settings.slot,
                     Err(error) => tracing::warn!("the new settings cannot be used: {error:#}"),
                 }
             }
         };
-        let confirmations = Confirmations::default();
-        let pipeline = Pipeline { settings: &settings, nodes: &nodes, confirmations: &confirmations, progress };
         let has_moved = tokio::select! {
             () = keep_reading(&database, pipeline) => continue,
             never = confirmations.keep_calling(&nodes, &settings) => match never {},
@@ -156,91 +165,131 @@ async fn until_change(file: &Path, progress: &Arc<ReaderProgress>) -> anyhow::Er
         if has_moved {
             // Wait for the stream to close, because an active slot can't be dropped.
             sleep(PAUSE).await;
-            if let Err(error) = drop_slots(&database, &settings).await {
+            if let Err(error) = clean_up(&database, &settings).await {
                 tracing::warn!("cannot drop the previous replication slot: {error:#}");
             }
         }
     }
 }
 
+async fn wait_for_secret(pipeline: Pipeline<'_>) -> Database {
+    loop {
+        match Database::read(Path::new(&pipeline.settings.database_dir)) {
+            Ok(database) => return database,
+            Err(error) => back_off(pipeline, &error.into()).await,
+        }
+    }
+}
+
+/// Reports an error that affects all tables, and waits before the next attempt.
+async fn back_off(pipeline: Pipeline<'_>, error: &anyhow::Error) {
+    tracing::warn!("cannot read changes, trying again: {error:#}");
+    pipeline.confirmations.freshness().record_error(error);
+    pipeline.progress.set_problem(Some(format!("{error:#}")));
+    sleep(PAUSE).await;
+}
+
 /// State that is kept across reconnects.
 #[derive(Default)]
 struct History {
-    has_read: bool,
-    failing_since: Option<Instant>,
+    checkpoint: Option<Checkpoint>,
     /// A row is too large to read, and PostgreSQL would resend it forever. The slot must be dropped.
     is_stuck: bool,
-    /// A loaded table has changed in a way that the stream does not report, so its cached rows may be wrong.
-    tables_changed: bool,
 }
 
-/// Restarts the stream after each error, and reports errors that persist.
+/// A slot that has all changes that the cached values lack, as long as the catalog stays the same.
+struct Checkpoint {
+    slot: String,
+    catalog: Catalog,
+}
+
+/// Restarts the stream after each error.
 async fn keep_reading(database: &Database, pipeline: Pipeline<'_>) {
-    let Pipeline { settings, nodes, progress, .. } = pipeline;
     let mut history = History::default();
     loop {
         let Err(error) = read_changes(database, pipeline, &mut history).await else { continue };
-        history.tables_changed |= error.is::<TablesChanged>();
-        let text = format!("{error:#}");
-        tracing::warn!("cannot read changes, trying again: {text}");
-        if history.failing_since.get_or_insert_with(Instant::now).elapsed() > REPORT_AFTER {
-            let message = format!("{text}. Until this is fixed, the cache may serve outdated values");
-            nodes.report(Problem::new(Reason::InvalidationStopped, &settings.slot, message)).await;
+        if error.is::<TablesChanged>() {
+            tracing::info!("{error}");
+            continue;
         }
-        progress.set_problem(Some(text));
-        sleep(PAUSE).await;
+        back_off(pipeline, &error).await;
     }
 }
 
 /// Reads the change stream until it breaks.
 async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut History) -> Result<()> {
-    let Pipeline { settings, nodes, confirmations, progress } = pipeline;
-    if history.is_stuck {
-        drop_slots(database, settings).await?;
-        history.is_stuck = false;
-    }
+    let Pipeline { settings, confirmations, progress, .. } = pipeline;
     let mut observer = Observer::connect(database, settings).await?;
-    let verdicts = observer.check_loaded_tables(settings).await?;
-    for problem in verdicts.refused() {
+    // The publication of another reader must not be changed.
+    observer.slots(settings).wait_until_released().await?;
+    observer.observe().await?;
+    let catalog = observer.catalog(settings).await?;
+    observer.publish(&catalog).await?;
+    let catalog = observer.catalog(settings).await?;
+    let problems = catalog.problems(&settings.slot);
+    for problem in &problems {
         tracing::warn!("{}", problem.message);
     }
-    confirmations.set_tables(verdicts.covered(), verdicts.refused());
-    let settings = &verdicts.add_to_stream(settings);
-    let mut client = connect(database, settings).await?;
+    if catalog.publication.is_none() {
+        confirmations.set_tables(Vec::new(), problems);
+        let statement = publication::advice(&settings.slot, &catalog);
+        bail!("the publication is missing; the owner of the tables has to run: {statement}");
+    }
+    let next = Checkpoint { slot: slots::name(settings, &catalog), catalog };
+    let mut client = connect(database, settings, &next.slot).await?;
     observer.require_same_server(&mut client).await?;
-    let prepared = prepare(&mut client, settings).await?;
-    if prepared.is_new || history.tables_changed {
-        // The slot has all later commits. Earlier ones are unknown and may not be visible yet, so wait for them and
-        // invalidate everything.
-        observer.wait_for_commits(settings).await?;
-        let mut ended = Ended::default();
-        settings.tables.iter().for_each(|table| ended.add_all(table));
-        nodes.invalidate(ended).await?;
-    }
-    if prepared.is_new {
-        keep_slot(&mut client, settings).await?;
-    }
-    if prepared.was_lost || prepared.is_new && history.has_read && !history.tables_changed {
-        const GAP: &str = "changes were missed, because PostgreSQL has lost the replication slot or a row was too \
-                           long; all keys of the tables were invalidated, and no action is needed";
-        tracing::warn!("{GAP}");
-        progress.gaps.inc();
-        nodes.report(Problem::new(Reason::InvalidationGap, &settings.slot, GAP)).await;
-    }
+    advance(pipeline, &mut client, &mut observer, history, &next).await?;
+    history.is_stuck = false;
+    let Checkpoint { catalog, .. } = history.checkpoint.insert(next);
+    confirmations.set_tables(catalog.covered(), problems);
+    // The standbys may have changed while the slot was created.
+    observer.observe().await?;
     client.start().await.map_err(|error| explained(&error))?;
     client.wait_started().await.map_err(|error| explained(&error))?;
     tracing::info!(slot = settings.slot, "reading changes");
     progress.set_problem(None);
-    history.has_read = true;
-    history.tables_changed = false;
-    let mut reader = Reader::new(pipeline, client, observer, RowChanges::new(prepared.tables), verdicts.published());
+    let mut reader = Reader::new(pipeline, client, observer, catalog);
     loop {
         let event = reader.next().await?;
         history.is_stuck = event.as_ref().is_err_and(PgWireError::is_message_too_large);
         let event = event.map_err(|error| explained(&error))?.context("PostgreSQL closed the replication stream")?;
-        history.failing_since = None;
         if reader.receive(event)? {
             reader.end_values().await?;
         }
     }
+}
+
+/// Invalidates the keys whose changes the stream will lack, and then provides the slot of `next`.
+async fn advance(
+    pipeline: Pipeline<'_>,
+    session: &mut ReplicationClient,
+    observer: &mut Observer,
+    history: &History,
+    next: &Checkpoint,
+) -> Result<()> {
+    let Pipeline { settings, nodes, confirmations, progress } = pipeline;
+    let mut slots = Slots::new(session, settings);
+    let former = history.checkpoint.as_ref().unwrap_or(next);
+    let state = if history.is_stuck { SlotState::Lost } else { slots.state(&former.slot).await? };
+    // PostgreSQL can't decode changes from a time at which the publication didn't exist.
+    if state == SlotState::Usable && former.catalog.publication == next.catalog.publication {
+        for table in next.catalog.added_since(&former.catalog) {
+            observer.wait_for_writers(table.id).await?;
+        }
+        nodes.invalidate(all_keys(next.catalog.changed_since(&former.catalog))).await?;
+        return slots.rename(&former.slot, &next.slot).await;
+    }
+    let new = format!("{}_new", next.slot);
+    slots.drop_except(None).await?;
+    slots.create(&new).await?;
+    // The slot has all later commits. Earlier ones are unknown and may not be visible yet, so wait for them and
+    // invalidate everything.
+    observer.wait_for_commits(settings).await?;
+    nodes.invalidate(all_keys(&next.catalog.tables)).await?;
+    if state == SlotState::Lost || state == SlotState::Missing && history.checkpoint.is_some() {
+        tracing::warn!("{}", freshness::GAP);
+        progress.gaps.inc();
+        confirmations.freshness().record_gap(Instant::now());
+    }
+    slots.rename(&new, &next.slot).await
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
 use mizuya_wire::{
-    admin::{InvalidateRequest, Problem, admin_client::AdminClient},
+    admin::{InvalidateRequest, admin_client::AdminClient},
     invalidation::{EVERY_TAG, Settings},
 };
 use tokio::{
@@ -46,6 +46,10 @@ impl Nodes {
 
     /// Invalidates keys, prefixes and tags. Returns once the replicas have the invalidation too.
     pub(crate) async fn invalidate(&self, ended: Ended) -> Result<()> {
+        // Nodes would take an empty request for an empty list of problems.
+        if ended.is_empty() {
+            return Ok(());
+        }
         let (prefixes, shorter): (Vec<_>, BTreeSet<_>) = ended.prefixes.into_iter().unzip();
         let mut request = InvalidateRequest {
             keys: ended.keys.into_iter().map(Into::into).collect(),
@@ -114,19 +118,5 @@ impl Nodes {
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(CALL_TIMEOUT);
         Ok(AdminClient::new(endpoint.connect().await.with_context(|| format!("cannot connect to {address}"))?))
-    }
-
-    /// Sends a problem to all nodes, so that it appears in the CacheCluster's status.
-    pub(crate) async fn report(&self, problem: Problem) {
-        for address in self.addresses().await.unwrap_or_default() {
-            let request = InvalidateRequest { problems: vec![problem.clone()], ..InvalidateRequest::default() };
-            let reported = match self.connect(address).await {
-                Ok(mut client) => client.invalidate(request).await.map(drop).map_err(Into::into),
-                Err(error) => Err(error),
-            };
-            if let Err(error) = reported {
-                tracing::debug!(%address, "cannot report a problem: {error:#}");
-            }
-        }
     }
 }

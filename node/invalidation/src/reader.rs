@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::FutureExt;
-use mizuya_wire::{Reason, admin::Problem, invalidation::Settings};
+use mizuya_wire::invalidation::Settings;
 use pgwire_replication::{Lsn, ReplicationClient, client::ReplicationEvent};
 use tokio::{
     task::yield_now,
@@ -13,24 +13,23 @@ use tokio::{
 };
 
 use super::{
+    catalog::{Catalog, all_keys},
     confirmations::Confirmations,
     http::ReaderProgress,
-    loaded_tables::TableChecks,
     marks::Marks,
     nodes::Nodes,
     row_changes::{Ended, RowChanges},
     transactions::{BATCH_BYTES, Transaction, Transactions},
-    visibility::{Commits, Observer},
+    visibility::Observer,
 };
 
 /// Bounds of the backoff between visibility checks, which grows while no transaction becomes visible.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 const LONGEST_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval at which the second session is kept alive and problems are reported again. Nodes keep a problem for only a
-/// minute.
-const CHECK_INTERVAL: Duration = Duration::from_secs(20);
-/// Interval between checks of the loaded tables. The stream does not report `ALTER TABLE`.
-const TABLES_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks of the catalog and of the stream's lag. Each mark that arrives also causes a check.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between attempts to change the publication. PostgreSQL logs each failure.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The next event of the stream, or its end.
 pub(crate) type Event = pgwire_replication::Result<Option<ReplicationEvent>>;
@@ -44,9 +43,9 @@ pub(crate) struct Pipeline<'a> {
     pub(crate) progress: &'a ReaderProgress,
 }
 
-/// Ends the stream, because a loaded table was replaced, altered or repaired.
+/// Restarts the stream, because a table was replaced, altered or repaired.
 #[derive(Debug, thiserror::Error)]
-#[error("the tables of spec.loads have changed")]
+#[error("the watched tables have changed")]
 pub(crate) struct TablesChanged;
 
 pub(crate) struct Reader<'a> {
@@ -60,19 +59,18 @@ pub(crate) struct Reader<'a> {
     /// The LSN up to which everything has been received.
     received: Option<Lsn>,
     retry_interval: Duration,
-    /// When the visibility snapshot was last queried.
-    looked: Option<Instant>,
-    /// When `CommitsWaitForCache` was last reported.
-    reported: Option<Instant>,
-    loads: LoadsWatch,
-}
-
-struct LoadsWatch {
     /// `None` without `loads.maxAge`.
     marks: Option<Marks>,
-    /// The table checks from the start of the stream.
-    verdicts: TableChecks,
-    next_check: Instant,
+    checks: Checks<'a>,
+}
+
+struct Checks<'a> {
+    /// The catalog for which the cached values are valid.
+    catalog: &'a mut Catalog,
+    next: Instant,
+    next_publishing: Instant,
+    /// The end of the WAL at some time. Reaching it proves that the stream has all changes from before that time.
+    target: Option<(Lsn, Instant)>,
 }
 
 impl<'a> Reader<'a> {
@@ -80,22 +78,20 @@ impl<'a> Reader<'a> {
         pipeline: Pipeline<'a>,
         client: ReplicationClient,
         observer: Observer,
-        changes: RowChanges,
-        verdicts: TableChecks,
+        catalog: &'a mut Catalog,
     ) -> Self {
         let now = Instant::now();
         Self {
             pipeline,
-            loads: LoadsWatch { marks: pipeline.settings.marks.then(|| Marks::new(now)), verdicts, next_check: now },
+            marks: pipeline.settings.marks.then(|| Marks::new(now)),
             client,
             observer,
-            changes,
+            changes: RowChanges::new(catalog.streamed()),
             open: None,
             waiting: Transactions::default(),
             received: None,
             retry_interval: RETRY_INTERVAL,
-            looked: None,
-            reported: None,
+            checks: Checks { catalog, next: now, next_publishing: now + PUBLISH_INTERVAL, target: None },
         }
     }
 
@@ -103,6 +99,7 @@ impl<'a> Reader<'a> {
     pub(crate) async fn next(&mut self) -> Result<Event> {
         loop {
             if !self.waiting.is_full()
+                && Instant::now() < self.checks.next
                 && let Some(event) = self.next_at_once().await
             {
                 return Ok(event);
@@ -113,9 +110,8 @@ impl<'a> Reader<'a> {
                 continue;
             }
             let longest = if self.waiting.is_empty() { CHECK_INTERVAL } else { self.retry_interval };
-            let next_mark = self.loads.marks.as_ref().and_then(Marks::due_at);
-            let deadline =
-                next_mark.into_iter().fold(self.loads.next_check.min(Instant::now() + longest), Instant::min);
+            let next_mark = self.marks.as_ref().and_then(Marks::due_at);
+            let deadline = next_mark.into_iter().fold(self.checks.next.min(Instant::now() + longest), Instant::min);
             if let Ok(event) = timeout_at(deadline, self.client.recv()).await {
                 return Ok(event);
             }
@@ -173,63 +169,59 @@ impl<'a> Reader<'a> {
 
     /// Invalidates the keys of visible transactions, and acknowledges to PostgreSQL only what the nodes have received.
     pub(crate) async fn end_values(&mut self) -> Result<()> {
-        let Pipeline { settings, nodes, confirmations, progress } = self.pipeline;
-        // Take the marks before the snapshot, so that the snapshot sees everything that was visible at their readings.
-        let marked =
-            self.loads.marks.as_mut().zip(self.received).and_then(|(marks, received)| marks.take_arrived(received));
-        if marked.is_some() || !self.waiting.is_empty() || is_due(self.looked) {
-            let view = self.observer.observe().await?;
-            self.looked = Some(Instant::now());
+        let Pipeline { nodes, confirmations, progress, .. } = self.pipeline;
+        // Take the marks first, so that the catalog and the snapshot have everything that was visible at their readings.
+        let marked = self.marks.as_mut().zip(self.received).and_then(|(marks, received)| marks.take_arrived(received));
+        let is_check_due = marked.is_some() || self.checks.next <= Instant::now();
+        if is_check_due || !self.waiting.is_empty() {
+            let snapshot = self.observer.observe().await?;
             self.retry_interval = LONGEST_RETRY_INTERVAL.min(self.retry_interval * 2);
-            while let Some(batch) = self.waiting.next_batch(&view) {
+            while let Some(batch) = self.waiting.next_batch(&snapshot) {
                 let ended = batch.ended;
                 progress.keys.inc_by((ended.keys.len() + ended.prefixes.len() + ended.tags.len()) as u64);
                 nodes.invalidate(ended).await?;
                 progress.committed(batch.committed_at);
                 self.retry_interval = RETRY_INTERVAL;
             }
-            // If the stream counts as a synchronous standby, a commit is acknowledged before it is visible, and its
-            // keys are invalidated again afterwards. A restart would lose that second invalidation, so no age is
-            // confirmed in this case.
-            if let Some(readings) = marked.filter(|_| view.commits == Commits::AreIndependent) {
-                confirmations.confirm(readings);
-            }
-            if view.commits == Commits::WaitForStream && is_due(self.reported) {
-                nodes.report(commits_wait(settings)).await;
-                self.reported = Some(Instant::now());
+            // Acknowledge only here, where the observer has just found that the stream is no synchronous standby.
+            if let Some(done) = self.waiting.first_untold().or(self.received) {
+                self.client.update_applied_lsn(done);
             }
         }
-        if let Some(done) = self.waiting.first_untold().or(self.received) {
-            self.client.update_applied_lsn(done);
+        if is_check_due {
+            self.check().await?;
         }
-        self.watch_loads().await
-    }
-
-    /// Checks the loaded tables and commits a mark, if either is due.
-    async fn watch_loads(&mut self) -> Result<()> {
+        if let Some(readings) = marked {
+            confirmations.confirm(readings);
+        }
         let now = Instant::now();
-        if self.loads.next_check <= now {
-            ensure!(
-                self.observer.check_loaded_tables(self.pipeline.settings).await? == self.loads.verdicts,
-                TablesChanged
-            );
-            self.loads.next_check = Instant::now() + TABLES_INTERVAL;
-        }
-        if let Some(marks) = self.loads.marks.as_mut().filter(|marks| marks.due_at().is_some_and(|due| due <= now)) {
-            let readings = self.pipeline.confirmations.readings();
+        if let Some(marks) = self.marks.as_mut().filter(|marks| marks.due_at().is_some_and(|due| due <= now)) {
+            let readings = confirmations.readings();
             marks.add(self.observer.commit_mark().await?, readings, now);
         }
         Ok(())
     }
-}
 
-fn is_due(last: Option<Instant>) -> bool {
-    last.is_none_or(|last| last.elapsed() >= CHECK_INTERVAL)
-}
-
-fn commits_wait(settings: &Settings) -> Problem {
-    const MESSAGE: &str = "PostgreSQL treats this cache as a synchronous standby, so each commit waits for it, up to a \
-                           second; name the standbys: ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (NAME)'; \
-                           SELECT pg_reload_conf()";
-    Problem::new(Reason::CommitsWaitForCache, &settings.slot, MESSAGE)
+    /// Compares the catalog with its last reading, and the stream's position with the WAL.
+    async fn check(&mut self) -> Result<()> {
+        let Pipeline { settings, nodes, confirmations, .. } = self.pipeline;
+        let checks = &mut self.checks;
+        let now = Instant::now();
+        let catalog = self.observer.catalog(settings).await?;
+        ensure!(catalog.differs_only_in_files(checks.catalog), TablesChanged);
+        nodes.invalidate(all_keys(catalog.changed_since(checks.catalog))).await?;
+        *checks.catalog = catalog;
+        if checks.next_publishing <= now {
+            self.observer.publish(checks.catalog).await?;
+            checks.next_publishing = now + PUBLISH_INTERVAL;
+        }
+        if let Some((_, at)) = checks.target.take_if(|(end, _)| Some(*end) <= self.received) {
+            confirmations.freshness().record_current(at);
+        }
+        if checks.target.is_none() {
+            checks.target = Some((self.observer.end_of_wal().await?, now));
+        }
+        checks.next = Instant::now() + CHECK_INTERVAL;
+        Ok(())
+    }
 }

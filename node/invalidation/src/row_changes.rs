@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use mizuya_wire::invalidation::{EVERY_TAG, KeyTemplate, MAX_PREFIX, Table};
 use pg_walstream::protocol::{ColumnData, LogicalReplicationMessage as Message, LogicalReplicationParser, TupleData};
 
 /// Version of the `pgoutput` protocol. Version 1 sends whole transactions after their commit.
 const PROTOCOL: u32 = 1;
+/// Approximate memory that a name takes in a set, besides its bytes.
+const NAME_OVERHEAD: usize = 64;
 
 /// The keys, prefixes and tags to invalidate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub(crate) struct Ended {
     /// Maps each prefix to a shorter one that covers it, as a fallback when there are too many.
     pub(crate) prefixes: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) tags: BTreeSet<Vec<u8>>,
+    /// A running total, because the size is needed after each row.
+    bytes: usize,
 }
 
 impl Ended {
@@ -25,47 +29,58 @@ impl Ended {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.keys.iter().chain(self.prefixes.keys()).chain(&self.tags).map(Vec::len).sum()
+        self.bytes
     }
 
     pub(crate) fn add(&mut self, other: Self) {
-        self.keys.extend(other.keys);
-        self.prefixes.extend(other.prefixes);
-        self.tags.extend(other.tags);
+        other.keys.into_iter().for_each(|key| self.add_key(key));
+        other.prefixes.into_iter().for_each(|(prefix, shorter)| self.add_prefix(prefix, shorter));
+        other.tags.into_iter().for_each(|tag| self.add_tag(tag));
     }
 
     /// Adds all keys that depend on a table.
     pub(crate) fn add_all(&mut self, table: &Table) {
-        let prefixes = table.keys.iter().map(|template| template.prefix().as_bytes().to_vec());
-        self.prefixes.extend(prefixes.map(|prefix| (prefix.clone(), prefix)));
-        self.tags.extend((!table.tags.is_empty()).then(|| EVERY_TAG.to_vec()));
+        for template in &table.keys {
+            self.add_prefix(template.prefix().into(), template.prefix().into());
+        }
+        if !table.tags.is_empty() {
+            self.add_tag(EVERY_TAG.to_vec());
+        }
+    }
+
+    pub(crate) fn add_key(&mut self, key: Vec<u8>) {
+        let bytes = key.len() + NAME_OVERHEAD;
+        if self.keys.insert(key) {
+            self.bytes += bytes;
+        }
+    }
+
+    fn add_prefix(&mut self, prefix: Vec<u8>, shorter: Vec<u8>) {
+        let bytes = prefix.len() + shorter.len() + 2 * NAME_OVERHEAD;
+        if self.prefixes.insert(prefix, shorter).is_none() {
+            self.bytes += bytes;
+        }
+    }
+
+    fn add_tag(&mut self, tag: Vec<u8>) {
+        let bytes = tag.len() + NAME_OVERHEAD;
+        if self.tags.insert(tag) {
+            self.bytes += bytes;
+        }
     }
 }
 
 /// A column, and whether it is in the replica identity, so that deletions report its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Column {
-    pub(crate) name: String,
-    pub(crate) is_identity: bool,
+struct Column {
+    name: String,
+    is_identity: bool,
 }
 
-/// Rejects templates whose keys could not be derived when a row is deleted or its identity changes.
-pub(crate) fn check(table: &Table, columns: &[Column]) -> Result<()> {
-    let name = &table.name;
-    let templates = table.keys.iter().chain(&table.tags);
-    for (template, column) in templates.flat_map(|key| key.columns().map(move |column| (key, column))) {
-        let Some(found) = columns.iter().find(|found| found.name == column) else {
-            let all: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-            bail!("{name} has no column '{column}', which the key '{template}' needs; it has {}", all.join(", "));
-        };
-        if !found.is_identity {
-            bail!(
-                "the key '{template}' needs the column '{column}' of {name}, which PostgreSQL does not send when a row is deleted; \
-                 run: ALTER TABLE {name} REPLICA IDENTITY FULL, or use columns of the primary key if the table is partitioned"
-            );
-        }
-    }
-    Ok(())
+/// Whether a row's keys can be derived even when the row is deleted or its identity changes.
+fn has_key_columns(table: &Table, columns: &[Column]) -> bool {
+    let mut needed = table.keys.iter().chain(&table.tags).flat_map(KeyTemplate::columns);
+    needed.all(|name| columns.iter().any(|column| column.name == name && column.is_identity))
 }
 
 /// Decodes the change stream. The server describes each table before its first row.
@@ -97,7 +112,7 @@ impl RowChanges {
                     is_identity: column.is_key(),
                 };
                 let columns: Vec<Column> = columns.iter().map(column).collect();
-                let is_complete = self.tables.get(&relation_id).is_none_or(|table| check(table, &columns).is_ok());
+                let is_complete = self.tables.get(&relation_id).is_none_or(|table| has_key_columns(table, &columns));
                 self.columns.insert(relation_id, is_complete.then_some(columns));
             }
             Message::Insert { relation_id, tuple } => return self.add(relation_id, [Some(tuple)], ended),
@@ -133,13 +148,14 @@ impl RowChanges {
             for (template, key) in keys {
                 if template.is_prefix {
                     let all = template.prefix().as_bytes().to_vec();
-                    ended.prefixes.insert(if key.len() > MAX_PREFIX { all.clone() } else { key }, all);
+                    ended.add_prefix(if key.len() > MAX_PREFIX { all.clone() } else { key }, all);
                 } else {
-                    ended.keys.insert(key);
+                    ended.add_key(key);
                 }
             }
-            let tags = found.tags.iter().filter_map(|template| template.key(value_of));
-            ended.tags.extend(tags.map(|tag| if tag.len() > MAX_PREFIX { EVERY_TAG.to_vec() } else { tag }));
+            for tag in found.tags.iter().filter_map(|template| template.key(value_of)) {
+                ended.add_tag(if tag.len() > MAX_PREFIX { EVERY_TAG.to_vec() } else { tag });
+            }
         }
         Ok(1)
     }
@@ -185,7 +201,7 @@ mod tests {
         changes.receive(columns, &mut ended).unwrap();
         changes.receive(change, &mut ended).unwrap();
         let text = |key: &Vec<u8>| String::from_utf8(key.clone()).unwrap();
-        let Ended { keys, prefixes, tags } = &ended;
+        let Ended { keys, prefixes, tags, .. } = &ended;
         [keys.iter().map(text).collect(), prefixes.keys().map(text).collect(), tags.iter().map(text).collect()]
     }
 
@@ -209,16 +225,5 @@ mod tests {
         assert_eq!(ended(both, truncate), keys(&[], &["list:", "mail:", "user:"], &[""]));
         // PostgreSQL didn't send all columns yet when the row was deleted.
         assert_eq!(ended(relation([1, 0]), delete), keys(&[], &["list:", "mail:", "user:"], &[""]));
-    }
-
-    #[test]
-    fn keys_that_a_deletion_would_not_tell_are_refused() {
-        let column = |name: &str, is_identity| Column { name: name.to_owned(), is_identity };
-        let columns = [column("id", true), column("mail", false)];
-        assert!(check(&table(&["user:{id}"]), &columns).is_ok());
-        for (key, words) in [("mail:{mail}", "ALTER TABLE users REPLICA IDENTITY FULL"), ("x:{x}", "it has id, mail")] {
-            let error = check(&table(&[key]), &columns).unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
-        }
     }
 }

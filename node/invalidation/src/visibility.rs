@@ -12,8 +12,10 @@ use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    database::{connect, quoted, rows, text},
-    loaded_tables::TableChecks,
+    catalog::Catalog,
+    database::{check_server, connect, quoted, rows, text},
+    publication,
+    slots::Slots,
 };
 
 /// Timeout for queries that read nothing from disk.
@@ -22,6 +24,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// been committing just then.
 const COMMITS_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMITS_INTERVAL: Duration = Duration::from_millis(20);
+/// Reading `pg_locks` briefly blocks PostgreSQL's lock manager.
+const WRITERS_INTERVAL: Duration = Duration::from_millis(200);
+const WAL_PAGE_BYTES: u64 = 8 << 10;
+/// Exceeds the size of ordinary WAL records.
+const WAL_RECORD_BYTES: u64 = 1 << 20;
 
 /// A PostgreSQL snapshot: the set of transactions that had finished at some moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,31 +63,20 @@ impl FromStr for Snapshot {
     }
 }
 
-/// Whether commits wait until the change stream has confirmed them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Commits {
-    AreIndependent,
-    /// The stream counts as a synchronous standby, so commits become visible only after it has acknowledged them.
-    WaitForStream,
-}
+/// Ends the stream, whose acknowledgements would confirm commits that no standby has.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "changes are not read, because PostgreSQL would count this cache as a synchronous standby; name the standbys: \
+     ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (NAME)'; SELECT pg_reload_conf()"
+)]
+pub(crate) struct CountsAsStandby;
 
-impl Commits {
-    /// Derives the mode from `synchronous_standby_names`. `pg_stat_replication.sync_state` would need more privileges.
-    fn of(standbys: &str, stream: &str) -> Self {
-        let names = standbys.rsplit_once('(').map_or(standbys, |(_, names)| names);
-        let is_stream = |name: &str| name == "*" || name.eq_ignore_ascii_case(stream);
-        if names.split(|char: char| char.is_whitespace() || ",)\"".contains(char)).any(is_stream) {
-            Self::WaitForStream
-        } else {
-            Self::AreIndependent
-        }
-    }
-}
-
-/// What other sessions see now.
-pub(crate) struct View {
-    pub(crate) snapshot: Snapshot,
-    pub(crate) commits: Commits,
+/// Matches the stream against `synchronous_standby_names`. `pg_stat_replication.sync_state` would need more privileges.
+fn is_standby(standbys: &str, stream: &str) -> bool {
+    let names =
+        standbys.split_once('(').filter(|(method, _)| !method.contains('"')).map_or(standbys, |(_, names)| names);
+    let is_stream = |name: &str| name == "*" || name.eq_ignore_ascii_case(stream);
+    names.split(|char: char| char.is_whitespace() || ",)\"".contains(char)).any(is_stream)
 }
 
 /// A second session next to the change stream, for queries.
@@ -92,11 +88,15 @@ pub(crate) struct Observer {
 
 impl Observer {
     pub(crate) async fn connect(database: &Database, settings: &Settings) -> Result<Self> {
-        let mut session = connect(database, settings).await?;
+        let mut session = connect(database, settings, &settings.slot).await?;
+        check_server(&mut session).await?;
         // The session may be idle for a long time.
         rows(&mut session, "SET idle_session_timeout = 0").await?;
         // A mark must reach the stream immediately, and must not wait for a standby.
         rows(&mut session, "SET synchronous_commit = local").await?;
+        // Compiling the catalog query would take far longer than running it.
+        rows(&mut session, "SET jit = off").await?;
+        Catalog::prepare(&mut session, settings).await?;
         Ok(Self { session, stream: settings.slot.clone() })
     }
 
@@ -111,9 +111,45 @@ impl Observer {
         Ok(())
     }
 
-    pub(crate) async fn check_loaded_tables(&mut self, settings: &Settings) -> Result<TableChecks> {
-        let checked = timeout(QUERY_TIMEOUT, TableChecks::check(&mut self.session, settings)).await;
-        checked.context("timed out checking the tables of spec.loads")?
+    pub(crate) async fn catalog(&mut self, settings: &Settings) -> Result<Catalog> {
+        timeout(QUERY_TIMEOUT, Catalog::read(&mut self.session, settings))
+            .await
+            .context("timed out checking the tables")?
+    }
+
+    pub(crate) fn slots(&mut self, settings: &Settings) -> Slots<'_> {
+        Slots::new(&mut self.session, settings)
+    }
+
+    pub(crate) async fn publish(&mut self, catalog: &Catalog) -> Result<()> {
+        publication::reconcile(&mut self.session, &self.stream, catalog).await
+    }
+
+    /// Returns a position that a working stream reaches without any further write.
+    pub(crate) async fn end_of_wal(&mut self) -> Result<Lsn> {
+        const QUERY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+            ELSE pg_current_wal_flush_lsn() END - '0/0'";
+        let end = timeout(QUERY_TIMEOUT, text(&mut self.session, QUERY)).await;
+        let end: u64 = end.context("timed out querying the WAL position")??.parse()?;
+        // A flush of whole pages may end within a record, which can't be streamed yet.
+        Ok(Lsn::from_u64(if end.is_multiple_of(WAL_PAGE_BYTES) { end.saturating_sub(WAL_RECORD_BYTES) } else { end }))
+    }
+
+    /// Waits for the transactions that are writing to a table now. The stream lacks what they wrote before the table
+    /// was published.
+    pub(crate) async fn wait_for_writers(&mut self, table: u32) -> Result<()> {
+        let writers = format!(
+            "WITH RECURSIVE locks AS (TABLE pg_locks),
+                tree(id) AS (SELECT {table}::oid UNION SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id)
+             SELECT ARRAY(SELECT transactionid FROM locks WHERE mode = 'ExclusiveLock' AND virtualtransaction IN (
+                SELECT virtualtransaction FROM locks WHERE relation IN (TABLE tree) AND mode = 'RowExclusiveLock'))"
+        );
+        let writers = text(&mut self.session, &writers).await?;
+        let running = format!("SELECT 1 FROM pg_locks WHERE transactionid = ANY ('{writers}')");
+        while !rows(&mut self.session, &running).await?.is_empty() {
+            sleep(WRITERS_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Commits a mark, and returns its position in the log.
@@ -126,13 +162,14 @@ impl Observer {
         Lsn::parse(&position).map_err(|error| anyhow!("cannot parse the WAL marker's position '{position}': {error}"))
     }
 
-    /// Queries the current snapshot, and whether commits wait for this stream.
-    pub(crate) async fn observe(&mut self) -> Result<View> {
+    /// Queries the current snapshot. Fails with [`CountsAsStandby`] if the stream must not run.
+    pub(crate) async fn observe(&mut self) -> Result<Snapshot> {
         const QUERY: &str = "SELECT pg_current_snapshot(), current_setting('synchronous_standby_names')";
         let found = timeout(QUERY_TIMEOUT, rows(&mut self.session, QUERY)).await;
         let row = found.context("timed out querying which transactions are visible")??.pop().unwrap_or_default();
         let value = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
-        Ok(View { snapshot: value(0).parse()?, commits: Commits::of(value(1), &self.stream) })
+        ensure!(!is_standby(value(1), &self.stream), CountsAsStandby);
+        value(0).parse()
     }
 
     /// Waits until everything committed before this call is visible. With marks there is no timeout, because a commit
@@ -171,12 +208,14 @@ mod tests {
 
     #[test]
     fn a_stream_is_a_standby_if_it_is_named_or_everybody_is() {
-        for standbys in ["*", "a, *", "FIRST 1 (a, \"*\")", "ANY 2 (a,b,Mizuya_shop)", "1 (\"mizuya_shop\" )"] {
-            assert_eq!(Commits::of(standbys, "mizuya_shop"), Commits::WaitForStream, "{standbys}");
+        for standbys in
+            ["*", "*, \"a(b)\"", "a, *", "FIRST 1 (a, \"*\")", "ANY 2 (a,b,Mizuya_shop)", "1 (\"mizuya_shop\" )"]
+        {
+            assert!(is_standby(standbys, "mizuya_shop"), "{standbys}");
         }
         for standbys in ["", "a", "FIRST 1 (a, b)", "mizuya_shop_2", "ANY 1 (mizuya)"] {
-            assert_eq!(Commits::of(standbys, "mizuya_shop"), Commits::AreIndependent, "{standbys}");
+            assert!(!is_standby(standbys, "mizuya_shop"), "{standbys}");
         }
-        assert_eq!(Commits::of("ANY 1 (a)", "any"), Commits::AreIndependent);
+        assert!(!is_standby("ANY 1 (a)", "any"));
     }
 }

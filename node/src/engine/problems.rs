@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 
 /// A problem that stays is logged again after this time.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
+/// The invalidation pod's problems expire unless it repeats them, because the pod may have been removed.
+const REPORTED_FOR: Duration = Duration::from_mins(1);
 /// Beyond this limit, new problems are not recorded until others are resolved.
 const MAX_PROBLEMS: usize = 256;
 
@@ -23,6 +25,8 @@ pub(crate) enum FoundBy {
     Server,
     /// The loader of database rows.
     Loader,
+    /// The invalidation pod.
+    Invalidation,
 }
 
 /// The current problems, by code and subject.
@@ -34,6 +38,7 @@ pub struct Problems {
 struct Known {
     problem: Problem,
     logged: Millis,
+    reported: Millis,
     found_by: FoundBy,
 }
 
@@ -49,7 +54,8 @@ impl Problems {
         let mut known = self.known.lock();
         let keys: BTreeSet<(String, String)> = found.iter().map(key).collect();
         known.retain(|key, problem| {
-            let stays = problem.found_by != found_by || keys.contains(key);
+            let is_expired = problem.found_by == FoundBy::Invalidation && problem.reported + REPORTED_FOR <= now;
+            let stays = if problem.found_by == found_by { keys.contains(key) } else { !is_expired };
             if !stays {
                 tracing::info!(code = key.0, subject = key.1, "problem resolved");
             }
@@ -66,7 +72,7 @@ impl Problems {
                 tracing::warn!(code = problem.code, subject = problem.subject, "{}", problem.message);
             }
             let logged = logged.filter(|_| !is_due).unwrap_or(now);
-            known.insert(key(&problem), Known { problem, logged, found_by });
+            known.insert(key(&problem), Known { problem, logged, reported: now, found_by });
         }
     }
 }

@@ -20,19 +20,18 @@ use mizuya_wire::{
     admin::{
         ActivityRequest, ApplySettingsRequest, ChangeReply, ClockReading, CloseRequest, ConfirmChangesRequest,
         CordonRequest, DrainRequest, ForgetRequest, Intent as WireIntent, InvalidateReply, InvalidateRequest,
-        NodeActivity, Problem, ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply,
-        TopologyRequest, UncordonRequest, admin_server::Admin,
+        NodeActivity, ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply, TopologyRequest,
+        UncordonRequest, admin_server::Admin,
     },
     quorum::MemberQuorum,
 };
-use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status};
 
 use super::{PeerPort, caller::check_caller};
 use crate::{
     client::{ClientPort, access::Access},
-    engine::{Engine, local_client::LocalClient},
+    engine::{Engine, local_client::LocalClient, problems::FoundBy},
     memory::limit::resident_anonymous,
     security::{Security, refusals::Refusals},
 };
@@ -41,8 +40,6 @@ use crate::{
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a problem that a caller has reported stays in the status.
-const REPORTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum number of partitions that are invalidated concurrently.
 const CONCURRENT_CHANGES: usize = 64;
 
@@ -54,8 +51,6 @@ const INVALIDATE_TAG: usize = position("invalidatetag");
 pub(super) struct AdminService {
     engine: Arc<Engine>,
     client: LocalClient,
-    /// The problems that callers have reported, with the time of the report.
-    reported: Mutex<Option<(Instant, Vec<Problem>)>>,
     refusals: Arc<Refusals>,
     access: Arc<Access>,
     security: Arc<Security>,
@@ -64,15 +59,7 @@ pub(super) struct AdminService {
 
 impl AdminService {
     pub(super) fn new(PeerPort { engine, refusals, access, security, clients, .. }: PeerPort) -> Self {
-        Self {
-            client: LocalClient::new(engine.clone()),
-            reported: Mutex::default(),
-            engine,
-            refusals,
-            access,
-            security,
-            clients,
-        }
+        Self { client: LocalClient::new(engine.clone()), engine, refusals, access, security, clients }
     }
 
     fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
@@ -144,11 +131,6 @@ impl Admin for AdminService {
         status.resident_bytes = resident_anonymous();
         status.hash_seed = self.engine.node().config().hash_seed;
         status.secrets = self.security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
-        if let Some((at, problems)) = &*self.reported.lock()
-            && at.elapsed() < REPORTED_FOR
-        {
-            status.problems.extend_from_slice(problems);
-        }
         Ok(Response::new(status))
     }
 
@@ -253,8 +235,9 @@ impl Admin for AdminService {
     async fn invalidate(&self, request: Request<InvalidateRequest>) -> Result<Response<InvalidateReply>, Status> {
         self.check_caller(&request)?;
         let InvalidateRequest { keys, prefixes, problems, tags } = request.into_inner();
-        if !problems.is_empty() {
-            *self.reported.lock() = Some((Instant::now(), problems));
+        // A request that invalidates nothing carries the caller's complete list of problems, which may be empty.
+        if keys.is_empty() && prefixes.is_empty() && tags.is_empty() {
+            self.engine.problems().update(problems, FoundBy::Invalidation, self.engine.clock().now);
         }
         let partitions = self.engine.partitions();
         let mut changed: BTreeMap<Partition, Vec<Bytes>> = BTreeMap::new();

@@ -1,0 +1,113 @@
+//! A table's cached values are current, or a problem names the table.
+
+use super::{Shop, StreamAge, loaded_rows, wait_for_count};
+use anyhow::Result;
+use mizuya_e2e::load::connection::Reply;
+use mizuya_testkit::wait_until_async;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::json;
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_table_that_is_not_published_stops_no_other_and_is_invalidated_once_it_is() -> Result<()> {
+    let mut shop = Shop::without_reader().await?;
+    shop.sql("CREATE SCHEMA private; CREATE TABLE private.prices (id int PRIMARY KEY)").await?;
+    shop.tables.push(json!({ "name": "private.Prices", "keys": ["price:{id}"] }));
+    shop.tables.push(json!({ "name": "no \"name", "keys": ["none:{id}"] }));
+    shop.read_changes().await?;
+    shop.wait_for_problem("no \"name", "does not exist");
+    let fix = "ALTER PUBLICATION \"mizuya_shop\" ADD TABLE ONLY private.prices";
+    shop.wait_for_problem("private.Prices", fix);
+    shop.cache.call(&["MSET", "product:1", "old", "product:2", "old", "price:1", "none"]).await?;
+    shop.sql("DELETE FROM products WHERE id = 1").await?;
+    shop.wait_until_gone("product:1").await?;
+
+    // This row is never streamed, and becomes visible only after the table is published.
+    let writer = shop.database.connect().await?;
+    writer.batch_execute("BEGIN; INSERT INTO private.prices VALUES (1)").await?;
+    shop.sql(fix).await?;
+    wait_for_count(&shop.client, 1, "SELECT count(*) FROM pg_stat_activity WHERE query ^@ 'SELECT 1 FROM pg_locks'")
+        .await?;
+    shop.cache.call(&["SET", "price:1", "none"]).await?;
+    writer.batch_execute("COMMIT").await?;
+    shop.cluster.until(1, "one problem is left", |status| status.problems.len() == 1);
+    assert_eq!(shop.cache.get("price:1").await?, None);
+
+    // Neither the repair nor a restart invalidates other tables.
+    let sender = shop.wait_until_reading(0).await?;
+    shop.start_reader()?;
+    shop.wait_until_reading(sender).await?;
+    assert!(shop.cache.get("product:2").await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_stream_that_hangs_or_fails_is_a_problem_of_its_tables_with_the_newest_cause() -> Result<()> {
+    let mut shop = Shop::open().await?;
+    shop.cache.call(&["SET", "product:1", "old"]).await?;
+    let sender = Paused::new(shop.wait_until_reading(0).await?)?;
+    shop.sql("DELETE FROM products WHERE id = 1; ALTER ROLE mizuya NOLOGIN").await?;
+    shop.wait_for_problem("public.products", "is behind");
+    shop.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'mizuya'").await?;
+    drop(sender);
+    shop.wait_for_problem("public.products", "not permitted to log in");
+    shop.sql("ALTER ROLE mizuya LOGIN; ALTER PUBLICATION mizuya_shop RENAME TO other").await?;
+    shop.wait_for_problem("public.products", "the publication is missing");
+    shop.sql("ALTER PUBLICATION other RENAME TO mizuya_shop").await?;
+    shop.cluster.until(1, "no problem", |status| status.problems.is_empty());
+    assert_eq!(shop.cache.get("product:1").await?, None);
+    shop.sql("ALTER PUBLICATION mizuya_shop SET (publish = 'insert, update')").await?;
+    shop.wait_for_problem("public.products", "is published only in part");
+    shop.start_reader_with_scheme("mysql")?;
+    shop.wait_for_problem("public.products", "must begin with postgresql://");
+    Ok(())
+}
+
+/// Resumes a process on drop, because PostgreSQL couldn't shut down otherwise.
+struct Paused(Pid);
+
+impl Paused {
+    fn new(pid: i32) -> Result<Self> {
+        kill(Pid::from_raw(pid), Signal::SIGSTOP)?;
+        Ok(Self(Pid::from_raw(pid)))
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        let _ = kill(self.0, Signal::SIGCONT);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn max_age_covers_changes_that_are_not_streamed() -> Result<()> {
+    const MAX_AGE: Duration = Duration::from_secs(1);
+    let rows = [loaded_rows("split", "name")];
+    let mut shop = Shop::with_loads(json!({ "public": true, "max_age": "1s", "rows": rows })).await?;
+    shop.sql(
+        "ALTER ROLE mizuya SUPERUSER; CREATE TYPE label AS ENUM ('a'); CREATE DOMAIN labels AS label[];
+         CREATE TABLE split (id int PRIMARY KEY, name labels) PARTITION BY LIST (id);
+         CREATE TABLE part PARTITION OF split DEFAULT; INSERT INTO split VALUES (1, '{a}')",
+    )
+    .await?;
+    shop.read_changes().await?;
+    for (change, expected) in
+        [("ALTER TYPE label RENAME VALUE 'a' TO 'b'", Some(r#"{"name":["b"]}"#)), ("TRUNCATE part", None)]
+    {
+        let is_cached = async || {
+            shop.cache.get("split:1").await?;
+            shop.cache.call(&["EXISTS", "split:1"]).await
+        };
+        wait_until_async("the row is cached", is_cached, |reply| matches!(reply, Ok(Reply::Integer(1)))).await?;
+        shop.sql(change).await?;
+        tokio::time::sleep(MAX_AGE).await;
+        assert_eq!(shop.cache.get("split:1").await?.as_deref(), expected, "{change}");
+        shop.wait_for_stream(StreamAge::Current);
+        assert_eq!(shop.cache.get("split:1").await?.as_deref(), expected, "{change}");
+    }
+    Ok(())
+}
