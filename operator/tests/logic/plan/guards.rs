@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use k8s_openapi::{api::policy::v1::PodDisruptionBudgetStatus, apimachinery::pkg::apis::meta::v1::Time};
 use mizuya_operator::{
-    crd::{CacheClusterSpec, RetentionPolicy, Storage},
+    crd::{CacheClusterSpec, Mode, RetentionPolicy, Storage},
     logic::{
         observed::{Intent, Observed, PodState},
         plan::{
-            cancelled_operations::cancelled_evictions,
+            cancelled_operations::{cancelled_drains, cancelled_evictions},
             disruption_budget,
             operation::{Operation, RestartStage},
+            plan,
+            pod_problems::pod_problem,
             progress::ClusterProgress,
+            refused_resources::refusal,
             remaining_work::template_has_changed,
             rolling_restart, safety_checks, scale_down,
             step::{KubernetesWrite, Step},
@@ -24,7 +27,12 @@ use mizuya_operator::{
 };
 use mizuya_wire::admin::{MemberState, MemberSummary, StatusReply};
 
-use super::{volumes::lose_volume, world::World};
+use super::{
+    in_place::resizable,
+    reason,
+    volumes::lose_volume,
+    world::{World, memory},
+};
 
 type Obstacle = (&'static str, fn(&mut Observed));
 
@@ -95,7 +103,7 @@ fn deletes_a_volume(observed: &Observed, progress: &ClusterProgress) -> bool {
 #[test]
 fn a_member_is_drained_only_if_every_other_node_confirms_it() {
     assert_each_prevents(
-        &scaling_down(World::settled(3), "lower to 2"),
+        &scaling_down(with_volumes(), "lower to 2"),
         |o| safety_checks::is_drained(o, 2, Intent::Depart).is_ok(),
         &[
             ("a node does not reply", |o| silence(o, 1)),
@@ -296,4 +304,117 @@ fn a_volume_on_a_lost_machine_is_deleted_only_if_every_key_has_its_copies_elsewh
             ("a partition lacks a copy", |o| edit_reply(o, 1, |r| r.partitions_under_replicated = 1)),
         ],
     );
+}
+
+#[test]
+fn a_restarting_member_may_keep_primaries_only_on_a_volume() {
+    let mut observed = before_the_first_eviction();
+    edit_last_member(&mut observed, 1, |member| member.primaries = 1);
+    observed.kubernetes.cluster.spec.storage = Some(Storage::default());
+    assert_each_prevents(
+        &observed,
+        |o| safety_checks::is_drained(o, 2, Intent::Restart).is_ok(),
+        &[("there are no volumes", |o| o.kubernetes.cluster.spec.storage = None)],
+    );
+}
+
+#[test]
+fn the_drain_of_a_node_that_may_have_got_sigterm_is_not_cancelled() {
+    let mut observed = before_the_first_eviction();
+    observed.now += Duration::from_mins(1);
+    assert_each_prevents(
+        &observed,
+        |o| !cancelled_drains(o, None).is_empty(),
+        &[
+            ("it has just begun", |o| o.now -= Duration::from_mins(1)),
+            ("it is seen for the first time", |o| o.kubernetes.cluster.status = None),
+            ("its pod is terminating", |o| pod(o, 2).terminating = true),
+        ],
+    );
+}
+
+#[test]
+fn a_drain_is_reported_only_after_its_timeout() {
+    let mut observed = scaling_down(World::settled(3), "lower to 2");
+    (0..3).for_each(|ordinal| edit_last_member(&mut observed, ordinal, |member| member.drained = false));
+    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".to_owned());
+    observed.now += Duration::from_mins(6);
+    assert_each_prevents(
+        &observed,
+        |o| reason(&plan(o).progress) == "DrainTimeout",
+        &[("it has just begun", |o| o.now -= Duration::from_mins(6))],
+    );
+}
+
+#[test]
+fn a_pod_is_stuck_only_after_its_grace_period() {
+    let mut observed = World::settled(3).observe();
+    pod(&mut observed, 2).terminating = true;
+    pod(&mut observed, 2).terminating_since = Some(observed.now - Duration::from_hours(1));
+    assert_each_prevents(
+        &observed,
+        |o| pod_problem(o).is_some_and(|progress| reason(&progress) == "PodStuckTerminating"),
+        &[("it has just been deleted", |o| pod(o, 2).terminating_since = Some(o.now))],
+    );
+}
+
+#[test]
+fn a_restarting_node_is_removed_without_a_drain_only_if_its_copies_fit_elsewhere() {
+    let mut world = World::filled(3, "256Mi", 100);
+    world.edit(|spec| (spec.replicas, spec.scale_down.allow_eviction) = (2, true));
+    let mut observed = world.observe();
+    edit_reply(&mut observed, 2, |reply| reply.ready = false);
+    for ordinal in 0..3 {
+        edit_last_member(&mut observed, ordinal, |member| {
+            member.set_state(MemberState::Away);
+            (member.primaries, member.replicas) = (0, 0);
+        });
+    }
+    assert_each_prevents(
+        &observed,
+        scale_down::last_pod_needs_no_drain,
+        &[("evictions are not allowed", |o| o.kubernetes.cluster.spec.scale_down.allow_eviction = false)],
+    );
+}
+
+#[test]
+fn a_pod_shrinks_in_place_only_while_the_others_are_healthy() {
+    let mut world = resizable(3, "256Mi", 50);
+    world.edit(|spec| spec.resources = Some(memory("192Mi")));
+    let shrinks = |o: &Observed| matches!(rolling_restart::next(o).operation, Operation::ReduceMemory { .. });
+    let mut observations = (0..20).map(|_| {
+        world.run(1);
+        world.observe()
+    });
+    assert_each_prevents(
+        &observations.find(shrinks).unwrap(),
+        shrinks,
+        &[("a partition lacks a copy", |o| edit_reply(o, 1, |r| r.partitions_under_replicated = 1))],
+    );
+}
+
+#[test]
+fn an_unclustered_pod_is_evicted_only_while_the_others_serve() {
+    let mut observed = before_the_first_eviction();
+    observed.kubernetes.cluster.spec.mode = Mode::Disabled;
+    assert_each_prevents(
+        &observed,
+        |o| {
+            matches!(
+                rolling_restart::next(o).operation,
+                Operation::Restart { stage: RestartStage::EvictUnclustered(Some(_)), .. }
+            )
+        },
+        &[("a pod is missing", |o| drop(o.kubernetes.pods.remove(&1)))],
+    );
+}
+
+#[test]
+fn the_memory_of_an_overfull_node_is_not_lowered_while_partitions_move() {
+    let mut world = World::filled(3, "256Mi", 30);
+    world.edit(|spec| spec.resources = Some(memory("192Mi")));
+    world.nodes.members.get_mut(&1).unwrap().bytes = 120 << 20;
+    let mut observed = world.observe();
+    (0..3).for_each(|ordinal| edit_reply(&mut observed, ordinal, |reply| reply.partitions_moving = 1));
+    assert_eq!(reason(&refusal(&observed).unwrap().progress), "WaitingForNodes");
 }

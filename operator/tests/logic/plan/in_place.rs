@@ -7,7 +7,7 @@ use super::{
     world::{World, kubernetes::InPlace, memory},
 };
 
-fn resizable(replicas: i32, limit: &str, percent: u64) -> World {
+pub(super) fn resizable(replicas: i32, limit: &str, percent: u64) -> World {
     let mut world = World::filled(replicas, limit, percent);
     world.kubernetes.in_place = InPlace::Works;
     world
