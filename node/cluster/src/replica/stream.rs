@@ -280,9 +280,7 @@ impl Replica {
                 .is_some_and(|since| now >= copy.flow.heard_at.max(since) + replica_timeout)
                 || quorum_reachable_since.is_none() && mutant!("isolated_primary_gives_up_its_copies");
             if silent {
-                // A copy that should have started empty may not know that yet, and still have older entries.
-                let unknown = copy.flow.position.is_none() && copy.copy_id.since == primary.epoch.0;
-                copy.demote(if unknown { Demotion::Diverged } else { Demotion::Silent });
+                copy.demote(Demotion::Silent);
             }
             let in_sync = copy.state.in_sync();
             match copy.state.demotion_mut() {

@@ -336,8 +336,8 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
 }
 
 #[test]
-fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_began_has_nothing() {
-    for (heard, why) in [(true, Demotion::Silent), (false, Demotion::Diverged)] {
+fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
+    for heard in [true, false] {
         let mut primary = Replica::new(Partition(0), 7);
         let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
         let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
@@ -351,8 +351,20 @@ fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_b
         commit(&mut primary, vec![put(1, b"x")]);
         let timeout = Duration::from_millis(800);
         let claims = primary.tick(CLOCK.now + timeout, timeout, Some(Millis(0)));
-        assert_eq!(claims.lost.iter().map(|(_, lost)| *lost).collect::<Vec<_>>(), [why]);
+        assert_eq!(claims.lost.iter().map(|(_, lost)| *lost).collect::<Vec<_>>(), [Demotion::Silent]);
     }
+}
+
+#[test]
+fn a_copy_that_has_missed_an_empty_start_is_emptied_when_it_is_promoted() {
+    let mut primary = primary();
+    commit(&mut primary, vec![put(1, b"old")]);
+    let (mut copy, _) = demoted(&mut primary, SyncState::Eligible);
+    assert!(!copy.store.is_empty());
+    let copies = vec![Copy::new(B, SyncState::InSync, 51)];
+    let assignment = Assignment { epoch: PartitionEpoch(52), empty_since: 50, copies, ..Assignment::default() };
+    change_role(&mut copy, B, &assignment, 52);
+    assert!(copy.is_primary() && copy.store.is_empty());
 }
 
 #[test]
