@@ -170,7 +170,8 @@ impl<'a> Reader<'a> {
     /// Invalidates the keys of visible transactions, and acknowledges to PostgreSQL only what the nodes have received.
     pub(crate) async fn end_values(&mut self) -> Result<()> {
         let Pipeline { nodes, confirmations, progress, .. } = self.pipeline;
-        // Take the marks first, so that the catalog and the snapshot have everything that was visible at their readings.
+        // Take the marks first, so that the catalog and the snapshot have everything that was visible at their
+        // readings.
         let marked = self.marks.as_mut().zip(self.received).and_then(|(marks, received)| marks.take_arrived(received));
         let is_check_due = marked.is_some() || self.checks.next <= Instant::now();
         if is_check_due || !self.waiting.is_empty() {
