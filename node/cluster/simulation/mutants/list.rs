@@ -389,6 +389,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "buffered_read_is_repeated_after_a_later_read",
         "tests::forwards::a_buffered_read_is_not_repeated_once_a_later_read_is_answered",
     ),
+    mutant("former_primaries_wait_for_each_other", "tests::forwards::two_former_primaries_do_not_wait_for_each_other"),
     mutant("returned_commands_wait_behind_later_ones", planned_changes_refuse_nothing::NAME),
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),
     mutant("numbers_of_forwards_are_reused", no_foreign_value::NAME),

@@ -72,8 +72,11 @@ impl Forwarder<'_> {
         }
         let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
             drop(forwards);
-            // Return the request, because its sender may be able to reach the primary directly, and this member can't.
-            if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).is_connected() {
+            // The sender may be able to reach the primary directly, if this member can't.
+            let is_unreachable = !cx.shared.outboxes.outbox(&primary).is_connected();
+            // This member's forwards to a former primary may in turn wait there for this request.
+            let may_deadlock = queued.epoch < epoch && !mutant!("former_primaries_wait_for_each_other");
+            if hops == MAX_HOPS && (is_unreachable || may_deadlock) {
                 self.not_executed(queued.request, epoch, cx);
                 return Ok(());
             }

@@ -225,6 +225,31 @@ fn a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary()
 }
 
 #[test]
+fn two_former_primaries_do_not_wait_for_each_other() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(1, 2);
+    let mut topology = Topology::clone(&net.topology(0));
+    let mut moved_to = |number: usize| {
+        topology.epoch.counter += 1;
+        let assignment = &mut topology.partitions[partition.index()];
+        assignment.epoch = PartitionEpoch(topology.epoch.counter);
+        assignment.copies.truncate(1);
+        assignment.copies[0].member = topology.members[number].id;
+        Message::Committed { topology: topology.clone().into(), handed_over: Vec::new() }
+    };
+    let mut effects = Effects::default();
+    net.submit(2, partition, 1, &["SET", "one", "1"], &mut effects);
+    net.inject(0, 1, moved_to(2));
+    net.submit(1, partition, 2, &["SET", "other", "2"], &mut effects);
+    net.carry_from(2, 1, &mut effects);
+    let last = moved_to(0);
+    for number in 0..3 {
+        net.inject((number + 1) % 3, number, last.clone());
+    }
+    assert_eq!(net.answers(effects.replies, 2, Duration::from_secs(1)), [Reply::OK, Reply::OK]);
+}
+
+#[test]
 fn a_primary_that_moves_while_commands_are_on_their_way_is_not_felt() {
     for seed in 0..50_u64 {
         let mut net = Net::new(3, MemberQuorum::Auto);
