@@ -436,6 +436,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         max_bytes: 1 << 30,
         eviction: Eviction::Auto,
         elders: Vec::new(),
+        former_members: Vec::new(),
         bootstrap_timeout: Duration::from_secs(5),
         repair: RepairPolicy::default(),
         restore: None,

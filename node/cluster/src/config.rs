@@ -32,6 +32,8 @@ pub struct Config {
     /// The first three configured names, which may include this node's. A scale-up appends to the list, so these were
     /// members before it (rule V3, a start without all).
     pub elders: Vec<MemberName>,
+    /// The members before the scale-up that is in progress. Empty if there is none, or if the settings don't say.
+    pub former_members: Vec<MemberName>,
     /// Budget of all entries at the start. [`MemoryApi::max_bytes`](crate::api::MemoryApi::max_bytes) returns the
     /// current value.
     pub max_bytes: u64,

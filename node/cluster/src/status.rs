@@ -93,6 +93,7 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
         own: &own,
         peers: &peers,
         elders: &shared.config.elders,
+        former_members: &shared.config.former_members,
         restore_timeout: control.missing.policy.restore_timeout,
         hellos: control.handshakes.hellos(),
         started: control.started,
@@ -109,6 +110,9 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     if bootstrap.suffice() {
         let seconds = shared.config.bootstrap_timeout.as_secs();
         format!("{waits}; after a timeout of {seconds} s or more, a new cluster starts without the missing nodes")
+    } else if bootstrap.lacks_former_members() {
+        let size = shared.config.former_members.len();
+        format!("{waits}; the cluster is being scaled up from {size}, and more than half of those nodes are needed")
     } else {
         format!(
             "{waits}; more than half of the configured nodes are needed to start a cluster, \

@@ -30,6 +30,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
     let max_bytes = limits.entries;
     let configured = || settings.peers.iter().filter_map(|peer| parse_peer(peer));
     let peers = configured().filter(|(host, _)| *host != name).collect();
+    let first_names = |count: u32| configured().take(count as usize).map(|(host, _)| host.as_str().into()).collect();
     Config {
         identity: Identity {
             cluster_name: settings.cluster_name.clone(),
@@ -55,7 +56,8 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         max_voters: MaxVoters::default(),
         timing: settings.environments().timing(),
         peers: if is_alone { Vec::new() } else { peers },
-        elders: configured().take(3).map(|(host, _)| host.as_str().into()).collect(),
+        elders: first_names(3),
+        former_members: first_names(settings.former_size.unwrap_or_default()),
         max_bytes,
         eviction: settings.eviction,
         bootstrap_timeout: if is_alone { Duration::ZERO } else { settings.bootstrap_timeout },

@@ -128,6 +128,10 @@ pub struct Settings {
     pub http_addr: SocketAddr,
     /// The other members, each as `host:gossip-port`. May contain the member itself.
     pub peers: Vec<String>,
+    /// During a scale-up, the number of members before it, which must be listed first in `peers`. No cluster starts
+    /// without more than half of them (rule V3, a start without all).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_size: Option<u32>,
     /// For programs that embed the cache: client ports of a cluster to connect to, each as `host:port` or as
     /// `redis://user:password@host:port`, instead of becoming a member. `rediss://` uses TLS.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -436,6 +440,7 @@ impl Default for Settings {
             bind_addr: SocketAddr::from(([0, 0, 0, 0], DEFAULT_CLIENT_PORT)),
             http_addr: SocketAddr::from(([0, 0, 0, 0], DEFAULT_HTTP_PORT)),
             peers: Vec::new(),
+            former_size: None,
             addresses: Vec::new(),
             near_cache_size: None,
             dmap_name: "cc-relay".to_owned(),
@@ -566,6 +571,9 @@ impl Settings {
         }
         if self.peers.len() > MAX_PEERS {
             return invalid(format!("peers: {} entries are too many; list at most {MAX_PEERS}", self.peers.len()));
+        }
+        if let Some(size) = self.former_size.filter(|size| !(1..=self.peers.len()).contains(&(*size as usize))) {
+            return invalid(format!("former_size: {size} must be between 1 and the number of peers"));
         }
         if !self.addresses.is_empty() && !self.peers.is_empty() {
             return invalid(
@@ -844,6 +852,7 @@ mod tests {
             ("replica_count: 2\nwrite_quorum: 3", "write_quorum: 3 must be between 1 and replica_count (2)"),
             ("read_quorum: 0", "read_quorum: 0"),
             ("peers: [nowhere]", "must be host:port"),
+            ("{peers: ['a:3322'], former_size: 2}", "the number of peers"),
             ("partitions: 0", "between 1 and 16384"),
             ("leave_timeout: soon", "is not a duration"),
             ("max_memory: lots", "is not a size"),

@@ -34,6 +34,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         id: Identity::of(cluster),
         replicas: cluster.spec.replicas,
         peers: cluster.spec.replicas.unsigned_abs(),
+        former_size: None,
         image: operator.node_image.clone(),
         template_version,
         stopped_replicas: None,

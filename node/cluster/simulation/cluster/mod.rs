@@ -52,6 +52,7 @@ pub(crate) struct Cluster {
     pub(crate) repair: RepairPolicy,
     pub(crate) maps: Vec<MapSettings>,
     pub(crate) zones: &'static [&'static str],
+    pub(crate) former_size: usize,
     /// Whether every message passes through the protobuf codec. Most random histories save that time.
     pub(crate) encodes_messages: bool,
     /// The replies to the scenario's commands.
@@ -80,6 +81,7 @@ impl Cluster {
             repair: RepairPolicy { rejoin_timeout: Duration::from_mins(1), ..RepairPolicy::default() },
             maps: Vec::new(),
             zones: &[""],
+            former_size: 0,
             encodes_messages: true,
             answers: Vec::new(),
             recorded_deliveries: BTreeMap::new(),

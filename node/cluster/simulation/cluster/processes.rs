@@ -105,6 +105,7 @@ impl Cluster {
             timing: spec.environments(host).timing(),
             peers: self.faults.peers_of(host).map(|peer| (name_of(peer).to_string(), PEER_PORT)).collect(),
             elders: self.faults.peers_of(host).collect::<BTreeSet<_>>().into_iter().take(3).map(name_of).collect(),
+            former_members: (0..self.former_size).map(name_of).collect(),
             max_bytes: spec.max_bytes,
             eviction: Eviction::Auto,
             bootstrap_timeout: Duration::from_millis(if spec.members == 1 { 500 } else { 10_000 }),

@@ -544,6 +544,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::late_pods::the_snapshot_of_a_node_that_was_cut_off_is_not_served_without_a_witness",
     ),
     mutant(
+        "scale_up_needs_no_former_majority",
+        "scenarios::late_pods::a_scale_up_starts_no_second_cluster_however_long_the_former_members_are_silent",
+    ),
+    mutant(
         "added_nodes_start_a_cluster",
         "scenarios::late_pods::added_nodes_start_no_cluster_while_the_first_ones_are_paused",
     ),

@@ -436,6 +436,26 @@ fn added_nodes_start_no_cluster_while_the_first_ones_are_paused() {
 }
 
 #[test]
+fn a_scale_up_starts_no_second_cluster_however_long_the_former_members_are_silent() {
+    for (members, silent, after) in [(1, 1, 2), (1, 1, 3), (2, 2, 3), (2, 2, 5), (3, 2, 7)] {
+        let mut cache = Cache::new(Layout { members, factor: 3, pages: 10, ..Layout::HALF_FULL }, 0);
+        let others: Vec<usize> = (silent..after).collect();
+        (0..silent).for_each(|host| cache.cluster.cut_off(host, &others));
+        (silent..members).for_each(|host| cache.cluster.crash(host));
+        cache.cluster.former_size = members;
+        (members..after).for_each(|host| cache.cluster.faults.expect(host));
+        (silent..after).for_each(|host| cache.start(host));
+        cache.run_for(45_000);
+        for host in silent..after {
+            let replies = cache.send_to(host, &[words("SET key value")]);
+            cache.require(replies.iter().all(Reply::is_error), "the added nodes acknowledge no write");
+        }
+        (0..silent).for_each(|host| cache.cluster.reconnect(host, &others));
+        cache.assert_nothing_lost();
+    }
+}
+
+#[test]
 fn the_snapshot_of_a_node_that_missed_a_whole_run_is_not_served() {
     let mut cache = Cache::new(VOLUMES, 0);
     cache.stop(&[0, 1, 2]);

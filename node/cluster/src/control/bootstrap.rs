@@ -108,6 +108,8 @@ pub(crate) struct Bootstrap<'a> {
     pub(crate) peers: &'a [MemberName],
     /// The first configured names, which every earlier size of the cluster had too. May include this node.
     pub(crate) elders: &'a [MemberName],
+    /// The members before a scale-up that is in progress. May include this node.
+    pub(crate) former_members: &'a [MemberName],
     pub(crate) hellos: &'a BTreeMap<MemberName, ReceivedHello>,
     /// When this node started.
     pub(crate) started: Millis,
@@ -159,14 +161,25 @@ impl Bootstrap<'_> {
         if is_in_doubt { silent.max(self.restore_timeout) } else { silent }
     }
 
+    /// Whether the missing nodes may still be serving, as the cluster from before a scale-up.
+    pub(crate) fn lacks_former_members(&self) -> bool {
+        let missing = self.missing().into_iter().filter(|name| self.former_members.contains(name)).count();
+        missing > 0 && missing * 2 >= self.former_members.len()
+    }
+
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
-    /// configured names, and not only the nodes that a scale-up has added. With a quorum of 1, any node may start.
+    /// configured names, and not only the nodes that a scale-up has added. With a quorum of 1, any node may start,
+    /// except during a scale-up.
     pub(crate) fn suffice(&self) -> bool {
+        if self.lacks_former_members() && !mutant!("scale_up_needs_no_former_majority") {
+            return false;
+        }
+        let missing = self.missing();
         let configured = self.peers.len() + 1;
-        let present = configured - self.missing().len();
+        let present = configured - missing.len();
         let quorum = self.live.member_quorum.resolve(configured as u32) as usize;
         let has_elder = self.elders.is_empty()
-            || self.elders.iter().any(|name| !self.missing().contains(&name))
+            || self.elders.iter().any(|name| !missing.contains(&name))
             || mutant!("added_nodes_start_a_cluster");
         quorum == 1 || (present >= quorum && present * 2 > configured && has_elder)
     }

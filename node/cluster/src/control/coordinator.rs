@@ -502,6 +502,7 @@ impl Coordinator {
             own,
             peers: &peers,
             elders: &config.elders,
+            former_members: &config.former_members,
             restore_timeout: local.missing.policy.restore_timeout,
             hellos: local.handshakes.hellos(),
             started,

@@ -5,8 +5,16 @@ use serde_yaml_ng::Value;
 use super::{MapSettings, Mode, Settings};
 
 /// Settings that only affect members of a cluster.
-const OF_MEMBERS: [&str; 7] =
-    ["peers", "environment", "replica_count", "read_quorum", "write_quorum", "member_count_quorum", "near_cache_ttl"];
+const OF_MEMBERS: [&str; 8] = [
+    "peers",
+    "former_size",
+    "environment",
+    "replica_count",
+    "read_quorum",
+    "write_quorum",
+    "member_count_quorum",
+    "near_cache_ttl",
+];
 
 /// The kind of program that reads the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! | setting | how a change reaches a running node |
 //! |---|---|
 //! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
-//! | `peers` | not at all: members find each other by gossip, and the file is only read when a node starts |
+//! | `peers`, `former_size` | not at all: members find each other by gossip, and the file is only read when a node starts |
 //! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
 //! | `repair_after`, `restore_timeout`, `allow_eviction` | nodes reload the mounted file |
 //! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
@@ -80,6 +80,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         bind_addr: address(spec.ports.client)?,
         http_addr: address(spec.ports.http)?,
         peers: if spec.is_clustered() { peers.collect() } else { Vec::new() },
+        former_size: desired.former_size,
         dmap_name: default_map,
         environment: nearest,
         compatible_environment: (farthest != nearest).then_some(farthest),
@@ -287,6 +288,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
     let settings = Settings {
         generated_by: None,
         peers: Vec::new(),
+        former_size: None,
         replica_count: constant.replica_count,
         read_quorum: constant.read_quorum,
         write_quorum: constant.write_quorum,

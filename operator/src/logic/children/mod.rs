@@ -42,6 +42,8 @@ pub struct DesiredState<'a> {
     pub surged_from: Option<u32>,
     /// Number of members that the settings file lists as peers. Pods that are still stopping count too.
     pub peers: u32,
+    /// Number of pods before a scale-up, until the added pods have joined.
+    pub former_size: Option<u32>,
     /// Image of the nodes.
     pub image: String,
     /// At most [`pod_template::NEWEST_VERSION`].

@@ -371,6 +371,11 @@ impl KubernetesState {
         parse_bytes(self.current_setting("memory_limit")?)
     }
 
+    /// `former_size` in the nodes' settings file.
+    pub fn announced_former_size(&self) -> Option<u32> {
+        self.current_setting("former_size")?.parse().ok()
+    }
+
     /// `hash_seed` in the nodes' settings file. `None` if the file is missing, or was copied from another cache.
     pub fn current_hash_seed(&self) -> Option<u64> {
         self.current_setting("cluster_name").filter(|name| *name == self.id().cluster_name())?;

@@ -22,6 +22,7 @@ pub use kubernetes::KubernetesState;
 pub use nodes::{Intent, NodeReplies};
 pub use pod::PodState;
 
+use mizuya_wire::admin::MemberState;
 use serde_json::json;
 
 use super::{drift, names::Identity, operator_facts::OperatorFacts};
@@ -74,6 +75,19 @@ impl Observed {
     pub fn is_left_behind(&self, ordinal: u32, pod: &PodState) -> bool {
         let is_member = self.nodes.all_members().any(|member| self.nodes.ordinal(member) == Some(ordinal));
         self.is_on_lost_node(pod) && !is_member && !self.nodes.none_replied()
+    }
+
+    /// Returns the number of pods before a scale-up to `replicas`, until all added pods are members. They must not
+    /// start a cluster of their own meanwhile (rule V3, a start without all).
+    pub fn size_before_scale_up(&self, replicas: u32) -> Option<u32> {
+        let kubernetes = &self.kubernetes;
+        let former = kubernetes.announced_former_size().unwrap_or_else(|| kubernetes.current_replicas());
+        let has_joined = |ordinal| {
+            let member = self.nodes.newest_reply().and_then(|reply| self.nodes.member_in(reply, ordinal));
+            member.is_some_and(|member| member.state() != MemberState::Joining)
+        };
+        let is_running = kubernetes.is_clustered() && kubernetes.has_run() && kubernetes.current_replicas() > 0;
+        (is_running && !(former..replicas).all(has_joined)).then_some(former)
     }
 
     /// Returns the nodes' existing hash seed, or derives a new one that clients can't know (rule T8).

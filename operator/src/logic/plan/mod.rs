@@ -364,6 +364,7 @@ impl Plan {
             stopped_replicas,
             surged_from: surge::surged_from(observed, self.replicas),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
+            former_size: observed.size_before_scale_up(replicas),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
             budget: disruption_budget::budget(observed, operation, replicas),

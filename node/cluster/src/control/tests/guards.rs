@@ -135,6 +135,7 @@ fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
         (1..present).map(name).for_each(|name| handshakes.accept(&name, hello(&name, 1), now));
         let bootstrap = Bootstrap {
             elders: &[],
+            former_members: &[],
             restore_timeout: SILENCE_LIMIT,
             own: &hello(&name(0), 1),
             peers: &(1..configured).map(name).collect::<Vec<_>>(),
