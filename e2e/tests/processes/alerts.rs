@@ -56,12 +56,13 @@ const HEALTHY: [(&str, &str); 34] = [
 ];
 
 /// Each alert, and the series that makes it fire when it replaces the healthy series.
-const FAULTS: [(&str, &str, &str); 22] = [
+const FAULTS: [(&str, &str, &str); 23] = [
     ("MizuyaCacheUnavailable", "mizuya_cache_available{CACHE}", "1x60 0x40"),
     ("MizuyaPartitionsUnavailable", r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x60 64x40"),
     ("MizuyaCommandsFailing", r#"mizuya_error_replies_total{code="UNAVAILABLE",CACHE}"#, "0x60 0+100x40"),
     ("MizuyaProtectedKeysEvicted", "mizuya_protected_evictions_total{CACHE}", "5x60 5+1x40"),
     ("MizuyaDataLost", "mizuya_lost_partitions_total{CACHE}", "2x60 3x40"),
+    ("MizuyaDataLost", r#"mizuya_cache_lost_partitions{job="mizuya-operator",CACHE}"#, "0x60 256x40"),
     ("MizuyaUnderReplicated", "mizuya_partitions_under_replicated{CACHE}", "0x60 9x40"),
     ("MizuyaMemberDown", r#"mizuya_members{state="down",CACHE}"#, "0x60 1x40"),
     ("MizuyaPodDown", r#"up{job="mizuya",pod="1",CACHE}"#, "1x60 0x40"),

@@ -122,6 +122,22 @@ fn pod_loss_by_a_crash_with_a_single_copy_is_found_by_the_load() {
     });
 }
 
+/// No node remembers the cluster, so only the operator can report the loss.
+#[test]
+fn pod_loss_of_all_pods_at_once_is_reported() {
+    scenario("crash-all", LIMIT, async |scenario| {
+        scenario.ends_with(&["PartitionsLost"]);
+        let cache = scenario.cache("emptied");
+        cache.apply(&json!({ "replicas": 2 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let pods = cache.pod_names().await?;
+        tokio::try_join!(cache.kill_pod(&pods[0]), cache.kill_pod(&pods[1]))?;
+        let degraded = cache.wait_for_condition("Degraded", "True", READY_LIMIT).await?;
+        ensure!(degraded.message.contains("the cache started empty"), "{degraded:?}");
+        cache.wait_for_recovery(2, READY_LIMIT).await
+    });
+}
+
 /// The recommended layouts survive the loss of one node. The names have the number of nodes, then
 /// factor, read quorum and write quorum. With two nodes this needs a member quorum of 1, which `auto` chooses.
 #[test]

@@ -58,6 +58,9 @@ pub struct CacheClusterStatus {
     /// ID of the running cluster. A new ID means that the cache restarted without its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// When the cache lost its keys because all nodes were down. Removed after an hour.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_empty_at: Option<Time>,
     /// Effective quorums.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumStatus>,

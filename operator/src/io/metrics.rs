@@ -32,6 +32,7 @@ pub struct Metrics {
 pub struct CacheGauges {
     available: Option<i32>,
     stalled: Option<i32>,
+    lost_partitions: Option<i32>,
     recommended_replicas: Option<i32>,
     min_replicas: Option<i32>,
     max_replicas: Option<i32>,
@@ -43,13 +44,18 @@ struct CacheGauge {
     value: fn(&CacheGauges) -> Option<i32>,
 }
 
-const CACHE_GAUGES: [CacheGauge; 5] = [
+const CACHE_GAUGES: [CacheGauge; 6] = [
     CacheGauge {
         name: "cache_available",
         help: "1 if the condition `Available` is True",
         value: |cache| cache.available,
     },
     CacheGauge { name: "cache_stalled", help: "1 if the condition `Stalled` is True", value: |cache| cache.stalled },
+    CacheGauge {
+        name: "cache_lost_partitions",
+        help: "`spec.partitions` for an hour after `status.startedEmptyAt`, otherwise 0",
+        value: |cache| cache.lost_partitions,
+    },
     CacheGauge {
         name: "recommended_replicas",
         help: "`status.sizing.recommendedReplicas`",
@@ -69,6 +75,7 @@ impl CacheGauges {
         Self {
             available: is_true("Available").filter(|_| should_serve),
             stalled: is_true("Stalled"),
+            lost_partitions: Some(if status.started_empty_at.is_some() { spec.partitions } else { 0 }),
             recommended_replicas: status.sizing.as_ref().map(|sizing| sizing.recommended_replicas),
             min_replicas: autoscaling.map(|limits| limits.min_replicas),
             max_replicas: autoscaling.map(|limits| limits.max_replicas),

@@ -153,11 +153,6 @@ pub(super) fn of_changes(previous: &CacheClusterStatus, status: &CacheClusterSta
     {
         events.push(Event::normal("SizeRecommended", &new.message));
     }
-    if previous.cluster_id.as_ref().zip(status.cluster_id.as_ref()).is_some_and(|(old, new)| old != new) {
-        let message =
-            "the cache has started empty, because no node or volume had current data after all nodes were down";
-        events.push(Event::warning("StartedEmpty", message));
-    }
     let rejected = status.rejected_callers.unwrap_or_default() - previous.rejected_callers.unwrap_or_default();
     if rejected > 0 {
         let message = "nodes rejected connections to their peer port that had no certificate of this cache; \

@@ -1,8 +1,9 @@
-//! Problems that the cache nodes report, such as a peer with other settings, and a certificate that has expired. They
-//! become `status.problems`.
+//! Problems that the cache nodes report, such as a peer with other settings, and those that only the operator sees.
+//! They become `status.problems`.
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_wire::Reason;
 
 use super::{Reconciled, text_limits};
@@ -10,11 +11,35 @@ use crate::{crd::ProblemStatus, logic::observed::Observed};
 
 /// Maximum length of `status.problems`.
 const MAX_PROBLEMS: usize = 16;
+const ALL_NODES: &str = "all nodes";
 
-pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
-    let of_nodes =
-        of_nodes(reconciled).into_iter().filter(|problem| problem.code != Reason::CertificateExpired.as_str());
-    expired_certificate(reconciled.observed).into_iter().chain(of_nodes).take(MAX_PROBLEMS).collect()
+pub(super) fn problems(reconciled: &Reconciled<'_>, started_empty_at: Option<&Time>) -> Vec<ProblemStatus> {
+    let own = [expired_certificate(reconciled.observed), started_empty_at.map(|at| started_empty(reconciled, at))];
+    let is_own =
+        |problem: &ProblemStatus| problem.code == Reason::CertificateExpired.as_str() || problem.subject == ALL_NODES;
+    let of_nodes = of_nodes(reconciled).into_iter().filter(|problem| !is_own(problem));
+    own.into_iter().flatten().chain(of_nodes).take(MAX_PROBLEMS).collect()
+}
+
+/// Reports the loss of all keys. The first message is kept, because later statistics count the new keys.
+fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
+    let previous = reconciled.previous;
+    let known = previous.problems.iter().find(|problem| problem.subject == ALL_NODES);
+    if let Some(known) = known.filter(|_| previous.started_empty_at.as_ref() == Some(at)) {
+        return known.clone();
+    }
+    let keys = previous.statistics.as_ref().map(|statistics| statistics.keys).filter(|keys| *keys > 0);
+    let keys = keys.map(|keys| format!(", and about {keys} keys were lost")).unwrap_or_default();
+    let cause = if reconciled.observed.kubernetes.cluster.spec.storage.is_some() {
+        "their volumes were empty. Check that the PersistentVolumeClaims are not deleted with the pods"
+    } else {
+        "they have no volumes. To keep the keys when all pods stop, set spec.storage"
+    };
+    ProblemStatus {
+        code: Reason::PartitionsLost.to_string(),
+        subject: ALL_NODES.to_owned(),
+        message: format!("the cache started empty{keys}: no node with the keys kept running, and {cause}"),
+    }
 }
 
 /// Reports an expired certificate of the client port. It affects only clients, so it is a problem but does not block

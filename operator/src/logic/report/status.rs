@@ -21,6 +21,9 @@ use crate::{
     },
 };
 
+/// How long the status reports that the cache has started empty. Nodes report lost partitions equally long.
+const LOSS_SECONDS: i64 = 3600;
+
 /// Builds the status. Fields about the nodes keep their previous value while no node replies.
 pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
@@ -30,9 +33,8 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let pods = kubernetes.pods.len();
     let ready = kubernetes.pods.values().filter(|pod| pod.is_serving()).count();
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
-    // Unclustered nodes each have their own cluster ID, so keep the first one that was recorded.
-    let has_one_id = |id: &String| !id.is_empty() && (kubernetes.is_clustered() || previous.cluster_id.is_none());
-    let cluster_id = observed.nodes.newest_reply().map(|reply| reply.cluster_id.clone()).filter(has_one_id);
+    let cluster_id = cluster_id(reconciled);
+    let started_empty_at = started_empty_at(reconciled, cluster_id.as_deref());
     let is_applied = plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
     let image = if is_applied {
         Some(plan.image.clone())
@@ -60,7 +62,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
         origins: id.origin_urls(&kubernetes.cluster.spec),
         ports: firewall_ports(ports),
-        cluster_id: cluster_id.or_else(|| previous.cluster_id.clone()),
+        cluster_id,
         quorum: Some(quorum(observed, plan.replicas)),
         statistics: statistics::statistics(reconciled),
         sizing: sizing::sizing(reconciled),
@@ -74,10 +76,33 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         transfer: reconciled.observed.nodes.newest_reply().and_then(|reply| reply.transfer).map(quantity::progress),
         restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
-        problems: problems::problems(reconciled),
+        problems: problems::problems(reconciled, started_empty_at.as_ref()),
+        started_empty_at,
         rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
         conditions: Vec::new(),
     }
+}
+
+/// Returns the ID that the nodes report, or the previous ID while any node still has it. So neither two clusters that
+/// are about to merge, nor unclustered nodes, which each have their own ID, look like a restart.
+fn cluster_id(reconciled: &Reconciled<'_>) -> Option<String> {
+    let Reconciled { observed, previous, .. } = *reconciled;
+    let is_kept = |id: &String| {
+        !observed.kubernetes.is_clustered() || observed.nodes.successful().any(|(_, reply)| reply.cluster_id == *id)
+    };
+    let reported = observed.nodes.newest_reply().map(|reply| &reply.cluster_id).filter(|id| !id.is_empty());
+    let previous = previous.cluster_id.as_ref();
+    previous.filter(|id| is_kept(id)).or(reported).or(previous).cloned()
+}
+
+/// Returns when the nodes started a new cluster, which none of them can know to be a loss (rule U8, reported losses).
+fn started_empty_at(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> Option<Time> {
+    let Reconciled { observed, previous, .. } = *reconciled;
+    // A cache that the user stopped without volumes has no statistics.
+    if previous.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster_id) && previous.statistics.is_some() {
+        return Some(Time(observed.now));
+    }
+    previous.started_empty_at.clone().filter(|at| observed.now.as_second() - at.0.as_second() < LOSS_SECONDS)
 }
 
 /// Computes `status.plan`. The amounts in its messages change constantly, so they are only refreshed along with the

@@ -1,8 +1,11 @@
 //! Changes of `storage`, `mode` and `environment` of a running cache. Each keeps the keys.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use mizuya_operator::{
     crd::{Environment, Mode, Storage},
     logic::{
+        observed::NodeReplies,
         plan::plan,
         report::{ApplyOutcome, report},
     },
@@ -85,12 +88,50 @@ fn a_stop_waits_for_the_volumes_that_the_same_commit_adds() {
 }
 
 #[test]
-fn a_cache_that_has_started_empty_says_so() {
+fn a_cache_that_has_started_empty_says_so_for_an_hour() {
     let mut world = World::settled(3);
+    let status = world.cluster.status.as_mut().unwrap();
+    status.cluster_id = Some("former".into());
+    status.statistics.as_mut().unwrap().keys = 1234;
+    let mut observed = world.observe();
+    for (seconds, events, problems) in [(0, 1, 1), (3599, 0, 1), (1, 0, 0)] {
+        observed.now += Duration::from_secs(seconds);
+        let report = report(&observed, &plan(&observed), &ApplyOutcome::default());
+        assert_eq!(report.events.iter().filter(|event| event.reason == "PartitionsLost").count(), events);
+        assert_eq!(report.status.problems.len(), problems);
+        assert!(report.status.problems.iter().all(|problem| problem.message.contains("about 1234 keys")));
+        observed.kubernetes.cluster.status = Some(report.status);
+    }
+}
+
+#[test]
+fn a_cache_that_the_user_stopped_without_volumes_reports_no_loss() {
+    let mut world = World::settled(3);
+    world.edit(|spec| spec.replicas = 0);
+    world.run_until_rest(900);
+    world.nodes.lost.clear();
     world.cluster.status.as_mut().unwrap().cluster_id = Some("former".into());
-    let observed = world.observe();
-    let events = report(&observed, &plan(&observed), &ApplyOutcome::default()).events;
-    assert!(events.iter().any(|event| event.is_warning && event.reason == "StartedEmpty"));
+    world.edit(|spec| spec.replicas = 3);
+    settle(&mut world);
+    assert_eq!(world.cluster.status.unwrap().started_empty_at, None);
+}
+
+#[test]
+fn added_pods_are_told_the_former_size_until_they_have_joined() {
+    for (before, after) in [(1, 2), (1, 3), (2, 5), (3, 7)] {
+        let mut world = World::settled(before);
+        world.edit(|spec| spec.replicas = after);
+        let mut observed = world.observe();
+        observed.nodes = NodeReplies::new(observed.id(), BTreeMap::new());
+        assert_eq!(observed.size_before_scale_up(after as u32), Some(before as u32), "although no node replies");
+        world.reconcile(usize::MAX);
+        let observed = world.observe();
+        assert_eq!(observed.kubernetes.current_replicas(), after as u32);
+        assert_eq!(observed.kubernetes.announced_former_size(), Some(before as u32));
+        assert_eq!(observed.size_before_scale_up(after as u32), Some(before as u32));
+        settle(&mut world);
+        assert_eq!(world.observe().kubernetes.announced_former_size(), None);
+    }
 }
 
 #[test]

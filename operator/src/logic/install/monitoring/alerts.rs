@@ -82,8 +82,9 @@ const ALERTS: [Alert; 22] = [
         name: "MizuyaDataLost",
         severity: Severity::Warning,
         pending: "1m",
-        // Every pod counts each lost partition.
-        expression: "max by (namespace, cache) (increase(mizuya_lost_partitions_total[1h])) > 0",
+        // Every pod counts each lost partition. Only the operator notices that all pods have started empty.
+        expression: "max by (namespace, cache) \
+            (increase(mizuya_lost_partitions_total[1h]) or mizuya_cache_lost_partitions) > 0",
         summary: "All copies of some partitions were lost",
         description: "CACHE has lost the keys of about {{ $value | printf \"%.0f\" }} partitions in the last hour.",
     },
