@@ -184,7 +184,9 @@ fn a_snapshot_that_was_not_served_is_reported_and_can_still_be_restored() {
 fn added_nodes_wait_for_the_members_from_before_the_scale_up() {
     let added = |settings| Settings { former_size: Some(2), bootstrap_timeout: Duration::ZERO, ..settings };
     let mut cluster = Cluster::new(5).with(added);
-    [1, 3, 4, 5].into_iter().for_each(|member| cluster.start(member));
+    for member in [1, 3, 4, 5] {
+        cluster.start(member);
+    }
     let waits = format!("a response from {}; the cluster is being scaled up from 2", cluster.name(2));
     cluster.until(1, "only a former member is missing", |status| status.not_ready_because.contains(&waits));
     cluster.start(2);
