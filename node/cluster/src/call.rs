@@ -17,7 +17,7 @@ use crate::{
     config::Config,
     effects::{Effects, Level},
     executor::Executor,
-    membership::member::MemberName,
+    membership::member::{MemberName, MemberState},
     message::{MemberReport, Message},
     origin::Origin,
     partitions::{Partitions, eviction::EvictionContext},
@@ -183,6 +183,16 @@ impl<'a> CallContext<'a> {
 
     pub(crate) fn send(&mut self, to: &MemberName, message: Message) {
         self.shared.outboxes.send(to, message, self.effects);
+    }
+
+    /// Returns a connected member that may pass a message on to `target` (rule F3, relays). Any number is a valid
+    /// `choice`.
+    pub(crate) fn relay_to(&self, target: &MemberName, choice: usize) -> Option<MemberName> {
+        let routing = self.shared.view.routing();
+        let members = routing.topology.as_ref()?.live().filter(|member| member.state != MemberState::Joining);
+        let others = members.map(|member| &member.name).filter(|name| *name != self.own_name() && *name != target);
+        let others: Vec<_> = others.filter(|name| self.shared.outboxes.outbox(name).is_connected()).collect();
+        others.get(choice % others.len().max(1)).map(|name| (*name).clone())
     }
 
     pub(crate) fn schedule_send(&mut self, to: &MemberName, partition: Partition) {

@@ -257,6 +257,7 @@ impl Node {
         let Shared { config, partitions, outboxes, .. } = &self.shared;
         let mut due = Vec::new();
         let mut reports = Vec::new();
+        let mut inquiries = Vec::new();
         let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
         let mut log_bytes = 0;
         let mut nonempty_partitions = 0;
@@ -279,7 +280,12 @@ impl Node {
             primaries.bytes += replica.store.bytes();
             let partition = replica.partition();
             if let Some(locks) = replica.locks_mut().filter(|locks| !locks.is_empty()) {
-                self.shared.executor.report.count_expired_leases(locks.remove_expired(clock.now));
+                let routing = self.shared.view.routing();
+                let has_left = |attempt| routing.topology.as_ref().is_some_and(|it| it.lacks_owner(attempt));
+                self.shared.executor.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
+                if self.has_lease(clock.now) && !mutant!("owner_is_never_asked") {
+                    inquiries.extend(locks.due_inquiries(clock.now).into_iter().map(|attempt| (partition, attempt)));
+                }
             }
             let report = replica.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
             if replica.is_waiting() {
@@ -310,6 +316,9 @@ impl Node {
         partitions.evict_excess(&mut eviction);
         partitions.enforce_quotas(nonempty_partitions, &mut eviction);
         outboxes.reply_all(due, effects);
+        for (partition, attempt) in inquiries {
+            self.requests.inquire(partition, attempt, &mut self.call(clock, random, effects));
+        }
         self.control.lock().report_copies(reports);
     }
 

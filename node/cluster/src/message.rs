@@ -14,13 +14,17 @@
 //! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | handing a partition over | `Usage` |
 //! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
+//! | ending an isolated command | `Inquiry` |
 //! | pub/sub and other events | `Interests`, `Events` |
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Database, request::Request},
+    commands::{
+        Database,
+        request::{AttemptId, Request},
+    },
     entries::{BucketUsage, Op, Piece, RangeDigest, Record, miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
@@ -298,6 +302,12 @@ pub enum Message {
         partition: Partition,
         /// `None` stands for all keys of the partition.
         key: Option<Bytes>,
+    },
+    /// From a primary to the owner of an attempt whose lease has run out. The owner sends `Release`, unless it is
+    /// committing (rule X8, leases). Any other member passes the message on.
+    Inquiry {
+        partition: Partition,
+        attempt: AttemptId,
     },
     Interests(InterestUpdate),
     Events(EventBatch),

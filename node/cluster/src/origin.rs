@@ -1,6 +1,9 @@
 //! Identifies the sender of a request, for routing its reply.
 
-use mizuya_store::entries::mix;
+use std::sync::Arc;
+
+use mizuya_store::{entries::mix, resp::Reply};
+use parking_lot::Mutex;
 
 use crate::membership::member::{Generation, MemberName};
 
@@ -17,11 +20,37 @@ pub struct RequestId {
 /// The reply credit of a request whose reply must be sent whole, never in pieces. No memory is reserved for it.
 pub(crate) const WHOLE_REPLY: u32 = u32::MAX;
 
+/// Keeps the reply to a request that must end even if no client waits for it any more.
+#[derive(Debug, Default)]
+pub struct ReplySlot {
+    reply: Mutex<Option<Reply>>,
+    task: Option<RequestId>,
+}
+
+impl ReplySlot {
+    /// `task` gets a dummy reply when the slot is filled.
+    pub(crate) fn waking(task: RequestId) -> Self {
+        Self { reply: Mutex::default(), task: Some(task) }
+    }
+
+    /// Returns the task to wake.
+    pub(crate) fn fill(&self, reply: Reply) -> Option<RequestId> {
+        *self.reply.lock() = Some(reply);
+        self.task
+    }
+
+    pub(crate) fn take(&self) -> Option<Reply> {
+        self.reply.lock().take()
+    }
+}
+
 /// Where a request came from, and so where its reply goes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Origin {
     /// A client of this node.
     Client(RequestId),
+    /// This node, which ends an attempt (rule X4, commits).
+    Node(Arc<ReplySlot>),
     /// Another member, which forwarded a command.
     Peer {
         name: MemberName,
@@ -46,6 +75,7 @@ pub enum Origin {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Sender {
     Connection(u64),
+    Node,
     /// A connection of another member.
     Peer(u64),
 }
@@ -55,6 +85,7 @@ impl Origin {
     pub(crate) fn request(&self, generation: Generation) -> u64 {
         match self {
             Self::Client(id) => mix(generation.0 ^ mix(id.connection ^ mix(id.request))),
+            Self::Node(_) => generation.0,
             Self::Peer { request, .. } => *request,
         }
     }
@@ -63,6 +94,7 @@ impl Origin {
     pub(crate) fn connection(&self, generation: Generation) -> u64 {
         match self {
             Self::Client(id) => mix(generation.0 ^ mix(id.connection)),
+            Self::Node(_) => generation.0,
             Self::Peer { connection, .. } => *connection,
         }
     }
@@ -70,6 +102,7 @@ impl Origin {
     pub(crate) fn sender(&self) -> Sender {
         match self {
             Self::Client(id) => Sender::Connection(id.connection),
+            Self::Node(_) => Sender::Node,
             Self::Peer { connection, .. } => Sender::Peer(*connection),
         }
     }

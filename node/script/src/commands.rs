@@ -18,8 +18,15 @@ use crate::values::{Conversion, Digits, write_number};
 /// Minimum bytes per item of a command's reply during conversion to Lua, in addition to the item's text.
 const ITEM_BYTES: usize = 24;
 
+/// Whether a script can see the reply to a command. It always sees an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyUse {
+    Used,
+    Unused,
+}
+
 /// Returns the reply for the script, or the reason why the script must stop.
-pub(crate) type Execute<'a> = dyn FnMut(&Args<'_>) -> Result<Reply, Reply> + 'a;
+pub(crate) type Execute<'a> = dyn FnMut(&Args<'_>, ReplyUse) -> Result<Reply, Reply> + 'a;
 
 pub(crate) struct Commands {
     pub(crate) conversion: Conversion,
@@ -33,9 +40,9 @@ impl Commands {
     }
 
     /// Creates the Lua function that executes a command. It returns the reply, and whether that is an error.
-    pub(crate) fn function(self: &Rc<Self>, lua: &Lua) -> mlua::Result<Function> {
+    pub(crate) fn function(self: &Rc<Self>, lua: &Lua, reply_use: ReplyUse) -> mlua::Result<Function> {
         let commands = self.clone();
-        lua.create_function(move |lua, arguments: StackArguments| commands.call(lua, &arguments))
+        lua.create_function(move |lua, arguments: StackArguments| commands.call(lua, &arguments, reply_use))
     }
 
     /// Calls `run`, and routes each `redis.call` to `execute` until `run` returns or panics.
@@ -54,7 +61,7 @@ impl Commands {
         run()
     }
 
-    fn call(&self, lua: &Lua, arguments: &StackArguments) -> mlua::Result<(Value, bool)> {
+    fn call(&self, lua: &Lua, arguments: &StackArguments, reply_use: ReplyUse) -> mlua::Result<(Value, bool)> {
         let watch = &self.conversion.watch;
         watch.check()?;
         let mut digits = Digits::new();
@@ -62,7 +69,7 @@ impl Commands {
         let reply = if arguments.read(&mut digits, &mut args) {
             // A script can pass the same long string thousands of times.
             watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
-            self.execute(&args).map_err(|reason| watch.stop(reason))?
+            self.execute(&args, reply_use).map_err(|reason| watch.stop(reason))?
         } else {
             Reply::error("ERR Lua redis lib command arguments must be strings or integers")
         };
@@ -71,10 +78,10 @@ impl Commands {
         Ok((value, matches!(reply, Reply::Error(_))))
     }
 
-    fn execute(&self, args: &Args<'_>) -> Result<Reply, Reply> {
+    fn execute(&self, args: &Args<'_>, reply_use: ReplyUse) -> Result<Reply, Reply> {
         let mut execute = self.execute.take().ok_or_else(|| Reply::error("ERR no script is running"))?;
         // SAFETY: `serve` still borrows the closure, and no other call can have it while the cell is empty.
-        let result = unsafe { execute.as_mut() }(args);
+        let result = unsafe { execute.as_mut() }(args, reply_use);
         self.execute.set(Some(execute));
         result
     }

@@ -12,6 +12,7 @@
 //! | [`json`], [`msgpack`], [`lua_struct`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | [`patterns`] | `string.find` and its relatives |
 //! | [`suspendable`] | scripts that wait for other nodes |
+//! | [`unused_replies`] | the commands that such a script needn't wait for |
 //! | [`limits`] | time and memory limits |
 
 mod bits;
@@ -24,6 +25,7 @@ mod patterns;
 mod suspendable;
 #[cfg(test)]
 mod tests;
+mod unused_replies;
 mod values;
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
@@ -36,14 +38,15 @@ use mizuya_store::{
 use mlua::{Function, Lua, LuaOptions, StdLib, Value};
 use sha1::{Digest, Sha1};
 
+pub use self::{
+    commands::ReplyUse,
+    limits::{Interrupt, InterruptRequest, Limits},
+    suspendable::{ScriptProgress, Suspendable},
+};
 use self::{
     commands::{Commands, Execute},
     limits::Watch,
     values::Conversion,
-};
-pub use self::{
-    limits::{Interrupt, InterruptRequest, Limits},
-    suspendable::{ScriptProgress, Suspendable},
 };
 
 /// Maximum number of idle interpreters per thread. Creating an interpreter takes as long as a hundred short scripts.
@@ -101,7 +104,7 @@ thread_local! {
 pub fn run(call: Call<'_>, interrupt: &Interrupt, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, Reply>) -> Ran {
     with_interpreter(call.limits, |interpreter| {
         interpreter.watch.interrupt.replace(Some(interrupt.clone()));
-        interpreter.run(call, &mut execute)
+        interpreter.run(call, &mut |args, _| execute(args))
     })
 }
 
@@ -177,7 +180,8 @@ impl Interpreter {
         let watch = json.watch.clone();
         let commands = Rc::new(Commands::new(Conversion::new(&lua, watch.clone())?));
         let host = lua.create_table()?;
-        host.set("execute", commands.function(&lua)?)?;
+        host.set("execute", commands.function(&lua, ReplyUse::Used)?)?;
+        host.set("execute_unused", commands.function(&lua, ReplyUse::Unused)?)?;
         host.set("cjson", json::library(&lua, &json)?)?;
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
         host.set("struct", lua_struct::library(&lua, &watch)?)?;
@@ -223,10 +227,11 @@ impl Interpreter {
             self.watch.limit_memory(&self.lua);
             return Ok(Ok(known.clone()));
         }
+        let marked = unused_replies::mark(source(text)).map(|marked| self.lua.create_string(marked)).transpose()?;
         let source = self.lua.create_string(source(text))?;
         self.watch.limit_memory(&self.lua);
         let (script, error): (Option<Function>, Option<mlua::LuaString>) =
-            self.watch.in_script(&self.lua, || self.prepare.call((source, sha(text))))?;
+            self.watch.in_script(&self.lua, || self.prepare.call((source, marked, sha(text))))?;
         let Some(script) = script else {
             let error = error.map(|error| error.to_string_lossy()).unwrap_or_default();
             return Ok(Err(Reply::error(format!("ERR Error compiling script (new function): {}", first_line(&error)))));

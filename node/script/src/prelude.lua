@@ -53,14 +53,19 @@ function redis.pcall(...)
     return (execute(...))
 end
 
-function redis.call(...)
-    local reply, is_error = execute(...)
-    if is_error then
-        raised, raised_at = reply, caller_line()
-        error(reply, 0)
+local function raising(execute)
+    return function(...)
+        local reply, is_error = execute(...)
+        if is_error then
+            raised, raised_at = reply, caller_line()
+            error(reply, 0)
+        end
+        return reply
     end
-    return reply
 end
+redis.call = raising(execute)
+-- `redis.call` where the script discards the reply: see unused_replies.rs.
+redis.____ = raising(host.execute_unused)
 
 function redis.error_reply(text)
     if type(text) ~= "string" then
@@ -342,8 +347,10 @@ local function error_reply(result, sha)
     return { err = "ERR " .. gsub(result, "\n.*", "") .. where .. line .. "." }
 end
 
-return function(text, sha)
-    local script, failure = compile(text, "=user_script")
+return function(text, marked, sha)
+    -- A syntax error quotes the original text.
+    local script, failure = marked and compile(marked, "=user_script")
+    if not script then script, failure = compile(text, "=user_script") end
     if not script then return nil, failure end
     return function(keys, args, random)
         unused_seed, raised = random, nil

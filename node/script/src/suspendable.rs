@@ -14,7 +14,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::{Call, Interpreter, Limits, MAX_IDLE, Ran};
+use crate::{Call, Interpreter, Limits, MAX_IDLE, Ran, ReplyUse};
 
 /// Address space for the deepest nesting that Lua and the libraries allow. Only the pages in use take memory.
 const STACK_BYTES: usize = 4 << 20;
@@ -28,7 +28,7 @@ thread_local! {
 #[derive(Debug)]
 pub enum ScriptProgress {
     /// The script waits for the reply to this command.
-    Command(Vec<Bytes>),
+    Command(Vec<Bytes>, ReplyUse),
     /// The script has used up its time slice. Any `Ok` resumes it.
     Paused,
     Ended(Ran),
@@ -77,7 +77,9 @@ impl Suspendable {
             let args = borrow_args(&script.args);
             let call = Call { text: &script.source, keys: &keys, args: &args, limits, random };
             let ran = interpreter.within(limits, |interpreter| {
-                interpreter.run(call, &mut |args| watch.suspended(|| suspend(ScriptProgress::Command(copy_args(args)))))
+                interpreter.run(call, &mut |args, reply_use| {
+                    watch.suspended(|| suspend(ScriptProgress::Command(copy_args(args), reply_use)))
+                })
             });
             watch.pause.take();
             (interpreter, ran)

@@ -97,10 +97,10 @@ fn each_run_gives_its_commands_to_its_own_caller() {
         assert_eq!(super::run(call, interrupt, |_| Ok(Reply::Integer(number))).result, Ok(Reply::Integer(number)));
     }
     let interpreter = Interpreter::take().unwrap();
-    let execute = interpreter.commands.function(&interpreter.lua).unwrap();
+    let execute = interpreter.commands.function(&interpreter.lua, ReplyUse::Used).unwrap();
     interpreter.watch.begin(LIMITS);
     interpreter.watch.limit_memory(&interpreter.lua);
-    let mut answer = |_: &Args<'_>| Ok(Reply::Integer(7));
+    let mut answer = |_: &Args<'_>, _| Ok(Reply::Integer(7));
     assert_eq!(interpreter.commands.serve(&mut answer, || execute.call::<i64>("x")).unwrap(), 7);
     assert!(execute.call::<i64>("x").is_err());
     assert_eq!(interpreter.watch.end(), Some(Reply::error("ERR no script is running")));
@@ -360,7 +360,7 @@ fn many_scripts_wait_on_one_thread_also_inside_pcall_and_continue_on_another() {
     let source = "local _, n = pcall(function() for n in function() return redis.call('next') end do return n end end) return n + 1";
     let mut scripts: Vec<_> = (0..200).map(|_| suspendable(source)).collect();
     for script in &mut scripts {
-        assert!(matches!(next(script, Ok(Reply::Nil)), ScriptProgress::Command(args) if args == ["next"]));
+        assert!(matches!(next(script, Ok(Reply::Nil)), ScriptProgress::Command(args, _) if args == ["next"]));
     }
     // Dropping stops a script that waits.
     scripts.truncate(150);
@@ -388,7 +388,7 @@ fn a_script_outlives_each_thread_that_has_resumed_it() {
         let mut script = on_new_thread(|| suspendable(source));
         for reply in [Reply::Nil, Reply::text("a"), Reply::text("b")] {
             let progress = on_new_thread(|| next(&mut script, Ok(reply)));
-            assert!(matches!(&progress, ScriptProgress::Command(args) if args == &["next"]), "{progress:?}");
+            assert!(matches!(&progress, ScriptProgress::Command(args, _) if args == &["next"]), "{progress:?}");
         }
         script
     };

@@ -246,21 +246,21 @@ fn a_script_that_is_not_executed_has_written_nothing() {
     }
 }
 
-const MANY_KEYS: &str = "for i = 1, 2000 do redis.call('SET', 'many' .. i, i) end return 1";
+const MANY_KEYS: &str = "for i = 1, 3000 do redis.call('SET', 'many' .. i, i) end return 1";
 
 #[test]
 fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {
     let cluster = Cluster::new(3).started();
     let mut client = through(&cluster)(0);
     assert_eq!(number(&call(&mut client, &["EVAL", MANY_KEYS, "0"])), 1);
-    assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
+    assert_eq!(number(&last(&mut client, "DBSIZE")), 3000);
     let sha = mizuya_script::sha(MANY_KEYS.as_bytes());
     cluster.until(1, "the problem", |status| {
         status.problems.iter().any(|p| p.code == "NotIsolated" && p.message.contains(&sha))
     });
     assert_eq!(cluster.total(r#"mizuya_cross_slot_total{kind="script",result="too_large"}"#), 1);
     assert!(last(&mut client, "WATCH a; MULTI; SET a 1; FLUSHDB; EXEC").text.starts_with("-CROSSSLOT not executed"));
-    assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
+    assert_eq!(number(&last(&mut client, "DBSIZE")), 3000);
 }
 
 #[test]

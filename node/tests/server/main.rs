@@ -11,6 +11,7 @@ mod client_memory;
 mod client_side_caching;
 mod cluster;
 mod cluster_clients;
+mod commits;
 mod connection_balance;
 mod cpu_limit;
 #[path = "../../fuzz/targets/differential/mod.rs"]

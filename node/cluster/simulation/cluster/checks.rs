@@ -102,6 +102,7 @@ impl Cluster {
         let (emptied, violation) = self.monitor.topology_changed(&topology, &self.nodes, &mut world.statistics);
         world.report(violation);
         self.clients.ledger.partitions_emptied(&emptied, world.now);
+        self.clients.logs.iter_mut().for_each(|logs| logs.topologies.push((world.now, topology.clone())));
         self.topology_settles_at = world.now + SETTLING;
         self.check_former_primaries();
     }

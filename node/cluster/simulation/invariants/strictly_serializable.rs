@@ -4,20 +4,26 @@
 //! The check builds the graph of which operation must come before which: by the order of each key's appends, by what
 //! reads have seen, and by real time. A history is strictly serializable exactly if that graph has no cycle (Adya,
 //! "Weak consistency", 1999).
+//!
+//! An operation with an unknown outcome may be half applied only if its owner or one of its primaries stopped being a
+//! running member at about that time (rule X4, commits).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    workload::logs::{KEYS, Logs, Result, WIDTH},
+    nodes::name_of,
+    workload::logs::{KEYS, Logs, Operation, Result, WIDTH, partition},
     world::Violation,
 };
 
 pub(crate) const NAME: &str = "strictly_serializable";
+/// The milliseconds after an operation's start in which the loss of a member may explain a half commit.
+const LONGEST_COMMIT: u64 = 15_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Vertex {
     Operation(usize),
-    /// One append of an operation with an unknown outcome, by its key. Its other appends need not have happened.
+    /// One append of an operation that has lost a member, by its key. Its other appends need not have happened.
     Part(usize, usize),
     Time(u64),
 }
@@ -40,10 +46,20 @@ pub(crate) fn check(logs: &Logs) -> Option<Violation> {
 fn edges(logs: &Logs) -> std::result::Result<Vec<(Vertex, Vertex)>, String> {
     let number = |digits: &[u8]| String::from_utf8_lossy(digits).parse::<usize>().expect("the number of an operation");
     let orders: [Vec<usize>; KEYS] = logs.values.each_ref().map(|value| value.chunks(WIDTH).map(number).collect());
+    let mut split = BTreeSet::new();
+    for (number, operation) in logs.operations.iter().enumerate().filter(|(_, it)| matches!(it.result, Result::Unknown))
+    {
+        let appends = operation.accesses.iter().filter(|access| access.appends);
+        let applied: BTreeSet<bool> = appends.map(|access| orders[access.key].contains(&number)).collect();
+        if has_lost_a_member(logs, operation) {
+            split.insert(number);
+        } else if applied.len() == 2 {
+            return Err(format!("{number} is half applied, although no member was lost: {operation:?}"));
+        }
+    }
     let writer = |key: usize, position: usize| {
         let number = *orders[key].get(position)?;
-        let is_whole = matches!(logs.operations[number].result, Result::Completed(..));
-        Some(if is_whole { Vertex::Operation(number) } else { Vertex::Part(number, key) })
+        Some(if split.contains(&number) { Vertex::Part(number, key) } else { Vertex::Operation(number) })
     };
     let mut edges = Vec::new();
     for (key, order) in orders.iter().enumerate() {
@@ -76,6 +92,18 @@ fn edges(logs: &Logs) -> std::result::Result<Vec<(Vertex, Vertex)>, String> {
     edges.extend(times.windows(2).map(|pair| (pair[0], pair[1])));
     edges.retain(|(from, to)| from != to);
     Ok(edges)
+}
+
+/// Whether the operation's owner, or a primary of its keys, stops being a running member before its commit must end.
+fn has_lost_a_member(logs: &Logs, operation: &Operation) -> bool {
+    let after = |time| logs.topologies.partition_point(|(at, _)| *at <= time);
+    let mut involved = BTreeSet::new();
+    let during = after(operation.invoked).saturating_sub(1)..after(operation.invoked + LONGEST_COMMIT);
+    logs.topologies[during].iter().any(|(_, topology)| {
+        involved.extend(topology.named(&name_of(operation.host)).map(|owner| owner.id));
+        involved.extend(operation.accesses.iter().filter_map(|it| topology.assignment(partition(it.key)).primary()));
+        involved.iter().any(|id| id.0 < topology.next_member && !topology.is_live(*id))
+    })
 }
 
 /// Returns the vertices that Kahn's topological sort leaves unsorted: those in a cycle or reachable from one.

@@ -24,7 +24,10 @@ const INCREMENT_ALL: &str =
 
 /// A healthy cluster of three nodes, and for each host a key whose primary is there.
 pub(super) fn cluster_with_keys(seed: u64) -> (Cluster, [String; 3]) {
-    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
+    with_keys(Cluster::healthy(ClusterSpec::THREE_NODES, seed))
+}
+
+pub(super) fn with_keys(mut cluster: Cluster) -> (Cluster, [String; 3]) {
     cluster.run_for(1000);
     let primary = |key: &String| hosts_of(&cluster, partition_of(key.as_bytes(), PARTITIONS).index()).0;
     let keys = [0, 1, 2].map(|host| (0..1000).map(|n| format!("key{n}")).find(|key| primary(key) == host).unwrap());
@@ -42,7 +45,7 @@ impl Cluster {
     }
 
     /// Starts a script on host 0, and pauses that host for `millis` as soon as it has sent its first `Run`.
-    fn begin_and_pause(&mut self, script: &str, millis: u64) {
+    pub(super) fn begin_and_pause(&mut self, script: &str, millis: u64) {
         // From then on the node knows the script, and need not store it.
         self.ask(0, &format!("EVAL if(ARGV[1])then\t{script}\tend 0"));
         self.begin(0, &words(&format!("EVAL if(ARGV[1])then\t{script}\tend 0 go")));
@@ -205,11 +208,20 @@ fn a_key_that_expires_under_a_lock_is_committed_whole() {
 }
 
 #[test]
-fn the_locks_of_a_dead_owner_end_with_their_lease() {
+fn the_locks_of_a_dead_owner_end_when_it_is_declared_down() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(950);
     cluster.begin_and_pause(&format!("redis.call('SET','{b}','script')"), 300);
     cluster.crash(0);
     assert_eq!(cluster.ask(1, &format!("GET {b}")), Reply::Nil);
+    assert_eq!(cluster.expired_leases(), 0, "the owner is declared down before the lease ends");
+}
+
+#[test]
+fn the_read_locks_of_a_stalled_attempt_end_with_their_lease() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(951);
+    cluster.begin_and_pause(&format!("redis.call('GET','{b}')"), 100);
+    let _stalled = std::mem::take(&mut cluster.nodes.process_mut(0).unwrap().tasks.running);
+    assert_eq!(cluster.ask(2, &format!("DEL {b}")), Reply::Integer(0));
     assert_eq!(cluster.expired_leases(), 1);
 }
 
@@ -291,15 +303,22 @@ fn a_script_whose_primary_dies_has_written_all_or_nothing_or_says_that_it_does_n
     assert!(unknown > 0);
 }
 
-/// The commit for `b` arrives after its lease has ended.
 #[test]
-fn a_commit_that_one_partition_declines_is_not_repeated() {
-    let (mut cluster, [a, b, _]) = cluster_with_keys(1050);
-    cluster.begin_and_pause(&format!("redis.call('INCR','{b}')redis.call('INCR','{a}')"), 100);
-    cluster.world.network.extra_delay[0][1] = 1200;
-    cluster.run_for(100);
-    cluster.world.network.extra_delay[0][1] = 0;
-    assert!(cluster.run_until_answers(1)[0].starts_with("OUTCOMEUNKNOWN"));
-    cluster.run_for(3000);
-    assert_eq!(cluster.ask(0, &format!("GET {a}")), Reply::text("1"));
+fn a_script_sees_its_own_deletions_and_sends_them_together() {
+    let (mut cluster, [_, b, c]) = cluster_with_keys(1050);
+    cluster.ask(1, &format!("SET {b} 1"));
+    let deletions = format!("for\ti=1,2500\tdo\tredis.call('DEL','{c}'..i)end\tredis.call('DEL','{b}')");
+    assert_eq!(cluster.ask(0, &format!("EVAL {deletions}return\tredis.call('EXISTS','{b}') 0")), Reply::Integer(0));
+    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+}
+
+/// The round trips to the owner's own partitions take no simulated time.
+#[test]
+fn a_script_with_many_round_trips_is_isolated_as_long_as_they_are_quick() {
+    let (mut cluster, [a, b, _]) = cluster_with_keys(1060);
+    cluster.world.network.extra_delay[0][1] = 2;
+    for (tag, ending) in [(a, Ending::Isolated), (b, Ending::TooLarge)] {
+        cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tredis.call('INCR','{{{tag}}}'..i)end 0"));
+        assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, ending), 1);
+    }
 }

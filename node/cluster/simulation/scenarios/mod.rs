@@ -3,6 +3,7 @@
 
 mod batches;
 mod collections;
+mod commits;
 mod eviction;
 mod failures;
 mod interrupted_starts;

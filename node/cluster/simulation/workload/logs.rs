@@ -5,7 +5,10 @@
 //! a read has found says which of them it has seen. This is the list-append workload of Kingsbury and Alvaro, "Elle"
 //! (2020).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use mizuya_cluster::topology::Topology;
 use mizuya_store::{
     partition::{Partition, partition_of},
     resp::Reply,
@@ -31,7 +34,7 @@ pub(crate) struct Access {
 
 #[derive(Debug)]
 pub(crate) enum Result {
-    /// The operation may take effect in some partitions, at any later time.
+    /// The operation may take effect at any later time.
     Unknown,
     NotExecuted,
     /// The completion time, and the key's number of appends after each access.
@@ -41,6 +44,8 @@ pub(crate) enum Result {
 #[derive(Debug)]
 pub(crate) struct Operation {
     pub(crate) accesses: Vec<Access>,
+    /// The host of the client's node, once the request is sent.
+    pub(crate) host: usize,
     pub(crate) invoked: u64,
     pub(crate) result: Result,
 }
@@ -50,6 +55,8 @@ pub(crate) struct Logs {
     pub(crate) operations: Vec<Operation>,
     /// The value of each key at its last `GET`.
     pub(crate) values: [Bytes; KEYS],
+    /// Each topology that a node has committed, and when.
+    pub(crate) topologies: Vec<(u64, Arc<Topology>)>,
 }
 
 /// An operation's number, and its request for the partition of its first key.
@@ -100,8 +107,8 @@ impl Logs {
     }
 
     fn invoke(&mut self, accesses: Vec<Access>, words: Vec<String>, now: u64) -> Invocation {
-        let partition = partition_of(name(accesses[0].key).as_bytes(), PARTITIONS);
-        self.operations.push(Operation { accesses, invoked: now, result: Result::Unknown });
+        let partition = partition(accesses[0].key);
+        self.operations.push(Operation { accesses, host: 0, invoked: now, result: Result::Unknown });
         (self.operations.len() - 1, partition, words.into_iter().map(Bytes::from).collect())
     }
 
@@ -123,4 +130,8 @@ impl Logs {
 
 fn name(key: usize) -> String {
     format!("log:{key}")
+}
+
+pub(crate) fn partition(key: usize) -> Partition {
+    partition_of(name(key).as_bytes(), PARTITIONS)
 }

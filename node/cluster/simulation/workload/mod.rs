@@ -228,6 +228,7 @@ impl Clients {
         nodes: &Nodes,
     ) {
         let (number, partition, args) = invocation;
+        self.logs.iter_mut().for_each(|logs| logs.operations[number].host = host);
         self.ledger.operations += 1;
         let request = Request {
             client,

@@ -183,6 +183,7 @@ impl PeersApi<'_> {
             Message::NearCacheInvalidation { partition, key } => {
                 self.node.requests.invalidate_near_cache(partition, key.as_ref(), &cx)
             }
+            Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, &mut cx),
             Message::Interests(update) => {
                 self.node.events().receive_interests(
                     (from.clone(), generation),

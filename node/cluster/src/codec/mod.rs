@@ -96,6 +96,10 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
         Message::Events(batch) => Kind::Events(events::batch_out(batch)),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
+        Message::Inquiry { partition, attempt } => Kind::Inquiry(wire::Inquiry {
+            partition: u32::from(partition.0),
+            attempt: Some(requests::attempt_out(attempt)),
+        }),
         Message::NearCacheInvalidation { partition, key } => {
             Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: u32::from(partition.0), key })
         }
@@ -167,6 +171,9 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Interests(update) => Message::Interests(events::interests_in(update)),
         Kind::Events(batch) => Message::Events(events::batch_in(batch)?),
         Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
+        Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
+            Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }
+        }
         Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition, key }) => {
             Message::NearCacheInvalidation { partition: partition_in(partition)?, key }
         }

@@ -5,6 +5,7 @@ use mizuya_store::commands::{
     Access, Database,
     request::{AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey},
 };
+use mizuya_store::version::PartitionEpoch;
 use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 
 use super::{Malformed, need, partition_in};
@@ -141,10 +142,10 @@ fn call_out(call: Call) -> wire::Call {
                 |wanted| set.keys.iter().filter(|(_, mode)| **mode == wanted).map(|(key, _)| key.clone()).collect();
             Action::Lock(wire::call::Lock { shared: keys(LockMode::Shared), exclusive: keys(LockMode::Exclusive) })
         }
-        CallAction::Commit => Action::Commit(wire::call::Commit {}),
+        CallAction::Commit { repeats } => Action::Commit(wire::call::Commit { repeats: repeats.map(|epoch| epoch.0) }),
         CallAction::Release => Action::Release(wire::call::Release {}),
     };
-    wire::Call { attempt: call.attempt.0, action: Some(action) }
+    wire::Call { attempt: Some(attempt_out(call.attempt)), action: Some(action) }
 }
 
 fn call_in(call: wire::Call) -> Result<Call, Malformed> {
@@ -156,8 +157,16 @@ fn call_in(call: wire::Call) -> Result<Call, Malformed> {
             let keys = with(shared, LockMode::Shared).chain(with(exclusive, LockMode::Exclusive)).collect();
             CallAction::Lock(KeySet { keys, is_everything: false })
         }
-        Action::Commit(wire::call::Commit {}) => CallAction::Commit,
+        Action::Commit(wire::call::Commit { repeats }) => CallAction::Commit { repeats: repeats.map(PartitionEpoch) },
         Action::Release(wire::call::Release {}) => CallAction::Release,
     };
-    Ok(Call { attempt: AttemptId(call.attempt), action })
+    Ok(Call { attempt: attempt_in(call.attempt)?, action })
+}
+
+pub(super) fn attempt_out(attempt: AttemptId) -> wire::AttemptId {
+    wire::AttemptId { owner: attempt.owner, number: attempt.number }
+}
+
+pub(super) fn attempt_in(attempt: Option<wire::AttemptId>) -> Result<AttemptId, Malformed> {
+    need(attempt, "attempt").map(|wire::AttemptId { owner, number }| AttemptId { owner, number })
 }

@@ -57,7 +57,8 @@ fn request() -> impl Strategy<Value = Request> {
                 at_limit: if flag { AtLimit::Stop } else { AtLimit::Undo },
             };
             let keys = [(key, LockMode::Shared), (args[0].clone(), LockMode::Exclusive)].into();
-            let call = |action| Request::Call(Box::new(Call { attempt: AttemptId(u64::MAX), action }));
+            let call =
+                |action| Request::Call(Box::new(Call { attempt: AttemptId { owner: 7, number: u64::MAX }, action }));
             match kind {
                 0 => Request::Command(args),
                 1 => Request::Script(Box::new(script)),
@@ -65,7 +66,7 @@ fn request() -> impl Strategy<Value = Request> {
                 3 => call(CallAction::Begin(transaction)),
                 4 => call(CallAction::Run(transaction)),
                 5 => call(CallAction::Lock(KeySet { keys, is_everything: false })),
-                6 => call(CallAction::Commit),
+                6 => call(CallAction::Commit { repeats: Some(PartitionEpoch(3)) }),
                 7 => call(CallAction::Release),
                 _ => Request::KillScripts,
             }
@@ -328,6 +329,10 @@ fn data() -> impl Strategy<Value = Message> {
             })
         }),
         bytes().prop_map(|bytes| Message::Replies(ReplyBatch(bytes))),
+        (partition(), any::<(u32, u64)>()).prop_map(|(partition, (owner, number))| Message::Inquiry {
+            partition,
+            attempt: AttemptId { owner, number }
+        }),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::Fetch { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
         (partition(), option::of(bytes()))

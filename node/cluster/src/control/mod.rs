@@ -242,6 +242,7 @@ impl Control {
             | Message::Forwarded { .. }
             | Message::Fetch { .. }
             | Message::NearCacheInvalidation { .. }
+            | Message::Inquiry { .. }
             | Message::Interests(_)
             | Message::Events(_) => {}
         }

@@ -50,6 +50,10 @@ pub(super) fn prepare_partitions(
         let stops = topology.closed && assignment.primary() == me;
         if hands_over || stops {
             handing_over.push(partition);
+            // The handover must not wait for an owner that this topology declares down (rule X9, handovers).
+            if let Some(locks) = cx.shared.partitions.lock(partition).locks_mut() {
+                locks.give_up(|attempt| topology.lacks_owner(attempt) && !mutant!("handover_waits_for_a_dead_owner"));
+            }
         }
         let former = before.map(|before| &before.partitions[number]);
         let dead = former.and_then(Assignment::primary).is_some_and(|primary| !topology.is_live(primary));

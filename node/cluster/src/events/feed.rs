@@ -225,11 +225,15 @@ pub(crate) struct AddressedEvent {
 }
 
 impl AddressedEvent {
-    pub(super) fn new(event: Event, recipients: Recipients) -> Self {
+    pub(crate) fn new(event: Event, recipients: Recipients) -> Self {
         for feed in &recipients.0 {
             feed.reserved.fetch_add(event.weight(), Ordering::Relaxed);
         }
         Self { event, recipients }
+    }
+
+    pub(crate) fn event(&self) -> &Event {
+        &self.event
     }
 
     pub(crate) fn weight(&self) -> usize {

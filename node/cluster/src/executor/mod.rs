@@ -1,6 +1,7 @@
 //! State shared by all [tasks](crate::multi) of a node: known scripts, limits on running scripts and on memory, and
 //! counters.
 
+pub(crate) mod attempts;
 pub(crate) mod known_scripts;
 pub(crate) mod memory;
 pub mod report;
@@ -19,13 +20,15 @@ use mizuya_script::Interrupt;
 use mizuya_store::{
     clock::Clock,
     commands::{max_value_bytes, request::AttemptId, script::Authorize},
-    entries::mix,
 };
 use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
-use self::{known_scripts::KnownScripts, memory::MemoryPool, report::Report, running_scripts::RunningScripts};
-use crate::{config::Config, origin::RequestId};
+use self::{
+    attempts::OpenAttempts, known_scripts::KnownScripts, memory::MemoryPool, report::Report,
+    running_scripts::RunningScripts,
+};
+use crate::{config::Config, membership::member::MemberId, origin::RequestId};
 
 /// CPU time limit of a script that blocks other clients from its partition or keys.
 pub(crate) const MAX_ATOMIC_SCRIPT_TIME: Duration = Duration::from_millis(100);
@@ -51,6 +54,7 @@ pub struct Executor {
     pub(crate) known_scripts: KnownScripts,
     pub(crate) running_scripts: RunningScripts,
     pub(crate) memory: Arc<MemoryPool>,
+    pub(crate) attempts: OpenAttempts,
     pub report: Report,
     /// Requested while a change of the topology needs the locks of partitions (rule T13, heartbeats first).
     pub(crate) interrupt: Interrupt,
@@ -64,9 +68,6 @@ pub struct Executor {
 impl Executor {
     pub(crate) fn new(config: &Config) -> Self {
         let max_value = max_value_bytes(config.max_bytes);
-        // Two members may have started in the same millisecond.
-        let name = config.identity.name.as_str().bytes();
-        let first_attempt = name.fold(mix(config.identity.generation.0), |hash, byte| mix(hash ^ u64::from(byte)));
         Self {
             partitions: config.partitions,
             max_value: AtomicUsize::new(max_value),
@@ -77,12 +78,13 @@ impl Executor {
             known_scripts: KnownScripts::default(),
             running_scripts: RunningScripts::default(),
             memory: Arc::new(MemoryPool::new(max_value)),
+            attempts: OpenAttempts::default(),
             report: Report::default(),
             interrupt: Interrupt::default(),
             woken: Mutex::default(),
             host: OnceLock::new(),
             last_time: AtomicU64::new(0),
-            next_attempt: AtomicU64::new(first_attempt),
+            next_attempt: AtomicU64::new(0),
         }
     }
 
@@ -126,7 +128,10 @@ impl Executor {
         last.map_or(now, next)
     }
 
-    pub(crate) fn new_attempt(&self) -> AttemptId {
-        AttemptId(self.next_attempt.fetch_add(1, Ordering::Relaxed))
+    /// Opens an attempt, which the caller must end in [`Self::attempts`].
+    pub(crate) fn new_attempt(&self, owner: MemberId) -> AttemptId {
+        let id = AttemptId { owner: owner.0, number: self.next_attempt.fetch_add(1, Ordering::Relaxed) };
+        self.attempts.begin(id);
+        id
     }
 }

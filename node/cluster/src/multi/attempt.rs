@@ -1,6 +1,10 @@
 //! The owner's state for one attempt of an isolated command: where the attempt holds locks, and why it failed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use mizuya_store::{
     clock::Millis,
@@ -10,13 +14,25 @@ use mizuya_store::{
     },
     partition::Partition,
     resp::{Declined, Reply},
+    version::PartitionEpoch,
 };
 
 use super::mailbox::Outgoing;
+use crate::{
+    executor::{
+        Executor,
+        attempts::{CommitPart, Stage},
+    },
+    membership::member::MemberId,
+};
 
 /// Limits of an isolated command (rule X10, limits of isolation).
-const MAX_KEYS: usize = 1024;
-const MAX_ROUND_TRIPS: usize = 200;
+pub(super) const MAX_KEYS: usize = 1024;
+pub(super) const MAX_KEYS_OF_SCRIPT: usize = 10_240;
+const MAX_ROUND_TRIPS: usize = 2048;
+/// Beyond this many round trips, an attempt must also stay within a time that fits into the lease of its first lock.
+const MAX_SLOW_ROUND_TRIPS: usize = 200;
+const MAX_DURATION: Duration = Duration::from_millis(800);
 
 /// The limit that makes a command too large for isolation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +48,8 @@ impl Limit {
     /// Returns the text that completes "because it …" in a message.
     pub(super) fn text(self) -> &'static str {
         match self {
-            Self::Keys => "uses more than 1,024 keys",
-            Self::RoundTrips => "needs more than 200 round trips",
+            Self::Keys => "uses more than 1,024 keys (10,240 in a script)",
+            Self::RoundTrips => "needs more than 2,048 round trips, or more than 200 that take 0.8 s",
             Self::Bytes => "reads or writes more than 7 MiB, or keeps a partition busy",
             Self::Time => "computes for more than 100 ms",
             Self::AllKeys => "uses a command on the whole keyspace, such as SCAN or FLUSHDB",
@@ -59,7 +75,8 @@ pub(super) enum Failure {
 pub(super) struct Participant {
     /// The time at which half of the lease has elapsed (rule X8, leases).
     pub(super) is_stale_at: Millis,
-    pub(super) needs_commit: bool,
+    /// The primary's epoch, if the attempt has written there.
+    needs_commit: Option<PartitionEpoch>,
 }
 
 pub(super) struct Attempt {
@@ -68,13 +85,43 @@ pub(super) struct Attempt {
     pub(super) failure: Option<Failure>,
     /// Total size of all requests and replies.
     pub(super) bytes: usize,
+    /// The partitions from which a command such as `RENAME` has moved a value.
+    pub(super) sources: BTreeSet<Partition>,
     keys: KeySet,
+    max_keys: usize,
     round_trips: usize,
+    /// When the first `Run` was sent.
+    began: Option<Millis>,
+    executor: Arc<Executor>,
 }
 
 impl Attempt {
-    pub(super) fn new(id: AttemptId) -> Self {
-        Self { id, participants: BTreeMap::new(), failure: None, bytes: 0, keys: KeySet::default(), round_trips: 0 }
+    pub(super) fn new(executor: Arc<Executor>, owner: MemberId, max_keys: usize) -> Self {
+        Self {
+            id: executor.new_attempt(owner),
+            participants: BTreeMap::new(),
+            failure: None,
+            bytes: 0,
+            sources: BTreeSet::new(),
+            keys: KeySet::default(),
+            max_keys,
+            round_trips: 0,
+            began: None,
+            executor,
+        }
+    }
+
+    /// Returns the partitions in which the attempt has written.
+    pub(super) fn commit_parts(&self) -> Vec<CommitPart> {
+        let part = |(partition, participant): (&Partition, &Participant)| {
+            let stage = if self.sources.contains(partition) { Stage::Last } else { Stage::First };
+            Some(CommitPart::new(*partition, participant.needs_commit?, stage))
+        };
+        self.participants.iter().filter_map(part).collect()
+    }
+
+    pub(super) fn has_written_in(&self, partition: Partition) -> bool {
+        self.participants.get(&partition).is_some_and(|participant| participant.needs_commit.is_some())
     }
 
     /// Records a failure. The first failure wins, except that conflicts accumulate and a final failure prevents any
@@ -90,7 +137,11 @@ impl Attempt {
 
     /// Builds one round of `Run`s, each with its keys, and counts them against the limits. Returns `None` if the
     /// attempt has failed.
-    pub(super) fn prepare(&mut self, runs: Vec<(Partition, Transaction)>) -> Option<Vec<(Outgoing, KeySet)>> {
+    pub(super) fn prepare(
+        &mut self,
+        runs: Vec<(Partition, Transaction)>,
+        now: Millis,
+    ) -> Option<Vec<(Outgoing, KeySet)>> {
         let mut calls = Vec::with_capacity(runs.len());
         for (partition, commands) in runs {
             let keys = commands.keys();
@@ -100,7 +151,13 @@ impl Attempt {
             let action = if has_begun { CallAction::Run(commands) } else { CallAction::Begin(commands) };
             calls.push((Outgoing::call(partition, self.id, action), keys));
         }
-        self.round_trips += usize::from(calls.iter().any(|(_, keys)| !keys.is_empty()));
+        if calls.iter().any(|(_, keys)| !keys.is_empty()) {
+            self.round_trips += 1;
+            let is_slow = now >= *self.began.get_or_insert(now) + MAX_DURATION;
+            if self.round_trips > if is_slow { MAX_SLOW_ROUND_TRIPS } else { MAX_ROUND_TRIPS } {
+                self.fail(Failure::TooLarge(Limit::RoundTrips));
+            }
+        }
         self.check_limits();
         self.failure.is_none().then_some(calls)
     }
@@ -131,13 +188,16 @@ impl Attempt {
     }
 
     fn check_limits(&mut self) {
-        let limits = [
-            (self.keys.keys.len() > MAX_KEYS, Limit::Keys),
-            (self.round_trips > MAX_ROUND_TRIPS, Limit::RoundTrips),
-            (self.bytes > MAX_PROCESSED_BYTES, Limit::Bytes),
-        ];
+        let limits =
+            [(self.keys.keys.len() > self.max_keys, Limit::Keys), (self.bytes > MAX_PROCESSED_BYTES, Limit::Bytes)];
         if let Some((_, limit)) = limits.into_iter().find(|(is_passed, _)| *is_passed) {
             self.fail(Failure::TooLarge(limit));
         }
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.executor.attempts.end(self.id);
     }
 }

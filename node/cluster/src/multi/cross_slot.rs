@@ -22,6 +22,7 @@ use mizuya_store::{
         command_table::{Command, CrossSlot},
         copy_args, dumped_elements,
         keyspace_events::STEP_OF,
+        partition,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
         scratch::Scratch,
         transaction::MAX_PROCESSED_BYTES,
@@ -140,6 +141,7 @@ impl Steps<'_> {
         let [_, source, target] = *self.args else { return Err(unexpected_reply()) };
         let replaces = self.command.name == "rename";
         let done = if replaces { Reply::OK } else { Reply::Integer(1) };
+        self.commit_last(source)?;
         self.reserve_for(&[source]).await?;
         for attempt in 0..MAX_RENAME_ATTEMPTS {
             let Some((dump, watched)) = self.dump(source).await? else {
@@ -173,6 +175,7 @@ impl Steps<'_> {
         if !self.has_elements(b"scard", source, target).await? {
             return Ok(Reply::Integer(0));
         }
+        self.commit_last(source)?;
         let removed = self.call(&[b"srem", source, member]).await?;
         if removed == Reply::Integer(1) {
             self.add_or_put_back(&[b"sadd", target, member], &[b"sadd", source, member]).await?;
@@ -191,6 +194,7 @@ impl Steps<'_> {
         if !self.has_elements(b"llen", source, target).await? {
             return Ok(Reply::Nil);
         }
+        self.commit_last(source)?;
         let popped = self.call(&[pop, source]).await?;
         if let Reply::Bulk(item) = &popped {
             self.add_or_put_back(&[push, target, item], &[put_back, source, item]).await?;
@@ -209,6 +213,13 @@ impl Steps<'_> {
             }
         }
         Ok(Reply::NilArray)
+    }
+
+    /// Makes the attempt commit the source of a move only after the target (rule X4, commits).
+    fn commit_last(&mut self, source: &[u8]) -> Result<(), Reply> {
+        let partition = partition(source, self.router.executor.partitions)?;
+        self.router.attempt.iter_mut().for_each(|attempt| _ = attempt.sources.insert(partition));
+        Ok(())
     }
 
     /// Whether `source` has elements. If it has, fails if `target` is of another type. `length` is the command that

@@ -20,7 +20,7 @@ use mizuya_store::{
 use mizuya_wire::settings::Isolation;
 
 use super::{
-    attempt::{Attempt, Failure, Limit},
+    attempt::{Attempt, Failure, Limit, MAX_KEYS, MAX_KEYS_OF_SCRIPT},
     keys,
     mailbox::Outgoing,
     router::{CommandResult, Router},
@@ -28,7 +28,11 @@ use super::{
     steps::{self, TransactionCommand},
 };
 use crate::{
-    executor::report::{Ending, Kind},
+    executor::{
+        attempts::CommitOutcome,
+        report::{Ending, Kind},
+    },
+    membership::member::MemberId,
     replica::MAX_QUEUE_WAIT,
 };
 
@@ -105,7 +109,10 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     let mut refused: BTreeMap<Partition, KeySet> = BTreeMap::new();
     let mut retried_since = None;
     loop {
-        router.attempt = Some(Attempt::new(executor.new_attempt()));
+        // Primaries decline the calls of an ID that no member has.
+        let owner = router.mailbox.lock().member.unwrap_or(MemberId(0));
+        let max_keys = if body.kind() == Kind::Script { MAX_KEYS_OF_SCRIPT } else { MAX_KEYS };
+        router.attempt = Some(Attempt::new(executor.clone(), owner, max_keys));
         lock_in_order(router, &refused).await;
         if let Some(since) = retried_since {
             executor.report.count_retry(router.clock().now.since(since));
@@ -192,29 +199,14 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
     if let Some(failure) = attempt.failure.take() {
         return Err(failure);
     }
-    let written = attempt.participants.iter().filter(|(_, participant)| participant.needs_commit);
-    let commits: Vec<_> =
-        written.map(|(partition, _)| Outgoing::call(*partition, attempt.id, CallAction::Commit)).collect();
-    {
-        // Nothing more is read, so the locks in partitions without writes are released immediately.
-        let mut mailbox = router.mailbox.lock();
-        mailbox.locked.retain(|(partition, _)| commits.iter().all(|commit| commit.partition != *partition));
-        mailbox.release_locks();
-    }
-    let partitions: Vec<_> = commits.iter().map(|commit| commit.partition).collect();
-    let replies = router.exchange(commits).await;
-    for (partition, _) in partitions.into_iter().zip(&replies).filter(|(_, reply)| **reply != Reply::OK) {
-        router.may_lock(partition);
-    }
-    let is_not_executed = |reply: &Reply| matches!(reply, Reply::Declined(_)) || reply.promises_no_effect();
-    if replies.iter().all(|reply| *reply == Reply::OK) || mutant!("failed_commit_is_ignored") {
-        Ok((reply, Ending::Isolated))
-    } else if replies.iter().all(is_not_executed) || mutant!("partial_commit_is_retried") {
-        Err(Failure::NotNow)
-    } else {
-        let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: a partition lost its \
-                     primary or replicas; read before you retry";
-        Ok((Reply::error(error), Ending::OutcomeUnknown))
+    match router.commit().await {
+        CommitOutcome::Applied => Ok((reply, Ending::Isolated)),
+        CommitOutcome::NotApplied => Err(Failure::NotNow),
+        CommitOutcome::Unknown => {
+            let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: a partition lost \
+                         its primary or replicas; read before you retry";
+            Ok((Reply::error(error), Ending::OutcomeUnknown))
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The future sends requests in rounds, and waits until all requests of a round are answered. Part numbers keep rising
 //! across rounds, so a late reply is never mistaken for another.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use mizuya_store::{
@@ -16,7 +16,10 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::effects::LongReply;
+use crate::{effects::LongReply, executor::attempts::Commit, membership::member::MemberId};
+
+/// A reserved part number. A reply to it only wakes the task.
+pub(super) const WAKE_UP: u32 = u32::MAX;
 
 /// Output that a task passes to its connection before finishing.
 #[derive(Debug)]
@@ -81,6 +84,10 @@ pub(super) enum Slot {
 pub(super) struct Mailbox {
     /// The time of the current poll.
     pub(super) clock: Clock,
+    /// This member's ID at the current poll. `None` while the topology doesn't list it as running.
+    pub(super) member: Option<MemberId>,
+    /// The commit that the future waits for.
+    pub(super) commit: Option<Arc<Commit>>,
     /// Requests that have not been submitted yet, each with its part number.
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
     /// Pending fetches of remote replies: the ID, and the bytes to fetch. 0 bytes discards the reply.

@@ -24,11 +24,12 @@ use parking_lot::Mutex;
 
 use super::{
     attempt::{Attempt, Failure, Limit},
-    mailbox::{Intent, Mailbox, Outgoing, Output, Slot},
+    mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
 };
 use crate::{
     executor::{
         Executor,
+        attempts::{Commit, CommitOutcome},
         memory::{MemoryWait, Reservation},
     },
     origin::RequestId,
@@ -36,6 +37,8 @@ use crate::{
 
 /// Poll interval of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
+/// How long a client waits for a commit. The commit continues afterwards.
+const MAX_COMMIT_WAIT: Duration = Duration::from_secs(6);
 /// The replies of one round are limited to twice the maximum value size, plus this many bytes.
 const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The reply to every command of an attempt that has failed.
@@ -72,12 +75,13 @@ pub(super) struct Router {
     pub(super) rules: Arc<Rules>,
     permissions: Option<Bytes>,
     memory: Reservation,
+    id: RequestId,
     random: u64,
 }
 
 impl Router {
     pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
-        let TaskContext { executor, rules, random, permissions, has_keyspace_events, .. } = context;
+        let TaskContext { executor, rules, random, permissions, has_keyspace_events, id } = context;
         let memory = Reservation::new(executor.memory.clone());
         Self {
             executor,
@@ -88,6 +92,7 @@ impl Router {
             rules,
             permissions,
             memory,
+            id,
             random,
         }
     }
@@ -179,17 +184,38 @@ impl Router {
     /// Sends these `Run`s of the attempt, and returns the replies to their commands. Sends nothing and returns no
     /// replies if the attempt has already failed.
     pub(super) async fn run(&mut self, runs: Vec<(Partition, Transaction)>) -> Vec<Reply> {
-        let Some(calls) = self.attempt.as_mut().and_then(|attempt| attempt.prepare(runs)) else { return Vec::new() };
+        let sent = self.clock().now;
+        let Some(calls) = self.attempt.as_mut().and_then(|it| it.prepare(runs, sent)) else { return Vec::new() };
         let (calls, keys): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
         let partitions: Vec<_> = calls.iter().map(|call| call.partition).collect();
         for partition in &partitions {
             self.may_lock(*partition);
         }
-        let sent = self.clock().now;
         let replies = self.exchange(calls).await;
         let Some(attempt) = &mut self.attempt else { return Vec::new() };
         let answered = partitions.into_iter().zip(keys).zip(replies);
         answered.map(|((partition, keys), reply)| attempt.on_reply(partition, keys, sent, reply)).collect()
+    }
+
+    /// Decides to commit the attempt, and waits for the outcome (rule X4, commits).
+    pub(super) async fn commit(&mut self) -> CommitOutcome {
+        let Some(attempt) = &self.attempt else { return CommitOutcome::NotApplied };
+        let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, attempt.commit_parts()));
+        if !self.executor.attempts.decide(&commit) {
+            return CommitOutcome::NotApplied;
+        }
+        {
+            // Nothing more is read, so the locks in partitions without writes are released immediately.
+            let mut mailbox = self.mailbox.lock();
+            mailbox.locked.retain(|(partition, _)| !attempt.has_written_in(*partition));
+            mailbox.release_locks();
+            mailbox.commit = Some(commit.clone());
+        }
+        let has_ended = poll_fn(|_| commit.outcome().map_or(Poll::Pending, Poll::Ready));
+        let outcome = self.until(self.clock() + MAX_COMMIT_WAIT, has_ended).await;
+        self.mailbox.lock().commit = None;
+        commit.failed_partitions().into_iter().for_each(|partition| self.may_lock(partition));
+        outcome.unwrap_or(CommitOutcome::Unknown)
     }
 
     /// Remembers that this partition needs a `Release` or a `Commit`.
@@ -249,9 +275,7 @@ impl Router {
             poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
             let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
             bytes += self.attempt.as_ref().map_or(0, |attempt| attempt.bytes);
-            // A commit's reply is short, and nothing may fail after it.
-            let is_commit = self.attempt.is_some() && accesses.contains(&Access::Write);
-            if !is_commit && self.reserve(bytes).await.is_err() {
+            if self.reserve(bytes).await.is_err() {
                 self.drop_replies_beyond(0, &accesses);
             }
             if !self.fetch_remote_replies() {

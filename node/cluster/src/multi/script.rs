@@ -3,13 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use mizuya_script::{Limits, ScriptProgress, Suspendable};
+use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
 use mizuya_store::{
     commands::{
         Access, Args, Database, borrow_args,
         command_table::Command,
-        copy_args,
-        request::Script,
+        copy_args, partition,
+        request::{Script, size_of_args},
         script::{Arguments, Calls, access_of, declared_access, no_script},
     },
     resp::{Declined, Reply},
@@ -32,6 +32,11 @@ const MAX_TIME: Duration = Duration::from_secs(5);
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
 /// How long an isolated script, whose attempt may hold locks, waits for a concurrency slot.
 const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
+/// Limits of the deletions that are sent together.
+const MAX_PENDING_KEYS: usize = 1000;
+const MAX_PENDING_BYTES: usize = 256 << 10;
+/// `COUNT` of a script's `SCAN` that names none. With Redis' default of 10, most time would go into round trips.
+const SCAN_COUNT: [Bytes; 2] = [Bytes::from_static(b"count"), Bytes::from_static(b"1000")];
 /// TTL in seconds of a script that `EVAL` stores in the hidden map. Some applications generate a new script for each
 /// call.
 const EVAL_TTL: &[u8] = b"3600";
@@ -102,6 +107,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     });
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
+    let mut pending = None;
     let mut input = Ok(Reply::OK);
     loop {
         let before = lua.work();
@@ -113,10 +119,12 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                     router.exceed(Limit::Time)?;
                 }
                 // As in a single partition, an aborted script leaves no writes behind.
-                return ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())));
+                let reply = ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())))?;
+                send_deletions(router, pending).await?;
+                return Ok(reply);
             }
             ScriptProgress::Paused => None,
-            ScriptProgress::Command(args) => Some(args),
+            ScriptProgress::Command(args, reply_use) => Some((args, reply_use)),
         };
         router.reserve(lua.memory()).await?;
         if router.clock().now >= deadline {
@@ -129,10 +137,20 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                 router.pause().await;
                 Reply::OK
             }
-            Some(args) => match calls.resolve(&borrow_args(&args), &router.rules) {
-                Ok(command) => execute(router, calls.database, command, &args, slow.as_deref()).await?,
-                Err(reply) => reply,
-            },
+            Some((args, reply_use)) => {
+                let resolved = calls.resolve(&borrow_args(&args), &router.rules);
+                match resolved {
+                    Ok(command) => {
+                        if let Some(slow) = slow.as_deref().filter(|_| command.access == Access::Write) {
+                            slow.will_write();
+                        }
+                        check_killed(slow.as_deref())?;
+                        let call = ScriptCommand::new(calls.database, command, args);
+                        call.execute_or_delay(router, reply_use, &mut pending).await?
+                    }
+                    Err(reply) => reply,
+                }
+            }
         });
         // Commands that need no partition, such as `TIME`, never suspend the task.
         if router.mailbox.lock().work > MAX_WORK_AT_ONCE {
@@ -150,22 +168,70 @@ fn check_killed(slow: Option<&SlowScript>) -> Result<(), Reply> {
     }
 }
 
-/// Executes one `redis.call`. `Ok` is the reply that the script sees, which may be an error. `Err` aborts the script.
-async fn execute(
-    router: &mut Router,
+/// One `redis.call`, or several deletions that were merged.
+struct ScriptCommand {
     database: Database,
     command: &'static Command,
-    args: &[Bytes],
-    slow: Option<&SlowScript>,
-) -> CommandResult {
-    if let Some(slow) = slow.filter(|_| command.access == Access::Write) {
-        slow.will_write();
+    args: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl ScriptCommand {
+    fn new(database: Database, command: &'static Command, mut args: Vec<Bytes>) -> Self {
+        let has_count = || args.iter().skip(2).step_by(2).any(|option| option.eq_ignore_ascii_case(b"count"));
+        if command.name == "scan" && args.len().is_multiple_of(2) && !has_count() {
+            args.extend(SCAN_COUNT);
+        }
+        Self { database, command, bytes: size_of_args(&args), args }
     }
-    check_killed(slow)?;
-    match keys::execute(router, database, command, args).await.unwrap_or_else(|error| error) {
-        _ if router.has_failed() => Err(ABORTED),
-        Reply::Declined(Declined::TooLarge) => Err(Reply::error("ERR the script read too much data and was aborted")),
-        reply if reply.promises_no_effect() || reply.starts_with("OUTCOMEUNKNOWN") => Err(reply),
-        reply => Ok(reply),
+
+    /// Whether the command deletes keys, and can fail only with a cluster error, which the script wouldn't see.
+    fn is_safe_deletion(&self, router: &Router) -> bool {
+        matches!(self.command.name, "del" | "unlink")
+            && self.args[1..].iter().all(|key| partition(key, router.executor.partitions).is_ok())
     }
+
+    fn can_absorb(&self, later: &Self) -> bool {
+        self.database == later.database
+            && self.args.len() + later.args.len() <= MAX_PENDING_KEYS
+            && self.bytes + later.bytes <= MAX_PENDING_BYTES
+    }
+
+    /// Adds a deletion whose reply is unused to `pending`. Any other command is executed, after the pending deletions
+    /// (rule C6, scripts). `Ok` is the reply that the script sees, which may be an error. `Err` aborts the script.
+    async fn execute_or_delay(
+        self,
+        router: &mut Router,
+        reply_use: ReplyUse,
+        pending: &mut Option<Self>,
+    ) -> CommandResult {
+        if reply_use == ReplyUse::Used || !self.is_safe_deletion(router) {
+            send_deletions(router, pending.take_if(|_| !mutant!("command_overtakes_pending_deletions"))).await?;
+            return self.execute(router).await;
+        }
+        match pending {
+            Some(earlier) if earlier.can_absorb(&self) => {
+                earlier.bytes += self.bytes;
+                earlier.args.extend(self.args.into_iter().skip(1));
+            }
+            _ => send_deletions(router, pending.replace(self)).await?,
+        }
+        Ok(Reply::OK)
+    }
+
+    async fn execute(self, router: &mut Router) -> CommandResult {
+        match keys::execute(router, self.database, self.command, &self.args).await.unwrap_or_else(|error| error) {
+            _ if router.has_failed() => Err(ABORTED),
+            Reply::Declined(Declined::TooLarge) => {
+                Err(Reply::error("ERR the script read too much data and was aborted"))
+            }
+            reply if reply.promises_no_effect() || reply.starts_with("OUTCOMEUNKNOWN") => Err(reply),
+            reply => Ok(reply),
+        }
+    }
+}
+
+async fn send_deletions(router: &mut Router, deletions: Option<ScriptCommand>) -> Result<(), Reply> {
+    let Some(deletions) = deletions else { return Ok(()) };
+    deletions.execute(router).await?.into_result().map(drop)
 }

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use super::{
     commands,
     keys::{self, Scatter},
-    mailbox::{Intent, Job, Mailbox, Outgoing, Output},
+    mailbox::{Intent, Job, Mailbox, Outgoing, Output, WAKE_UP},
     olric_lock,
     router::{CommandResult, Router, TaskContext},
     script::Caller,
@@ -36,8 +36,6 @@ use crate::{call::CallContext, effects::LongReply, executor::Executor, origin::R
 /// Estimated CPU time in nanoseconds per request, and per argument.
 const REQUEST_WORK: usize = 2000;
 const ARG_WORK: usize = 300;
-/// A reserved part number. A reply to it only wakes the task.
-const WAKE_UP: u32 = u32::MAX;
 
 /// Why a task has returned control to its driver.
 pub enum TaskProgress {
@@ -196,9 +194,15 @@ impl Task {
     }
 
     pub(crate) fn advance(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> TaskProgress {
-        self.mailbox.lock().clock = cx.clock;
+        let mut mailbox = self.mailbox.lock();
+        mailbox.clock = cx.clock;
+        mailbox.member = cx.shared.view.routing().me;
+        drop(mailbox);
         let progress = loop {
             let poll = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
+            if self.send_commit(requests, cx) {
+                continue;
+            }
             let is_answered = self.submit(requests, cx);
             let mut mailbox = self.mailbox.lock();
             cx.effects.work += std::mem::take(&mut mailbox.work);
@@ -219,6 +223,24 @@ impl Task {
         progress
     }
 
+    /// Continues the commit that the future waits for, if any. Returns true if it has just ended.
+    fn send_commit(&self, requests: &Requests, cx: &mut CallContext<'_>) -> bool {
+        let Some(commit) = self.mailbox.lock().commit.take() else { return false };
+        let earlier = cx.effects.replies.len();
+        requests.send_commit(&commit, cx);
+        // The task is awake, and needs no dummy replies from this node's partitions.
+        let wake_up = RequestId { part: WAKE_UP, ..self.id };
+        cx.effects.replies.extract_if(earlier.., |(id, _)| *id == wake_up).for_each(drop);
+        let has_ended = commit.outcome().is_some();
+        let mut mailbox = self.mailbox.lock();
+        if has_ended {
+            mailbox.intent = None;
+        } else {
+            mailbox.commit = Some(commit);
+        }
+        has_ended
+    }
+
     /// Submits requests until the time slice is used up. Returns true if it submitted any, and the whole round is
     /// already answered.
     fn submit(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> bool {
@@ -228,8 +250,7 @@ impl Task {
         }
         let mut has_sent = false;
         while let Some((part, next)) = mailbox.unsent.pop_front() {
-            // The commits of an attempt are all sent in one call, even if the task is abandoned afterwards (rule X4,
-            // commits).
+            // Releases are all sent in one call, because the task may end with it.
             if has_sent && cx.effects.exceeds_time_slice() && !matches!(next.request, Request::Call(_)) {
                 mailbox.unsent.push_front((part, next));
                 break;

@@ -130,6 +130,7 @@ impl Outboxes {
     pub(crate) fn reply(&self, origin: Origin, reply: Reply, near_cache_ms: u64, effects: &mut Effects) {
         match origin {
             Origin::Client(request_id) => effects.replies.push((request_id, reply)),
+            Origin::Node(slot) => effects.replies.extend(slot.fill(reply).map(|task| (task, Reply::OK))),
             Origin::Peer { reply_credit: WHOLE_REPLY, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
                 let error = Reply::error(
                     "ERR executed, but the reply is too long; read large collections with HSCAN, SSCAN or ranges",

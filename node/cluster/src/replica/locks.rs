@@ -21,10 +21,11 @@ use mizuya_store::{
     version::Version,
 };
 
-use crate::events::AddressedEvent;
+use crate::{config::SILENCE_LIMIT, events::AddressedEvent};
 
-/// How long locks outlive an owner that has died.
+/// After this time, the locks of an attempt that has only read end, and the owner of any other attempt is asked.
 pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(1);
+const INQUIRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of attempts with locks in one partition. A command compares its keys with those of every attempt.
 const MAX_ATTEMPTS: usize = 512;
 /// This many bytes of each attempt's changes don't count as uncommitted, just as small commands are not accounted.
@@ -48,6 +49,11 @@ pub(crate) struct Attempt {
     pub(crate) clock: Option<Clock>,
     /// The attempt has executed a write, even if the write changed nothing.
     pub(crate) has_written: bool,
+    /// The attempt's changes and locks are dropped. It stays in the table, or a repeated `Commit` would take it for
+    /// applied.
+    pub(crate) is_given_up: bool,
+    /// For how long the owner has been asked in vain, and when it is asked next. `None` while the lease lasts.
+    inquiry: Option<(Duration, Millis)>,
     /// By map and key.
     copies: BTreeMap<(Bytes, Bytes), PrivateCopy>,
     changes: Vec<Op>,
@@ -85,7 +91,7 @@ impl Locks {
     }
 
     pub(crate) fn are_held(&self, now: Millis) -> bool {
-        self.live(now).next().is_some()
+        self.live(now).any(|attempt| !attempt.is_given_up)
     }
 
     fn live(&self, now: Millis) -> impl Iterator<Item = &Attempt> {
@@ -102,9 +108,36 @@ impl Locks {
         self.attempts.insert(id, attempt);
     }
 
-    /// Drops the attempts whose lease has expired, and returns their number.
-    pub(crate) fn remove_expired(&mut self, now: Millis) -> usize {
-        self.attempts.extract_if(.., |_, attempt| !attempt.is_live(now)).count()
+    /// Drops the attempts that have ended, because their lease has expired or their owner `has_left`. Returns the
+    /// number of leases that have expired since the last call.
+    pub(crate) fn remove_ended(&mut self, now: Millis, has_left: impl Fn(AttemptId) -> bool) -> usize {
+        let has_just_expired = |attempt: &&Attempt| now >= attempt.until && attempt.inquiry.is_none();
+        let expired = self.attempts.values().filter(has_just_expired).count();
+        self.attempts.retain(|id, attempt| attempt.is_live(now) && !has_left(*id));
+        for attempt in self.attempts.values_mut().filter(|attempt| now >= attempt.until) {
+            attempt.inquiry.get_or_insert((Duration::ZERO, now));
+        }
+        expired
+    }
+
+    /// Returns the attempts whose owners are to be asked now, and gives up those that were asked for too long. Call it
+    /// only while this member has a lease, because no owner may be declared down without a quorum.
+    pub(crate) fn due_inquiries(&mut self, now: Millis) -> Vec<AttemptId> {
+        let mut due = Vec::new();
+        for (id, attempt) in &mut self.attempts {
+            let Some((waited, _)) = attempt.inquiry.filter(|(_, next)| *next <= now) else { continue };
+            attempt.inquiry = Some((waited + INQUIRY_INTERVAL, now + INQUIRY_INTERVAL));
+            if waited >= SILENCE_LIMIT {
+                attempt.give_up();
+            }
+            due.push(*id);
+        }
+        due
+    }
+
+    /// Gives up the attempts whose owner `has_left`.
+    pub(crate) fn give_up(&mut self, has_left: impl Fn(AttemptId) -> bool) {
+        self.attempts.iter_mut().filter(|(id, _)| has_left(**id)).for_each(|(_, attempt)| attempt.give_up());
     }
 }
 
@@ -115,6 +148,8 @@ impl Attempt {
             until: now + LOCK_LEASE,
             clock: None,
             has_written: false,
+            is_given_up: false,
+            inquiry: None,
             copies: BTreeMap::new(),
             changes: Vec::new(),
             events: Vec::new(),
@@ -124,7 +159,15 @@ impl Attempt {
     }
 
     fn is_live(&self, now: Millis) -> bool {
-        now < self.until || mutant!("lock_has_no_lease")
+        let awaits_owner = self.is_given_up || self.needs_commit() && !mutant!("written_attempt_ends_with_its_lease");
+        now < self.until || awaits_owner || mutant!("lock_has_no_lease")
+    }
+
+    fn give_up(&mut self) {
+        let mut remains = Self::new(self.until, self.uncommitted.clone());
+        remains.is_given_up = true;
+        remains.inquiry = self.inquiry;
+        *self = remains;
     }
 
     pub(crate) fn needs_commit(&self) -> bool {

@@ -221,6 +221,10 @@ impl Replica {
     }
 
     /// Returns `None` if this member is not the primary.
+    pub(crate) fn primary_epoch(&self) -> Option<PartitionEpoch> {
+        if let Role::Primary(primary) = &self.role { Some(primary.epoch) } else { None }
+    }
+
     pub(crate) fn locks_mut(&mut self) -> Option<&mut Locks> {
         if let Role::Primary(primary) = &mut self.role { Some(&mut primary.locks) } else { None }
     }

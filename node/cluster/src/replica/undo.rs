@@ -122,7 +122,12 @@ impl Replica {
         // Drop the duplicates: the attempt already has the events of these changes, in order with its pub/sub messages.
         self.pending_events.split_off(pending).for_each(drop);
         for event in events {
-            self.queue_addressed(event);
+            // Clients may have subscribed since the `Run`.
+            if mutant!("recipients_are_chosen_before_the_commit") {
+                self.queue_addressed(event);
+            } else {
+                self.queue_event(event.event().clone());
+            }
         }
     }
 }

@@ -55,9 +55,15 @@ impl RoutedCall<'_> {
         }
         let Some(locks) = replica.locks_mut() else { return declined(Declined::NotNow) };
         let known = locks.take(call.attempt, now);
+        let has_left = cx.shared.view.routing().topology.as_ref().is_some_and(|it| it.lacks_owner(call.attempt));
         let new = || Attempt::new(now, cx.shared.partitions.uncommitted.clone());
         match (&call.action, known) {
             (CallAction::Release, _) => Execution::Answered { reply: Reply::OK, near_cache_ms: 0 },
+            _ if has_left && !mutant!("owner_that_is_down_may_commit") => declined(Declined::LeaseExpired),
+            (_, Some(attempt)) if attempt.is_given_up => {
+                locks.insert(call.attempt, attempt);
+                declined(Declined::LeaseExpired)
+            }
             (CallAction::Lock(_) | CallAction::Begin(_), None) if !locks.accepts_attempts() => {
                 declined(Declined::NotNow)
             }
@@ -75,8 +81,14 @@ impl RoutedCall<'_> {
             (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
                 self.run(&mut replica, new(), commands, cx)
             }
-            (CallAction::Commit, Some(attempt)) => commit(&mut replica, runner.origin, attempt, cx),
-            (CallAction::Run(_) | CallAction::Commit, None) => declined(Declined::LeaseExpired),
+            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut replica, runner.origin, attempt, cx),
+            // Only the earlier `Commit` can have ended the attempt. The reply waits until the replicas have that one.
+            (CallAction::Commit { repeats: Some(epoch) }, None)
+                if replica.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
+            {
+                commit(&mut replica, runner.origin, new(), cx)
+            }
+            (CallAction::Run(_) | CallAction::Commit { .. }, None) => declined(Declined::LeaseExpired),
         }
     }
 
@@ -138,7 +150,8 @@ impl RoutedCall<'_> {
             Ok(_) | Err(Halt::Locked(_)) => return declined(Declined::TooLarge),
         };
         let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
-        let reply = RunReply { lease, needs_commit: attempt.needs_commit(), reply }.into_reply();
+        let needs_commit = replica.primary_epoch().filter(|_| attempt.needs_commit());
+        let reply = RunReply { lease, needs_commit, reply }.into_reply();
         keep(replica, call.attempt, attempt);
         let reply = replica.answer_read(runner.origin, reply, now);
         if reply.is_none() {

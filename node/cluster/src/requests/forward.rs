@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
-    membership::member::{MemberName, MemberState},
+    membership::member::MemberName,
     message::{Forward, Forwarded, Message},
     origin::{Origin, Sender, WHOLE_REPLY},
     peers::outbox::Outbox,
@@ -56,7 +56,7 @@ impl Forwarder<'_> {
     pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
         let Owner { primary, since, epoch } = owner;
         let hops = match &queued.request.origin {
-            Origin::Client(_) => 1,
+            Origin::Client(_) | Origin::Node(_) => 1,
             Origin::Peer { hops, .. } => hops + 1,
         };
         if hops > MAX_HOPS {
@@ -150,12 +150,10 @@ impl Forwarder<'_> {
         if follows_others || request.relayed || hops >= MAX_HOPS {
             return None;
         }
-        let routing = cx.shared.view.routing();
-        let members = routing.topology.as_ref()?.live().filter(|member| member.state != MemberState::Joining);
-        let others = members.map(|member| &member.name).filter(|name| *name != cx.own_name() && *name != primary);
-        let others: Vec<&MemberName> = others.filter(|name| answering(name).is_some()).collect();
-        let via = others.get(request.partition.index() % others.len().max(1))?;
-        answering(via).map(|outbox| ((*via).clone(), outbox))
+        // A repeated `Commit` must find a relay that reaches the primary.
+        let choice = if request.keeps_order() { request.partition.index() } else { cx.random as usize };
+        let via = cx.relay_to(primary, choice)?;
+        answering(&via).map(|outbox| (via, outbox))
     }
 
     /// Returns a forwarded request to its sender, which retries once its topology has reached `epoch`. A step of an

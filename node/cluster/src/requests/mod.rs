@@ -13,8 +13,8 @@
 //! commands), unless they are delayed.
 //!
 //! [`Requests`] owns the state and chooses the path. Its methods are in this file for clients, in `from_peers` for
-//! other members' messages, and in `serve` for requests that may have to wait. The other modules do the work, borrow
-//! only the state that they need, and never call back:
+//! other members' messages, in `serve` for requests that may have to wait, and in `commits` for the node's own
+//! requests. The other modules do the work, borrow only the state that they need, and never call back:
 //!
 //! | work | modules |
 //! |---|---|
@@ -27,6 +27,7 @@ mod admission;
 mod atomic;
 pub mod awaited;
 mod calls;
+mod commits;
 mod delayed;
 mod execute;
 mod execute_batch;
@@ -488,6 +489,9 @@ impl Requests {
 
     pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
         self.outcomes().give_up_forwards_to_down_members(cx);
+        for commit in cx.shared.executor.attempts.commits() {
+            self.send_commit(&commit, cx);
+        }
         self.serve_all_queues(cx);
         for request in self.delayed.take_due(cx.now()) {
             self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);

@@ -33,6 +33,7 @@ impl NoTouch {
     pub(super) fn applies_to(&self, origin: &Origin) -> bool {
         match origin {
             Origin::Client(id) => self.has(id.connection),
+            Origin::Node(_) => false,
             Origin::Peer { no_touch, .. } => *no_touch,
         }
     }

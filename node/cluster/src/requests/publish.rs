@@ -11,7 +11,7 @@ use super::{Execution, RoutedCommand, admission::Requirements};
 use crate::{
     call::CallContext,
     event::{Event, Publication},
-    events::{MAX_PUBLISH_BACKLOG, PACED_BACKLOG, Recipients},
+    events::{AddressedEvent, MAX_PUBLISH_BACKLOG, PACED_BACKLOG, Recipients},
     origin::Origin,
     replica::Replica,
 };
@@ -71,12 +71,15 @@ pub(super) fn publish(
 ) -> Result<Published, Reply> {
     let RoutedCommand { command, args, .. } = routed;
     check_publish(args)?;
-    let addressing = replica.events.address(Event::Message(Publication {
+    let message = Event::Message(Publication {
         channel: Bytes::copy_from_slice(args[1]),
         payload: Bytes::copy_from_slice(args[2]),
         is_sharded: command.name == "spublish",
         key: None,
-    }));
+    });
+    // The commit addresses the message again, so an attempt keeps it even without a subscriber.
+    let unaddressed = replica.is_private().then(|| AddressedEvent::new(message.clone(), Recipients::default()));
+    let addressing = replica.events.address(message);
     cx.effects.work += MESSAGE_WORK + addressing.work + args[2].len() / 4;
     let reply = Reply::Integer(addressing.receivers as i64);
     let recipients = addressing.event.as_ref().map(|event| event.recipients.clone()).unwrap_or_default();
@@ -87,7 +90,7 @@ pub(super) fn publish(
     }
     replica.counts.commands += 1;
     let mut paced_backlog = PACED_BACKLOG;
-    if let Some(event) = addressing.event {
+    if let Some(event) = addressing.event.or(unaddressed) {
         let work = MESSAGE_WORK + addressing.work + SUBSCRIBER_WORK * addressing.receivers as usize;
         paced_backlog = paced_backlog.min(event.weight() * PACED_WORK.div_ceil(work));
         replica.queue_addressed(event);

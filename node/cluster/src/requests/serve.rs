@@ -53,8 +53,10 @@ impl Requests {
     pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
         let is_full = self.queues.is_full();
         self.queues.change(queued.request.partition, |lanes| {
-            let last_call =
-                queued.request.call().filter(|call| matches!(call.action, CallAction::Commit | CallAction::Release));
+            let last_call = queued
+                .request
+                .call()
+                .filter(|call| matches!(call.action, CallAction::Commit { .. } | CallAction::Release));
             let ends = last_call.is_some();
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
                 cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));

@@ -27,7 +27,7 @@ pub mod voter;
 
 use std::collections::BTreeSet;
 
-use mizuya_store::{partition::Partition, version::PartitionEpoch};
+use mizuya_store::{commands::request::AttemptId, partition::Partition, version::PartitionEpoch};
 use mizuya_wire::quorum::MemberQuorum;
 
 use self::electorate::MaxVoters;
@@ -233,6 +233,12 @@ impl Topology {
     /// Whether the member is in the topology and believed to run.
     pub fn is_live(&self, id: MemberId) -> bool {
         self.member(id).is_some_and(|member| member.state.is_live())
+    }
+
+    /// Whether an attempt's owner has stopped, or was declared down. An owner that has joined after this topology
+    /// counts as running.
+    pub(crate) fn lacks_owner(&self, attempt: AttemptId) -> bool {
+        attempt.owner < self.next_member && !self.is_live(MemberId(attempt.owner))
     }
 
     /// Returns the live members with an in-sync copy. A partition without any still lists its last holders (rule S1,

@@ -8,7 +8,7 @@ use super::{
     Access, Args, Database, borrow_args,
     command_table::{self, Command, Cost},
 };
-use crate::resp::Reply;
+use crate::{resp::Reply, version::PartitionEpoch};
 
 /// A request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,11 @@ pub enum Step {
 
 /// Names one attempt of an isolated command in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AttemptId(pub u64);
+pub struct AttemptId {
+    /// The ID of the member that coordinates the command.
+    pub owner: u32,
+    pub number: u64,
+}
 
 /// One step of a command that is isolated across partitions, such as a transaction: it locks keys, executes commands,
 /// commits or aborts on one partition's primary (rules X1 to X4, isolation).
@@ -94,7 +98,10 @@ pub enum CallAction {
     /// Locks these keys, and waits for them if necessary.
     Lock(KeySet),
     /// Applies the attempt's changes, and unlocks.
-    Commit,
+    Commit {
+        /// Set if an earlier `Commit` may have been applied, by the primary of this epoch.
+        repeats: Option<PartitionEpoch>,
+    },
     /// Drops the attempt's changes, and unlocks.
     Release,
 }
@@ -104,15 +111,16 @@ pub enum CallAction {
 pub struct RunReply {
     /// Milliseconds for which the attempt's locks are guaranteed to last (rule X8, leases).
     pub lease: u64,
-    /// The attempt has executed a write in this partition, or has changed something.
-    pub needs_commit: bool,
+    /// The primary's epoch, if the attempt has executed a write in this partition, or has changed something.
+    pub needs_commit: Option<PartitionEpoch>,
     /// As for a [`Transaction`].
     pub reply: Reply,
 }
 
 impl RunReply {
     pub fn into_reply(self) -> Reply {
-        Reply::Array(vec![Reply::Integer(self.lease as i64), Reply::Boolean(self.needs_commit), self.reply])
+        let epoch = self.needs_commit.map_or(Reply::Nil, |epoch| Reply::Integer(epoch.0 as i64));
+        Reply::Array(vec![Reply::Integer(self.lease as i64), epoch, self.reply])
     }
 
     /// The reverse of [`Self::into_reply`].
@@ -122,7 +130,9 @@ impl RunReply {
     pub fn from_reply(reply: Reply) -> Result<Self, Reply> {
         let Reply::Array(items) = reply else { return Err(reply) };
         match <[Reply; 3]>::try_from(items) {
-            Ok([Reply::Integer(lease @ 0..), Reply::Boolean(needs_commit), reply]) => {
+            Ok([Reply::Integer(lease @ 0..), epoch, reply]) => {
+                let needs_commit =
+                    if let Reply::Integer(epoch) = epoch { Some(PartitionEpoch(epoch as u64)) } else { None };
                 Ok(Self { lease: lease as u64, needs_commit, reply })
             }
             _ => Err(unexpected_reply()),
@@ -266,7 +276,7 @@ impl Request {
             Self::Command(args) => command_of(args).map_or(Access::Read, |command| command.access),
             Self::Script(script) => script.access,
             Self::Transaction(transaction) => transaction.access(),
-            Self::Call(call) if call.action == CallAction::Commit => Access::Write,
+            Self::Call(call) if matches!(call.action, CallAction::Commit { .. }) => Access::Write,
             Self::Call(_) | Self::KillScripts => Access::Read,
         }
     }
@@ -290,7 +300,7 @@ impl Request {
             Self::Call(call) => match &call.action {
                 CallAction::Begin(transaction) | CallAction::Run(transaction) => transaction.words(),
                 CallAction::Lock(set) => set.keys.keys().map(Bytes::as_ref).collect(),
-                CallAction::Commit | CallAction::Release => Vec::new(),
+                CallAction::Commit { .. } | CallAction::Release => Vec::new(),
             },
             Self::KillScripts => Vec::new(),
         }

@@ -40,8 +40,7 @@ impl Scratch {
             Request::Script(_) => Reply::Declined(Declined::NeedsOtherPartitions),
             Request::Transaction(transaction) => self.answer_steps(transaction),
             Request::Call(call) => call.commands().map_or(Reply::OK, |commands| {
-                RunReply { lease: u32::MAX.into(), needs_commit: false, reply: self.answer_steps(commands) }
-                    .into_reply()
+                RunReply { lease: u32::MAX.into(), needs_commit: None, reply: self.answer_steps(commands) }.into_reply()
             }),
             Request::KillScripts => Reply::Nil,
         }

@@ -1,0 +1,68 @@
+//! Ends the attempts that have written. The owner repeats each `Commit` until it is applied, and a primary whose lease
+//! has run out asks the owner for its decision (rule X4, commits; rule X8, leases).
+
+use std::sync::Arc;
+
+use mizuya_store::{
+    commands::request::{AttemptId, Call, CallAction, Request},
+    partition::Partition,
+};
+
+use super::{Requests, queue::Queued};
+use crate::{
+    call::CallContext,
+    executor::attempts::{Commit, DueCall},
+    membership::member::{MemberId, MemberName},
+    message::Message,
+    origin::{Origin, ReplySlot},
+    replica::MAX_QUEUE_WAIT,
+};
+
+impl Requests {
+    /// Sends a commit's calls, until each has ended or has to wait.
+    pub(crate) fn send_commit(&self, commit: &Commit, cx: &mut CallContext<'_>) {
+        loop {
+            let calls = commit.advance(cx.now());
+            if calls.is_empty() {
+                return;
+            }
+            for call in calls {
+                self.submit_call(call, cx);
+            }
+        }
+    }
+
+    /// Asks an attempt's owner to release it. Goes through a relay if the owner is not directly reachable.
+    pub(crate) fn inquire(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
+        let Some(owner) = owner_of(attempt, cx) else { return };
+        if owner == *cx.own_name() || cx.shared.outboxes.outbox(&owner).is_connected() {
+            self.receive_inquiry(partition, attempt, cx);
+        } else if let Some(relay) = cx.relay_to(&owner, cx.random as usize).filter(|_| !mutant!("inquiry_has_no_relay"))
+        {
+            cx.send(&relay, Message::Inquiry { partition, attempt });
+        }
+    }
+
+    /// Aborts an attempt of this member, unless it is committing. Passes the inquiry on if another member is the owner.
+    pub(crate) fn receive_inquiry(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
+        let Some(owner) = owner_of(attempt, cx).filter(|_| cx.shared.partitions.get(partition).is_some()) else {
+            return;
+        };
+        if owner != *cx.own_name() {
+            cx.send(&owner, Message::Inquiry { partition, attempt });
+        } else if cx.shared.executor.attempts.end(attempt) {
+            let call = Call { attempt, action: CallAction::Release };
+            self.submit_call(DueCall { partition, call, reply: Arc::new(ReplySlot::default()) }, cx);
+        }
+    }
+
+    fn submit_call(&self, due: DueCall, cx: &mut CallContext<'_>) {
+        let DueCall { partition, call, reply } = due;
+        let request = self.envelope(Origin::Node(reply), partition, None, Request::Call(Box::new(call)));
+        self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+    }
+}
+
+fn owner_of(attempt: AttemptId, cx: &CallContext<'_>) -> Option<MemberName> {
+    Some(cx.shared.view.routing().topology.as_ref()?.member(MemberId(attempt.owner))?.name.clone())
+}
