@@ -1,7 +1,7 @@
 //! Finds the calls of `redis.call` whose reply the script discards, so that the host needn't wait for it.
 //!
-//! A function can't see what its caller does with the result. But in Lua, a call discards its results exactly if it is a
-//! whole statement, and the tokens before and after the call show that. Such calls are renamed in the source:
+//! A function can't see what its caller does with the result. But in Lua, a call that is a whole statement discards its
+//! results, and the tokens before and after the call show that. Such calls are renamed in the source:
 //!
 //! ```text
 //! for _, key in ipairs(redis.call('SMEMBERS', tag)) do redis.call('DEL', key) end
@@ -36,11 +36,17 @@ pub(crate) fn mark(source: &[u8]) -> Option<Vec<u8>> {
     let mut marked: Option<Vec<u8>> = None;
     // For each open parenthesis, the offset of the word `call` if it begins such a statement.
     let mut open = Vec::new();
+    // In a table constructor, a semicolon separates values.
+    let mut open_tables = 0;
     for (index, token) in tokens.iter().enumerate() {
         let next = tokens.get(index + 1);
         match token {
             Word(b"redis") if next != Some(&Symbol(b'.')) => return None,
-            Symbol(b'(') => open.push(begins_statement(&tokens[..index]).then(|| offsets[index - 1])),
+            Symbol(b'{') => open_tables += 1,
+            Symbol(b'}') => open_tables -= 1,
+            Symbol(b'(') => {
+                open.push((open_tables == 0 && begins_statement(&tokens[..index])).then(|| offsets[index - 1]))
+            }
             Symbol(b')') => {
                 let has_suffix = matches!(next, Some(Token::String | Symbol(b'.' | b':' | b'[' | b'(' | b'{')));
                 if let Some(at) = open.pop()?.filter(|_| !has_suffix) {
@@ -123,6 +129,7 @@ mod tests {
             "repeat redis.____(a) until redis.call(b) local f = function() redis.____(c) end",
             "redis.call(a)[1] = 2 redis.call(b).c = 3 redis.call(d):len() t.redis.call(e) redis.pcall(f)",
             "a = ' redis.call(b) \\' redis.call(c)' redis.____(d) a = [=[ ]] redis.call(e) ]=] redis.____(f)",
+            "return { 1; redis.call(a); redis.call(b) }",
             "return -- comment\n redis.call(a)",
             "return --[[ comment\n ]] redis.call(a)",
             "-- redis.call(a)\r redis.____(b) --[==[ ]] redis.call(c) ]==]",
