@@ -242,6 +242,14 @@ impl Rules {
         self.longest_window + self.longest_stale
     }
 
+    /// Whether this is exactly the prefix of a rule, of a loaded key's template or of an origin.
+    pub(crate) fn names_prefix(&self, prefix: &[u8]) -> bool {
+        let of_rules = self.maps.iter().flat_map(|map| &map.rules).map(|rule| rule.prefix.as_str());
+        let of_loads = self.loads.templates().map(|template| template.key().prefix());
+        let mut all = of_rules.chain(of_loads).chain(self.origin_prefixes.iter().map(String::as_str));
+        all.any(|known| known.as_bytes() == prefix)
+    }
+
     /// Returns how long deletions are retained: until no value written in their fill windows may be served. Zero:
     /// deletions are not tracked.
     pub fn deletion_retention(&self) -> Duration {

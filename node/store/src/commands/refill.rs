@@ -362,7 +362,9 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
         return Err(Reply::error(format!("ERR the prefix or tag is longer than {MAX_PREFIX} bytes")));
     }
     let first = call.store.invalidation_began(kind, name);
-    if first.is_none() && !call.store.has_invalidation_capacity(kind, name, MAX_INVALIDATIONS) {
+    // The change stream falls back on these prefixes, so no client may crowd them out. The settings limit their number.
+    let is_reserved = kind == INVALIDATIONS && call.context.rules.names_prefix(name);
+    if first.is_none() && !is_reserved && !call.store.has_invalidation_capacity(kind, name, MAX_INVALIDATIONS) {
         return Err(Reply::error(format!(
             "OVERLOADED too many prefixes or tags were invalidated in the last {} seconds; try again later, with fewer \
              or shorter prefixes and tags",
