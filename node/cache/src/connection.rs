@@ -40,10 +40,12 @@ const USER_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between connection attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Maximum total size of the keys written during an outage, in bytes. Above it, all keys in the cluster are invalidated
-/// on reconnect.
+/// Maximum total size of the keys written during an outage, in bytes. Above it, keys in the cluster are invalidated by
+/// prefix on reconnect.
 const MAX_CHANGED: usize = 16 << 20;
 const KEYS_IN_ONE_DELETION: usize = 1000;
+/// A node refuses a request that is too large for its memory, and would refuse it again after each reconnect.
+const BYTES_IN_ONE_DELETION: usize = 256 << 10;
 
 /// The connection to the cluster. Every method that sends a command returns `None` while no node is reachable.
 pub(crate) struct Connection {
@@ -75,13 +77,20 @@ enum ConnectionState {
 struct ChangedKeys {
     keys: BTreeSet<String>,
     bytes: usize,
+    /// The first bytes of the keys that didn't fit.
+    initials: BTreeSet<u8>,
 }
 
 impl ChangedKeys {
     fn add(&mut self, key: &str) {
         // A longer key can't exist in the cluster.
-        if key.len() <= MAX_KEY_BYTES && self.bytes <= MAX_CHANGED && self.keys.insert(key.to_owned()) {
-            self.bytes += key.len();
+        if key.len() > MAX_KEY_BYTES {
+            return;
+        }
+        match key.bytes().next() {
+            Some(initial) if self.bytes > MAX_CHANGED => self.initials.extend([initial]),
+            _ if self.keys.insert(key.to_owned()) => self.bytes += key.len(),
+            _ => {}
         }
     }
 
@@ -95,8 +104,13 @@ impl ChangedKeys {
         if self.bytes > MAX_CHANGED && !refused(cmd("INVALIDATEPREFIX").arg("").exec_async(connection).await)? {
             return Ok(());
         }
+        // The empty prefix needs the permission for `FLUSHALL`.
+        for initial in &self.initials {
+            refused(cmd("INVALIDATEPREFIX").arg(&[*initial][..]).exec_async(connection).await)?;
+        }
         let keys: Vec<&String> = self.keys.iter().collect();
-        for keys in keys.chunks(KEYS_IN_ONE_DELETION) {
+        let longest = keys.iter().map(|key| key.len()).max().unwrap_or_default();
+        for keys in keys.chunks((BYTES_IN_ONE_DELETION / longest.max(1)).clamp(1, KEYS_IN_ONE_DELETION)) {
             if refused(cmd("DEL").arg(keys).exec_async(connection).await)? {
                 for key in keys {
                     refused(cmd("DEL").arg(key).exec_async(connection).await)?;
@@ -302,6 +316,7 @@ impl Connection {
                 // Keep the keys for the next connection.
                 let mut later = self.changed.lock();
                 changed.keys.iter().for_each(|key| later.add(key));
+                later.initials.extend(changed.initials);
                 return Err(error);
             }
             let changed = self.changed.lock();

@@ -90,6 +90,36 @@ async fn a_client_uses_its_own_memory_while_no_node_answers_and_then_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_may_not_flush_invalidates_more_changed_keys_than_it_can_list() {
+    let network = Network::default();
+    let users = network.folder().join("users");
+    std::fs::create_dir(&users).unwrap();
+    std::fs::write(users.join("default"), "password").unwrap();
+    let mut settings = network.settings(1, 1);
+    settings.auth.dir = Some(users.display().to_string());
+    settings.auth.anonymous = true;
+    settings.auth.permissions.insert("default".to_owned(), "~* +@all -flushall".to_owned());
+    let node = open(settings).await.unwrap();
+    network.until_settled(1..=1);
+    let port = network.client_address(2);
+    let connected = Proxy::start(port, network.client_address(1)).await;
+    let cache = client(&[port]).await;
+    for key in ["changed", "kept"] {
+        cache.set(key, Bytes::from_static(b"old")).await.unwrap();
+    }
+
+    drop(connected);
+    wait_until_async("no node answers", || cache.ping(), Result::is_err).await.unwrap_err();
+    for number in 0..300 {
+        cache.delete(&format!("{number}{}", "x".repeat(60_000))).await.unwrap();
+    }
+    cache.delete("changed").await.unwrap();
+    let _connected = Proxy::start(port, network.client_address(1)).await;
+    answers(&cache).await;
+    assert_eq!([node.exists("changed").await, node.exists("kept").await], [Ok(false), Ok(true)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reports_the_keys_and_bytes_of_the_whole_cluster() {
     let network = Network::default();
     let [first, _second] = start_members(&network).await;

@@ -14,6 +14,7 @@ use mizuya_store::{
 use mizuya_wire::permissions::{self, Commands, Rule};
 
 const FILL: usize = command_table::position("fill");
+const FLUSHALL: usize = command_table::position("flushall");
 
 #[derive(Debug)]
 pub(in crate::client) struct Permissions {
@@ -46,6 +47,8 @@ pub(in crate::client) enum Refusal {
     Channel(Vec<u8>),
     /// The reply could name keys that the user may not read.
     KeyNames,
+    /// The request would empty the cache, although the user may not run `FLUSHALL`.
+    AllKeys,
     /// Holds the database's number.
     Database(String),
 }
@@ -65,6 +68,9 @@ impl Refusal {
             Self::Database(_) => Reply::error("NOPERM No permissions to access database"),
             Self::KeyNames => Reply::error(format!(
                 "NOPERM '{command}' shows key names, so it needs a user who may read all keys of all databases (%R~*)"
+            )),
+            Self::AllKeys => Reply::error(format!(
+                "NOPERM '{command}' with an empty argument affects all keys, so it needs a user who may run 'flushall'"
             )),
             Self::Channel(_) => {
                 Reply::error("NOPERM this user has no permissions to access one of the channels used as arguments")
@@ -155,6 +161,13 @@ impl Permissions {
         let prefix = command.prefix_in(args).map(|prefix| acl_name(named_map, prefix));
         if let Some(prefix) = prefix.filter(|prefix| !self.allows_prefix(prefix)) {
             return Some(Refusal::Key(prefix));
+        }
+        // Every key has the empty prefix, and every tagged key has the empty tag.
+        if matches!(command.name, "invalidateprefix" | "invalidatetag")
+            && args[1].is_empty()
+            && !self.commands[FLUSHALL]
+        {
+            return Some(Refusal::AllKeys);
         }
         command.key_accesses(args).find_map(|(key, access)| {
             let key = acl_name(named_map, key);
@@ -356,6 +369,10 @@ mod tests {
             ("+@all %W~a", "TTL a", refused("a")),
             ("+@all %W~a", "STRLEN b", refused("b")),
             ("+@all ~* resetkeys ~b", "GET a", refused("a")),
+            ("+@all ~*", "INVALIDATEPREFIX \"\"", String::new()),
+            ("+@all -@dangerous ~*", "INVALIDATEPREFIX a", String::new()),
+            ("+@all -@dangerous ~*", "INVALIDATEPREFIX \"\"", "AllKeys".to_owned()),
+            ("+@all -flushall ~*", "INVALIDATETAG \"\"", "AllKeys".to_owned()),
             ("+@all ~app:*", "INVALIDATEPREFIX app:1", String::new()),
             ("+@all ~app:*", "INVALIDATEPREFIX ap", refused("ap")),
             ("+@all ~app:1 ~app:? ~app:\\*", "INVALIDATEPREFIX app:1", refused("app:1")),

@@ -117,6 +117,7 @@ fn dry_run(user: &User, request: &[Bytes], context: &CommandContext<'_>) -> Repl
             "This user has no permissions to access the '{}' channel",
             String::from_utf8_lossy(&channel)
         )),
+        Some(Refusal::AllKeys) => Reply::text("This user has no permissions to invalidate all keys"),
         Some(Refusal::KeyNames) => Reply::text("This user has no permissions to read all keys"),
         Some(Refusal::Database(number)) => {
             Reply::text(&format!("This user has no permissions to access database {number}"))

@@ -45,7 +45,7 @@ impl Authorizer<'_> {
             Refusal::Command(name) => ("command", name.as_bytes()),
             Refusal::Key(key) => ("key", &key[..]),
             Refusal::Channel(channel) => ("channel", &channel[..]),
-            Refusal::KeyNames => ("key", &b"*"[..]),
+            Refusal::KeyNames | Refusal::AllKeys => ("key", &b"*"[..]),
             Refusal::Database(number) => ("database", number.as_bytes()),
             Refusal::NotAuthenticated => ("", &b""[..]),
         };
