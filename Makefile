@@ -106,7 +106,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
-.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri http-cache-tests
+.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri http-cache-tests newest-postgresql
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
 	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
@@ -146,6 +146,13 @@ http-cache-tests: build ## Run the public conformance suite for HTTP caches, and
 	@npm install --silent --ignore-scripts --prefix target/http-cache-tests http-cache-tests@0.4.5
 	@node scripts/http-cache-tests.mjs $(BIN)/mizuya-node target/http-cache-tests/node_modules/http-cache-tests
 
+newest-postgresql: ## Run the tests with PostgreSQL against the newest version of conda-forge. Needs micromamba.
+	@# Not in the home directory, because root runs the server as the user postgres.
+	@prefix=$$(mktemp -d) && trap 'rm -rf "$$prefix"' EXIT && chmod 755 "$$prefix" && \
+		micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$$prefix/env" postgresql && \
+		mkdir "$$prefix/bin" && ln -s "$$prefix"/env/bin/postgres "$$prefix"/env/bin/initdb "$$prefix"/env/bin/pg_* "$$prefix/bin" && \
+		"$$prefix/bin/postgres" --version && PATH="$$prefix/bin:$$PATH" FILTER="database:: loads::" .ci/test
+
 ##@ Long suites on Kubernetes
 .PHONY: clients frameworks loads chaos attack monitoring gitops keda update kind-check
 
@@ -157,7 +164,7 @@ frameworks: install ## Test the caches, sessions, locks and rate limits of real 
 	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
 	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 
-loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
+loads: install ## Test that spec.postgres.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
 	@.ci/tools initdb=postgresql
 	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
 

@@ -223,54 +223,6 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
-              invalidation:
-                description: Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
-                properties:
-                  postgres:
-                    description: Streams committed changes from a PostgreSQL logical replication slot, in a separate pod. The pod creates the slot and the publication, and drops the slot when `invalidation` is removed. PostgreSQL needs `wal_level = logical` and a limit in `max_slot_wal_keep_size`.
-                    properties:
-                      secretName:
-                        description: Name of the Secret with the database URI in the key `uri`, such as `postgresql://user:password@host:5432/database`. The user needs the REPLICATION attribute. If the Secret has a CA certificate in `ca.crt`, the server's certificate is verified.
-                        maxLength: 1024
-                        type: string
-                      slotName:
-                        description: 'Name of the publication, and prefix of the replication slot''s name: up to 50 lower-case letters, digits or `_`. The default is unique to this CacheCluster. A change invalidates all keys of the watched tables.'
-                        maxLength: 1024
-                        type: string
-                      tables:
-                        description: Tables to watch. Tables in `spec.loads` are watched without being listed here.
-                        items:
-                          description: A table, and the keys and tags that depend on its rows.
-                          properties:
-                            keys:
-                              description: 'Keys to invalidate when a row changes, with column names in braces: `user:{id}`. A trailing `*` invalidates a whole prefix, which is more expensive: use it for tables that rarely change.'
-                              items:
-                                maxLength: 1024
-                                type: string
-                              maxItems: 32
-                              type: array
-                            name:
-                              description: Table name, with the schema unless that is in the user's search path, such as `public.users`.
-                              maxLength: 1024
-                              type: string
-                            tags:
-                              description: 'Tags to invalidate when a row changes, such as `category:{id}`. Clients tag a key when they write it: `SET key value TAGS category:7`. As expensive as a key with `*`.'
-                              items:
-                                maxLength: 1024
-                                type: string
-                              maxItems: 32
-                              type: array
-                          required:
-                          - name
-                          type: object
-                        maxItems: 32
-                        type: array
-                    required:
-                    - secretName
-                    type: object
-                required:
-                - postgres
-                type: object
               isolation:
                 default: auto
                 description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. In both modes, a standalone `MGET`, `MSET` or `DEL` is atomic only per partition. A change causes a rolling restart. Default: `auto`.'
@@ -288,89 +240,6 @@ spec:
                 description: 'How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the volume saves the rest. A change causes a rolling restart. Default: `5s`.'
                 maxLength: 1024
                 type: string
-              loads:
-                description: 'Read-through caching: on a miss, the cache loads the row from PostgreSQL, with single-flight across all nodes. Needs `invalidation`, which keeps the rows current. Adding or removing it, or naming another Secret, causes a rolling restart; other changes need no restart.'
-                properties:
-                  maxAge:
-                    description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
-                    maxLength: 16
-                    type: string
-                  maxConnections:
-                    default: 12
-                    description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
-                    format: int32
-                    type: integer
-                  public:
-                    default: false
-                    description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
-                    type: boolean
-                  rows:
-                    description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
-                    items:
-                      description: The rows of one table, each cached as a JSON object.
-                      properties:
-                        columns:
-                          description: 'Columns that become the fields of the JSON object that `GET` returns. Immutable: to change them, use a new key, such as `v2:user:{id}`.'
-                          items:
-                            maxLength: 63
-                            minLength: 1
-                            type: string
-                          maxItems: 256
-                          minItems: 1
-                          type: array
-                        key:
-                          description: Key template with one column in braces, such as `user:{id}`. The column is an integer, a `uuid` or text. It must be the primary key, or unique and in the table's replica identity. Clients can't write these keys.
-                          maxLength: 256
-                          type: string
-                        table:
-                          description: Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security are rejected. Immutable, like `columns`.
-                          maxLength: 127
-                          type: string
-                        ttl:
-                          description: TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such as `ALTER TABLE`.
-                          maxLength: 16
-                          type: string
-                      required:
-                      - columns
-                      - key
-                      - table
-                      - ttl
-                      type: object
-                      x-kubernetes-validations:
-                      - fieldPath: .key
-                        message: 'loads: key must be a literal prefix followed by exactly one column in braces, without * at the end, such as user:{id}'
-                        rule: self.key.matches('^([^{}]|[{][{]|[}][}])+[{][^{}]+[}]([^{}]|[{][{]|[}][}])*$') && !self.key.endsWith('*')
-                      - fieldPath: .table
-                        message: 'loads: table must be a schema and a name without quotes, such as public.users'
-                        rule: self.table.matches('^[^."]+[.][^."]+$')
-                      - fieldPath: .ttl
-                        message: 'loads: ttl must be a duration such as 1h'
-                        rule: self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')
-                    maxItems: 32
-                    minItems: 1
-                    type: array
-                  secretName:
-                    description: Name of the Secret with the URI of the PostgreSQL primary in the key `uri`, such as `postgresql://reader:password@host:5432/database`, and optionally a CA certificate in `ca.crt`. Use the same database as `invalidation`, and a user that may only SELECT.
-                    maxLength: 1024
-                    type: string
-                  warmCachesSecretName:
-                    description: Name of a Secret with the addresses of other caches to keep warm, such as a cache in another region. Each value is an address such as `rediss://user:password@host:3320`; the optional key `ca.crt` has their CA certificates. This cache sends them the keys that it loads, and they load the rows from their own database.
-                    maxLength: 1024
-                    type: string
-                required:
-                - rows
-                - secretName
-                type: object
-                x-kubernetes-validations:
-                - fieldPath: .maxAge
-                  message: loads.maxAge must be a duration of at least 1s
-                  rule: '!has(self.maxAge) || self.maxAge.matches(''^[0-9]{1,6}(ms|s|m|h)$'') && duration(self.maxAge) >= duration(''1s'')'
-                - fieldPath: .maxConnections
-                  message: loads.maxConnections must be between 1 and 1000
-                  rule: self.maxConnections >= 1 && self.maxConnections <= 1000
-                - fieldPath: .rows
-                  message: 'loads: the table and columns of a key cannot be changed, because cached rows would keep the old ones: use another key, such as v2:user:{id}'
-                  rule: self.rows.all(row, oldSelf.rows.all(old, old.key != row.key || old.table == row.table && old.columns == row.columns))
               logging:
                 default:
                   level: info
@@ -406,7 +275,7 @@ spec:
                         description: The policy for all keys with a prefix.
                         properties:
                           compareOneIn:
-                            description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
+                            description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                             format: int32
                             type: integer
                           database:
@@ -448,7 +317,7 @@ spec:
                             maxLength: 16
                             type: string
                           fillWindow:
-                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `invalidation`, and otherwise no window.
+                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
                             maxLength: 16
                             type: string
                           jitterPercent:
@@ -460,7 +329,7 @@ spec:
                             maxLength: 16
                             type: string
                           negativeTtl:
-                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `loads` and `FILL` cache a missing row, by default `5s`.'
+                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
                             maxLength: 16
                             type: string
                           prefix:
@@ -657,7 +526,7 @@ spec:
                     type: array
                   policy:
                     default: true
-                    description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the `invalidation` pod may connect anywhere. Default: `true`.'
+                    description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the invalidation pod may connect anywhere. Default: `true`.'
                     type: boolean
                   sameNamespace:
                     default: true
@@ -1533,7 +1402,7 @@ spec:
                 description: 'Additions to the pods: labels, annotations, sidecars and more. A change causes a rolling restart.'
                 properties:
                   metadata:
-                    description: Additional labels and annotations. They also apply to the `invalidation` pod.
+                    description: Additional labels and annotations. They also apply to the invalidation pod.
                     properties:
                       annotations:
                         additionalProperties:
@@ -1586,6 +1455,155 @@ spec:
                 - fieldPath: .http
                   message: ports.http must be between 1024 and 65535 and differ from the client port and the gossip port (client + 2)
                   rule: self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2
+              postgres:
+                description: Keeps the cache current with a PostgreSQL database. A separate invalidation pod streams committed changes from a logical replication slot. PostgreSQL needs `wal_level = logical`, a limit in `max_slot_wal_keep_size`, and the publication that `kubectl mizuya sql` prints. Only in mode `ha`.
+                properties:
+                  invalidation:
+                    description: Invalidates the keys that clients have written when the rows that they depend on change. A change needs no restart.
+                    properties:
+                      tables:
+                        description: Tables to watch. The tables of `loads` are watched without being listed here.
+                        items:
+                          description: A table, and the keys and tags that depend on its rows.
+                          properties:
+                            keys:
+                              description: 'Keys to invalidate when a row changes, with column names in braces: `user:{id}`. A trailing `*` invalidates a whole prefix, which is more expensive: use it for tables that rarely change.'
+                              items:
+                                maxLength: 1024
+                                type: string
+                              maxItems: 32
+                              type: array
+                            name:
+                              description: Table name, with the schema unless that is in the user's search path, such as `public.users`.
+                              maxLength: 1024
+                              type: string
+                            tags:
+                              description: 'Tags to invalidate when a row changes, such as `category:{id}`. Clients tag a key when they write it: `SET key value TAGS category:7`. As expensive as a key with `*`.'
+                              items:
+                                maxLength: 1024
+                                type: string
+                              maxItems: 32
+                              type: array
+                          required:
+                          - name
+                          type: object
+                        maxItems: 32
+                        minItems: 1
+                        type: array
+                    required:
+                    - tables
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .tables
+                      message: 'invalidation: each table needs keys or tags, and each key must begin with a literal prefix, such as user:{id}'
+                      rule: self.tables.all(table, (has(table.keys) && table.keys.size() > 0 || has(table.tags) && table.tags.size() > 0) && (!has(table.keys) || table.keys.all(key, key.matches('^[^{*]'))))
+                    - fieldPath: .tables
+                      message: 'invalidation: tags must begin with a literal prefix and can''t end with *, such as category:{id}'
+                      rule: self.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches('^[^{*](.*[^*])?$')))
+                  loads:
+                    description: 'Read-through caching: on a miss, the cache loads the row, with single-flight across all nodes, and a change of the row invalidates its key. Adding or removing it, or naming another Secret, causes a rolling restart; other changes need no restart.'
+                    properties:
+                      maxAge:
+                        description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
+                        maxLength: 16
+                        type: string
+                      maxConnections:
+                        default: 12
+                        description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
+                        format: int32
+                        type: integer
+                      public:
+                        default: false
+                        description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
+                        type: boolean
+                      rows:
+                        description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
+                        items:
+                          description: The rows of one table, each cached as a JSON object.
+                          properties:
+                            columns:
+                              description: 'Columns that become the fields of the JSON object that `GET` returns. Immutable: to change them, use a new key, such as `v2:user:{id}`.'
+                              items:
+                                maxLength: 63
+                                minLength: 1
+                                type: string
+                              maxItems: 256
+                              minItems: 1
+                              type: array
+                            key:
+                              description: Key template with one column in braces, such as `user:{id}`. The column is an integer, a `uuid` or text. It must be the primary key, or unique and in the table's replica identity. Clients can't write these keys.
+                              maxLength: 256
+                              type: string
+                            table:
+                              description: Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security are rejected. Immutable, like `columns`.
+                              maxLength: 127
+                              type: string
+                            ttl:
+                              description: TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such as `REVOKE`.
+                              maxLength: 16
+                              type: string
+                          required:
+                          - columns
+                          - key
+                          - table
+                          - ttl
+                          type: object
+                          x-kubernetes-validations:
+                          - fieldPath: .key
+                            message: 'loads: key must be a literal prefix followed by exactly one column in braces, without * at the end, such as user:{id}'
+                            rule: self.key.matches('^([^{}]|[{][{]|[}][}])+[{][^{}]+[}]([^{}]|[{][{]|[}][}])*$') && !self.key.endsWith('*')
+                          - fieldPath: .table
+                            message: 'loads: table must be a schema and a name without quotes, such as public.users'
+                            rule: self.table.matches('^[^."]+[.][^."]+$')
+                          - fieldPath: .ttl
+                            message: 'loads: ttl must be a duration such as 1h'
+                            rule: self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')
+                        maxItems: 32
+                        minItems: 1
+                        type: array
+                      secretName:
+                        description: Name of the Secret with the URI of the PostgreSQL primary in the key `uri`, such as `postgresql://reader:password@host:5432/database`, and optionally a CA certificate in `ca.crt`. The nodes get this Secret, so use a user that may only SELECT. Loads fail unless it leads to the same database as `postgres.secretName`.
+                        maxLength: 1024
+                        type: string
+                      warmCachesSecretName:
+                        description: Name of a Secret with the addresses of other caches to keep warm, such as a cache in another region. Each value is an address such as `rediss://user:password@host:3320`; the optional key `ca.crt` has their CA certificates. This cache sends them the keys that it loads, and they load the rows from their own database.
+                        maxLength: 1024
+                        type: string
+                    required:
+                    - rows
+                    - secretName
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .maxAge
+                      message: loads.maxAge must be a duration of at least 1s
+                      rule: '!has(self.maxAge) || self.maxAge.matches(''^[0-9]{1,6}(ms|s|m|h)$'') && duration(self.maxAge) >= duration(''1s'')'
+                    - fieldPath: .maxConnections
+                      message: loads.maxConnections must be between 1 and 1000
+                      rule: self.maxConnections >= 1 && self.maxConnections <= 1000
+                    - fieldPath: .rows
+                      message: 'loads: the table and columns of a key cannot be changed, because cached rows would keep the old ones: use another key, such as v2:user:{id}'
+                      rule: self.rows.all(row, oldSelf.rows.all(old, old.key != row.key || old.table == row.table && old.columns == row.columns))
+                  secretName:
+                    description: Name of the Secret with the URI of the primary in the key `uri`, such as `postgresql://user:password@host:5432/database`. The user needs the REPLICATION attribute, and only the invalidation pod gets this Secret. If it has a CA certificate in `ca.crt`, the server's certificate is verified.
+                    maxLength: 1024
+                    type: string
+                  slotName:
+                    description: 'Name of the publication, and prefix of the replication slot''s name: up to 50 lower-case letters, digits or `_`. By default, the publication is `mizuya_` and the cache''s name, and the slot is unique to this CacheCluster. A change invalidates all keys of the watched tables.'
+                    maxLength: 1024
+                    type: string
+                required:
+                - secretName
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .invalidation
+                  message: 'postgres has nothing to watch: set invalidation or loads in it, or leave it out'
+                  rule: has(self.invalidation) || has(self.loads)
+                - fieldPath: .slotName
+                  message: 'postgres: slotName must be 1 to 50 lower-case letters, digits or ''_''; leave it out for a generated name'
+                  rule: '!has(self.slotName) || self.slotName.matches(''^[a-z0-9_]{1,50}$'')'
+                - fieldPath: .loads.secretName
+                  message: 'nodes must not get the Secret in postgres.secretName, whose user can read every change in the database: for loads, use a Secret with a user who may only SELECT'
+                  rule: '!has(self.loads) || self.loads.secretName != self.secretName && (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.secretName)'
               replicas:
                 default: 3
                 description: 'Number of cache nodes (pods), at most 256. A scale-down first moves the data off the removed nodes. If unset, an existing cache keeps its size, and the operator writes that size here for autoscalers. `0` stops the cache; its keys survive only with `storage`. Default: `3`.'
@@ -1667,7 +1685,7 @@ spec:
                   description: The policy for all keys with a prefix.
                   properties:
                     compareOneIn:
-                      description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
+                      description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                       format: int32
                       type: integer
                     database:
@@ -1709,7 +1727,7 @@ spec:
                       maxLength: 16
                       type: string
                     fillWindow:
-                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `invalidation`, and otherwise no window.
+                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
                       maxLength: 16
                       type: string
                     jitterPercent:
@@ -1721,7 +1739,7 @@ spec:
                       maxLength: 16
                       type: string
                     negativeTtl:
-                      description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `loads` and `FILL` cache a missing row, by default `5s`.'
+                      description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
                       maxLength: 16
                       type: string
                     prefix:
@@ -2099,33 +2117,15 @@ spec:
             - fieldPath: .origins
               message: 'origins: name must be lower-case letters, digits or ''-'', and url an address such as http://catalog.default.svc:8080'
               rule: '!has(self.origins) || self.origins.all(origin, origin.name.matches(''^[a-z0-9-]{1,40}$'') && origin.url.matches(''^https?://.+$''))'
-            - fieldPath: .invalidation
-              message: 'invalidation works in mode ha only: leave it out, or set mode to ha'
-              rule: '!has(self.invalidation) || self.mode == ''ha'''
-            - fieldPath: .invalidation
-              message: 'invalidation: each table needs keys or tags, and each key must begin with a literal prefix, such as user:{id}'
-              rule: '!has(self.invalidation) || !has(self.invalidation.postgres.tables) || self.invalidation.postgres.tables.all(table, (has(table.keys) && table.keys.size() > 0 || has(table.tags) && table.tags.size() > 0) && (!has(table.keys) || table.keys.all(key, key.matches(''^[^{*]''))))'
-            - fieldPath: .invalidation
-              message: 'invalidation: tags must begin with a literal prefix and can''t end with *, such as category:{id}'
-              rule: '!has(self.invalidation) || !has(self.invalidation.postgres.tables) || self.invalidation.postgres.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches(''^[^{*](.*[^*])?$'')))'
-            - fieldPath: .invalidation
-              message: 'invalidation: slotName must be 1 to 50 lower-case letters, digits or ''_''; leave it out for a generated name'
-              rule: '!has(self.invalidation) || !has(self.invalidation.postgres.slotName) || self.invalidation.postgres.slotName.matches(''^[a-z0-9_]{1,50}$'')'
-            - fieldPath: .invalidation
-              message: 'invalidation has nothing to watch: set postgres.tables or spec.loads, or leave it out'
-              rule: '!has(self.invalidation) || has(self.loads) || has(self.invalidation.postgres.tables) && self.invalidation.postgres.tables.size() > 0'
-            - fieldPath: .loads
-              message: 'loads needs the change stream of the same database: set invalidation.postgres.secretName'
-              rule: '!has(self.loads) || has(self.invalidation)'
-            - fieldPath: .loads
-              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set loads.public to true'
-              rule: '!has(self.loads) || self.loads.public || has(self.auth) && !self.auth.allowAnonymous'
-            - fieldPath: .loads.secretName
-              message: 'nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, use a Secret with a user who may only SELECT'
-              rule: '!has(self.loads) || !has(self.invalidation) || self.loads.secretName != self.invalidation.postgres.secretName && (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.invalidation.postgres.secretName)'
-            - fieldPath: .loads.maxAge
+            - fieldPath: .postgres
+              message: 'postgres works in mode ha only: leave it out, or set mode to ha'
+              rule: '!has(self.postgres) || self.mode == ''ha'''
+            - fieldPath: .postgres.loads
+              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.public to true'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || has(self.auth) && !self.auth.allowAnonymous'
+            - fieldPath: .postgres.loads.maxAge
               message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
-              rule: '!has(self.loads) || !has(self.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
             - fieldPath: .storage
               message: 'mode disabled stores nothing: leave storage out, or set mode to ha'
               rule: self.mode != 'disabled' || !has(self.storage)
@@ -2256,14 +2256,14 @@ spec:
                 maxLength: 1024
                 type: string
               loads:
-                description: Effective limits on database connections. Absent without `spec.loads`.
+                description: Effective limits on database connections. Absent without `spec.postgres.loads`.
                 properties:
                   connectionsPerNode:
                     description: Limit for each node while all nodes run.
                     format: int32
                     type: integer
                   maxConnections:
-                    description: 'Limit for all nodes together: `spec.loads.maxConnections`, or the number of nodes if that is higher.'
+                    description: 'Limit for all nodes together: `spec.postgres.loads.maxConnections`, or the number of nodes if that is higher.'
                     format: int32
                     type: integer
                 required:
@@ -2309,6 +2309,7 @@ spec:
                       description: '`Blocked`: not applied. `Start`, `Stop`: pods start, or all stop. `Live`: applied without a restart. `Resize`: pods are resized in place. `Roll`: a rolling restart. `Move`: entries move between nodes. `Misses`: the hit ratio changes.'
                       enum:
                       - Blocked
+                      - Database
                       - Start
                       - Stop
                       - Live

@@ -132,10 +132,10 @@ spec:
         severity: warning
     - alert: MizuyaProblemReported
       annotations:
-        description: '{{ $labels.namespace }}/{{ $labels.cache }} has the problem {{ $labels.code }}. Its status.problems has the cause and the fix.'
+        description: '{{ $labels.namespace }}/{{ $labels.cache }} has the problem {{ $labels.code }}{{ with $labels.subject }} with {{ . }}{{ end }}. Its status.problems has the cause and the fix.'
         runbook: docs/alerts.md#mizuyaproblemreported
         summary: A pod reports a problem
-      expr: max by (namespace, cache, code) (mizuya_problems) > 0
+      expr: max by (namespace, cache, code, subject) (mizuya_problems) > 0
       for: 5m
       labels:
         severity: warning
@@ -2619,7 +2619,7 @@ data:
             "type": "prometheus",
             "uid": "${datasource}"
           },
-          "description": "From the last commit in PostgreSQL to the invalidation of its keys. Only with spec.invalidation.",
+          "description": "From the last commit in PostgreSQL to the invalidation of its keys. Only with spec.postgres.",
           "fieldConfig": {
             "defaults": {
               "color": {

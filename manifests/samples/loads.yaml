@@ -1,5 +1,5 @@
 # `GET user:7` reads the row from PostgreSQL when it misses, and a change of the row invalidates the key. docs/loads.md
-# shows how to create the database users and the three Secrets.
+# leads through the setup of the database and of the three Secrets.
 apiVersion: cache.mizuya.dev/v1alpha1
 kind: CacheCluster
 metadata:
@@ -8,14 +8,13 @@ metadata:
 spec:
   auth:
     secretName: shop-users
-  invalidation:
-    postgres:
-      secretName: shop-database
-  loads:
-    secretName: shop-reader
-    maxAge: 1s
-    rows:
-    - key: "user:{id}"
-      table: public.users
-      columns: [id, name, mail]
-      ttl: 1h
+  postgres:
+    secretName: shop-database
+    loads:
+      secretName: shop-reader
+      maxAge: 1s
+      rows:
+      - key: "user:{id}"
+        table: public.users
+        columns: [id, name, mail]
+        ttl: 1h

@@ -31,6 +31,7 @@
 //! | `http` | health, metrics, statistics and the status page |
 //! | `http_cache` | the ports of the caching reverse proxy for HTTP services |
 //! | `loads` | connects the loader of database rows to the node |
+//! | `watched_tables` | notices that the invalidation pod has fallen silent |
 //! | [`engine`] | calls the protocol and applies its effects |
 //! | [`memory`] | keeps the process under its memory limit |
 //! | `open_files` | how many connections the process may have |
@@ -50,3 +51,4 @@ pub mod process;
 pub mod security;
 mod threads;
 mod volume;
+mod watched_tables;

@@ -11,11 +11,15 @@ use mizuya_store::{clock::Millis, resp::Reply};
 use mizuya_wire::{
     Reason,
     admin::{ClockReading, ConfirmChangesRequest, LoadsStatus, Problem},
+    settings::Settings,
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::sleep};
 
-use crate::engine::{Engine, local_client::LocalClient, problems::FoundBy};
+use crate::{
+    engine::{Engine, local_client::LocalClient, problems::FoundBy},
+    watched_tables::WatchedTables,
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks that must find the change stream too far behind before a problem is reported. The stream is
@@ -27,6 +31,7 @@ pub(crate) struct Loads {
     engine: Arc<Engine>,
     /// Templates that the change stream can't invalidate, by its last report.
     refused: Mutex<Vec<Problem>>,
+    watched: Mutex<WatchedTables>,
 }
 
 impl Loads {
@@ -35,7 +40,30 @@ impl Loads {
         let _context = thread.enter();
         let storage = NodeStorage { client: LocalClient::new(engine.clone()), engine: engine.clone() };
         let loader = Loader::new(Arc::new(storage), engine.settings().loads.clone());
-        Self { loader, engine, refused: Mutex::default() }
+        let mut watched = WatchedTables::default();
+        watched.configure(&engine.settings().watched_tables, engine.clock().now);
+        Self { loader, engine, refused: Mutex::default(), watched: Mutex::new(watched) }
+    }
+
+    pub(crate) fn configure(&self, settings: &Settings) {
+        self.loader.configure(settings.loads.as_ref());
+        self.watched.lock().configure(&settings.watched_tables, self.engine.clock().now);
+    }
+
+    /// Replaces the problems of the change stream.
+    pub(crate) fn record_stream_problems(&self, problems: Vec<Problem>) {
+        let now = self.engine.clock().now;
+        let mut watched = self.watched.lock();
+        watched.record_report(now);
+        self.engine.problems().update(problems, FoundBy::Invalidation, now);
+    }
+
+    fn report_silent_stream(&self) {
+        let now = self.engine.clock().now;
+        let watched = self.watched.lock();
+        if let Some(problems) = watched.problems_if_silent(now) {
+            self.engine.problems().update(problems, FoundBy::Invalidation, now);
+        }
     }
 
     /// Never returns.
@@ -46,7 +74,8 @@ impl Loads {
     /// Applies a progress report of the change stream. Returns a new reading of this node's clock, which the stream
     /// confirms in a later report (rule G11, maximum age).
     pub(crate) fn confirm_changes(&self, request: ConfirmChangesRequest) -> ClockReading {
-        let ConfirmChangesRequest { confirmed, covered, refused } = request;
+        let ConfirmChangesRequest { confirmed, covered, refused, database } = request;
+        self.loader.expect_database(database);
         let now = ClockReading { generation: self.engine.identity().generation.0, millis: self.engine.clock().now.0 };
         let own = confirmed.filter(|reading| reading.generation == now.generation && reading.millis <= now.millis);
         let rules = self.engine.node().protection().rules();
@@ -77,6 +106,7 @@ impl Loads {
         let mut checks_too_old = 0_u32;
         loop {
             sleep(CHECK_INTERVAL).await;
+            self.report_silent_stream();
             let too_old = self.too_old();
             checks_too_old = if too_old.is_empty() { 0 } else { checks_too_old.saturating_add(1) };
             let mut problems = Vec::new();

@@ -40,8 +40,8 @@ impl Database {
             running: (0..products).map(|_| AtomicU32::new(0)).collect(),
             at_once: AtomicU32::new(0),
         };
-        // `spec.loads` accepts no SQL, so its query can't call `pg_sleep`. It reads the column `delay` instead, whose
-        // conversion to JSON sleeps for `QUERY` seconds per row.
+        // `spec.postgres.loads` accepts no SQL, so its query can't call `pg_sleep`. It reads the column `delay`
+        // instead, whose conversion to JSON sleeps for `QUERY` seconds per row.
         let create = format!(
             "CREATE TYPE slow AS ENUM ('slow');
              CREATE FUNCTION slow_json(slow) RETURNS json LANGUAGE sql AS 'SELECT to_json(0) FROM pg_sleep({QUERY})';

@@ -67,9 +67,12 @@ pub async fn show(options: &Options) -> Result<()> {
     let rows =
         json!([{ "key": "loads:{id}", "table": "public.products", "columns": ["version", "delay"], "ttl": "10s" }]);
     let spec = json!({
-        "loads": { "secretName": READER_SECRET, "public": true, "maxConnections": 20, "rows": rows },
         "rules": [rule("rules:"), rule("changes:"), rule("fetch:"), rule("loads:")],
-        "invalidation": { "postgres": { "secretName": NAME, "tables": tables } },
+        "postgres": {
+            "secretName": NAME,
+            "invalidation": { "tables": tables },
+            "loads": { "secretName": READER_SECRET, "public": true, "maxConnections": 20, "rows": rows },
+        },
     });
     cache.apply(&spec).await?;
     let measured = async {

@@ -41,7 +41,7 @@ pub use authority::Authority;
 pub use cache::Cache;
 pub use health::require_health;
 pub use kubernetes::Kubernetes;
-pub use postgres::{Postgres, Standby};
+pub use postgres::{Pooler, Postgres, Standby};
 pub use python::python_with_redis;
 pub use scenario::{Scenario, scenario};
 pub use wait::Wait;

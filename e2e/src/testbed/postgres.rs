@@ -60,13 +60,28 @@ impl Drop for Standby {
     }
 }
 
+/// A `PgBouncer` in transaction mode with one server connection. It is stopped on drop.
+pub struct Pooler {
+    process: Child,
+    pub port: u16,
+}
+
+impl Drop for Pooler {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
 /// Debian has the programs of each version in a folder of their own.
 fn program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut folders = std::env::split_paths(&path).chain(versions.map(|version| version.path().join("bin")));
+    let mut folders = std::env::split_paths(&path)
+        .chain(versions.map(|version| version.path().join("bin")))
+        .chain(["/usr/sbin".into()]);
     let found = folders.find_map(|folder| Some(folder.join(name)).filter(|file| file.is_file()));
-    found.with_context(|| format!("{name} is missing: apt-get install postgresql"))
+    found.with_context(|| format!("{name} is missing: apt-get install postgresql pgbouncer"))
 }
 
 /// Returns the user to run PostgreSQL's programs as, because they refuse to run as root. `None` if this process is not
@@ -175,9 +190,9 @@ impl Postgres {
         Ok(json!({ "uri": uri, "ca.crt": authority.pem() }))
     }
 
-    /// Restarts the server and creates the user `reader` for `spec.loads`, who may read all tables that are created
-    /// later. `stream` is the result of [`Self::admit_pods`]. Returns the data of a Secret with the reader's URI and
-    /// CA.
+    /// Restarts the server and creates the user `reader` for `spec.postgres.loads`, who may read all tables that are
+    /// created later. `stream` is the result of [`Self::admit_pods`]. Returns the data of a Secret with the reader's
+    /// URI and CA.
     pub async fn admit_reader(&self, stream: &Value) -> Result<Value> {
         self.append("pg_hba.conf", "hostssl all reader all scram-sha-256")?;
         self.append(
@@ -252,6 +267,29 @@ impl Postgres {
         let mut receiver = command("pg_receivewal")?;
         receiver.arg("-D").arg(folder).args(["--synchronous", "-d", &address]);
         Ok(Standby(receiver.spawn()?))
+    }
+
+    /// Starts a pooler for one role, with the server's certificate. Needs [`Self::admit_pods`].
+    pub async fn start_pooler(&self, role: &str) -> Result<Pooler> {
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        self.write_secret("users.txt", &format!("\"{role}\" \"{}\"\n", PASSWORD.0))?;
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={}\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
+             unix_socket_dir =\npool_mode = transaction\ndefault_pool_size = 1\nauth_type = scram-sha-256\n\
+             auth_file = users.txt\nclient_tls_sslmode = require\nclient_tls_cert_file = server.crt\n\
+             client_tls_key_file = server.key\n",
+            self.port
+        );
+        self.write_secret("pgbouncer.ini", &settings)?;
+        let process = command("pgbouncer")?.current_dir(self.data()).arg("pgbouncer.ini").spawn()?;
+        let pooler = Pooler { process, port };
+        let begun = Instant::now();
+        while let Err(error) = tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
+            ensure!(begun.elapsed() < START_LIMIT, "PgBouncer does not start: {error}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(pooler)
     }
 
     /// Connects as the database's owner.

@@ -1,5 +1,5 @@
-//! `make loads`: clients read rows through `spec.loads` while the rows change and parts of the system fail. A checker
-//! outside of the cache verifies `maxAge`, and PostgreSQL counts queries and connections.
+//! `make loads`: clients read rows through `spec.postgres.loads` while the rows change and parts of the system fail. A
+//! checker outside of the cache verifies `maxAge`, and PostgreSQL counts queries and connections.
 
 mod faults;
 mod run;

@@ -33,7 +33,8 @@ pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> 
     let cache = create(scenario, &primary).await?;
     let replica = primary.start_synchronous_replica().await?;
     count_queries(&cache, &primary).await?;
-    cache.patch(&json!({ "loads": { "maxAge": options.max_age.map(|age| format!("{}s", age.as_secs())) } })).await?;
+    let max_age = options.max_age.map(|age| format!("{}s", age.as_secs()));
+    cache.patch(&json!({ "postgres": { "loads": { "maxAge": max_age } } })).await?;
     wait_for_recovery(&cache).await?;
 
     let stall = options.max_age.unwrap_or_default() + Duration::from_secs(2);
@@ -93,8 +94,7 @@ async fn create(scenario: &Scenario, database: &Postgres) -> Result<Cache> {
     let cache = scenario.cache("shop");
     let spec = json!({
         "rules": [{ "prefix": "product:", "serveStale": "1m" }],
-        "invalidation": { "postgres": { "secretName": "stream" } },
-        "loads": { "secretName": "reader", "public": true, "rows": rows },
+        "postgres": { "secretName": "stream", "loads": { "secretName": "reader", "public": true, "rows": rows } },
     });
     cache.apply(&spec).await?;
     wait_for_recovery(&cache).await?;

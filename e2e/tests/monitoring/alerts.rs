@@ -94,7 +94,10 @@ fn shop_spec(origin: SocketAddr) -> Value {
         "rules": [{ "prefix": "session:", "evictLast": true }, { "prefix": "price:", "compareOneIn": 1 }],
         "tls": { "secretName": "tls", "mode": "optional" },
         "origins": [{ "name": "catalog", "port": ORIGIN_PORT, "url": format!("http://{origin}") }],
-        "invalidation": { "postgres": { "secretName": "database", "tables": [{ "name": "stock", "keys": ["stock:{id}"] }] } },
+        "postgres": {
+            "secretName": "database",
+            "invalidation": { "tables": [{ "name": "stock", "keys": ["stock:{id}"] }] },
+        },
     })
 }
 

@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::source_tree;
+use mizuya_wire::Reason;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +12,7 @@ use std::process::Command;
 
 const RULES: &str = "operator/chart/files/alerts.yaml";
 const CACHE: &str = r#"namespace="shop",cache="sessions""#;
+const PROBLEM: &str = r#"mizuya_problems{code="InvalidationStopped",subject="public.prices",CACHE}"#;
 /// Series have one value a minute. Faults begin after an hour.
 const CHECKED_AT: &str = "100m";
 
@@ -66,7 +68,7 @@ const FAULTS: [(&str, &str, &str); 23] = [
     ("MizuyaUnderReplicated", "mizuya_partitions_under_replicated{CACHE}", "0x60 9x40"),
     ("MizuyaMemberDown", r#"mizuya_members{state="down",CACHE}"#, "0x60 1x40"),
     ("MizuyaPodDown", r#"up{job="mizuya",pod="1",CACHE}"#, "1x60 0x40"),
-    ("MizuyaProblemReported", r#"mizuya_problems{code="PeerUnresolved",CACHE}"#, "_x60 1x40"),
+    ("MizuyaProblemReported", PROBLEM, "_x60 1x40"),
     ("MizuyaCacheStalled", "mizuya_cache_stalled{CACHE}", "0x60 1x40"),
     ("MizuyaOperatorDown", "mizuya_operator_leader", "1x60 stale"),
     ("MizuyaHighLatency", r#"mizuya_command_duration_seconds_bucket{group="read",le="0.001",CACHE}"#, "0+190x100"),
@@ -108,6 +110,9 @@ fn each_alert_fires_when_it_should_and_not_otherwise() -> Result<()> {
     let mut tests = vec![case("healthy", &[], None)];
     tests.extend(HARMLESS.map(|(name, changes)| case(name, changes, None)));
     tests.extend(FAULTS.map(|(alert, series, values)| case(alert, &[(series, values)], Some(alert))));
+    tests.extend(
+        Reason::described().map(|(reason, _)| reason).filter(|it| *it >= Reason::InvalidationStopped).map(names_table),
+    );
     let folder = tempfile::tempdir()?;
     fs::write(folder.path().join("rules.yaml"), &rules)?;
     // JSON is YAML, too.
@@ -135,6 +140,34 @@ fn case(name: &str, changes: &[(&str, &str)], alert: Option<&str>) -> Value {
             "expr": r#"count by (alertname, namespace, cache) (max_over_time(ALERTS{alertstate="firing"}[2h]))"#,
             "eval_time": CHECKED_AT,
             "exp_samples": expected.into_iter().collect::<Vec<_>>(),
+        }],
+    })
+}
+
+/// Expects that the alert for a table's problem has the table's name.
+fn names_table(reason: Reason) -> Value {
+    let series = PROBLEM.replace("InvalidationStopped", reason.as_str()).replace("CACHE", CACHE);
+    let description = format!(
+        "shop/sessions has the problem {reason} with public.prices. Its status.problems has the cause and the fix."
+    );
+    json!({
+        "name": reason.as_str(),
+        "interval": "1m",
+        "input_series": [{ "series": series, "values": "1x10" }],
+        "alert_rule_test": [{
+            "alertname": "MizuyaProblemReported",
+            "eval_time": "10m",
+            "exp_alerts": [{
+                "exp_labels": {
+                    "namespace": "shop", "cache": "sessions", "severity": "warning",
+                    "code": reason.as_str(), "subject": "public.prices",
+                },
+                "exp_annotations": {
+                    "summary": "A pod reports a problem",
+                    "description": description,
+                    "runbook": "docs/alerts.md#mizuyaproblemreported",
+                },
+            }],
         }],
     })
 }

@@ -4,12 +4,14 @@
 mod freshness;
 mod harm;
 mod random;
+mod setup;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::{Postgres, Standby};
 use mizuya_testkit::{Cluster, Process, TIMEOUT, try_wait_until, wait_until, wait_until_async};
+use mizuya_wire::Reason;
 use mizuya_wire::settings::{Loads, Settings};
 use serde_json::{Value, json};
 use std::fs;
@@ -17,8 +19,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_postgres::Client;
 
-/// Name of the slot, of the publication and of the stream.
+/// Name of the publication.
 const NAME: &str = "mizuya_shop";
+/// Name of the stream, and prefix of its slot.
+const SLOT: &str = "mizuya_shop_0123abcd";
 const ROWS: i64 = 3000;
 /// The row that is changed last.
 const MARKER: i64 = ROWS;
@@ -43,6 +47,8 @@ struct Shop {
     loads: Value,
     /// The reader's `tables` setting.
     tables: Vec<Value>,
+    /// The role as which the node loads rows.
+    loader_role: &'static str,
 }
 
 impl Shop {
@@ -82,7 +88,7 @@ impl Shop {
         );
         client.batch_execute(&create).await?;
         let tables = vec![json!({ "name": "public.products", "keys": ["product:{id}"] })];
-        Ok(Self { database, client, cache, stream: None, cluster, loads, tables })
+        Ok(Self { database, client, cache, stream: None, cluster, loads, tables, loader_role: "mizuya" })
     }
 
     async fn sql(&self, statements: &str) -> Result<()> {
@@ -95,16 +101,27 @@ impl Shop {
             .map(drop)
     }
 
-    /// Waits until a table's problem is in the status, in the metrics, and in the data of the page and of `doctor`.
     fn wait_for_problem(&self, table: &str, words: &str) {
-        self.cluster.until(1, &format!("{table} has a problem with '{words}'"), |status| {
-            status.problems.iter().any(|it| it.subject == table && it.message.contains(words))
+        self.wait_for_reason(Reason::InvalidationStopped, table, words);
+    }
+
+    /// Waits until a problem is in the node's status, in the metric of the alert, and in the data of the page and of
+    /// `doctor`.
+    fn wait_for_reason(&self, reason: Reason, subject: &str, words: &str) {
+        let code = reason.as_str();
+        self.cluster.until(1, &format!("{subject} has {reason} with '{words}'"), |status| {
+            status.problems.iter().any(|it| it.code == code && it.subject == subject && it.message.contains(words))
         });
-        for (path, text) in
-            [("/metrics", "mizuya_problems{code=\"InvalidationStopped\"}"), ("/_stats", &json!(table).to_string())]
-        {
-            wait_until(&format!("{path} has {text}"), || self.cluster.http(1, path).1, |body| body.contains(text));
-        }
+        let series = format!("mizuya_problems{{code=\"{code}\",subject={}}} 1", json!(subject));
+        wait_until(
+            &format!("the metrics have {series}"),
+            || self.cluster.http(1, "/metrics").1,
+            |it| it.contains(&series),
+        );
+        let on_page = || serde_json::from_str(&self.cluster.http(1, "/_stats").1).unwrap_or_default();
+        wait_until(&format!("the page has {reason} of {subject}"), on_page, |stats: &Value| {
+            stats["problems"].as_array().into_iter().flatten().any(|it| it["code"] == code && it["subject"] == subject)
+        });
     }
 
     fn start_reader(&mut self) -> Result<()> {
@@ -114,15 +131,21 @@ impl Shop {
     fn start_reader_with_scheme(&mut self, scheme: &str) -> Result<()> {
         self.stream = None;
         let folder = self.cluster.folder();
-        // The folder also has the nodes' `ca.crt`, which would make TLS the default.
-        let uri = format!("{scheme}://mizuya@127.0.0.1:{}/postgres?sslmode=disable", self.database.port);
-        fs::write(folder.join("uri"), uri)?;
+        let uri = format!("{scheme}://mizuya@127.0.0.1:{}/postgres", self.database.port);
+        let secret = folder.join("stream");
+        fs::create_dir_all(&secret)?;
+        fs::write(secret.join("uri"), &uri)?;
+        // The nodes' folder also has their `ca.crt`, which would make TLS the default.
+        fs::write(
+            folder.join("uri"),
+            uri.replace("//mizuya@", &format!("//{}@", self.loader_role)) + "?sslmode=disable",
+        )?;
         let loaded = |rows: &Value| json!({ "table": rows["table"], "key": rows["key"], "columns": rows["columns"] });
         let loads: Vec<Value> = self.loads["rows"].as_array().into_iter().flatten().map(loaded).collect();
         // Every JSON is YAML.
         let settings = json!({
-            "version": 3, "nodes": self.cluster.ip(1), "peer_port": 3322, "security_dir": folder, "database_dir": folder, "slot": NAME,
-            "tables": self.tables,
+            "version": 4, "nodes": self.cluster.ip(1), "peer_port": 3322, "security_dir": folder,
+            "database_dir": secret, "publication": NAME, "slot": SLOT, "tables": self.tables,
             "loads": loads, "marks": !self.loads["max_age"].is_null(),
         });
         self.stream = Some(self.cluster.start_invalidation(&settings.to_string()));
@@ -368,13 +391,7 @@ fn loaded_rows(table: &str, column: &str) -> Value {
 
 impl Shop {
     fn wait_for_refusal(&self, table: &str, words: &str) {
-        let subject = format!("{table}:{{id}}");
-        self.cluster.until(1, &format!("{table} is refused with '{words}'"), |status| {
-            status
-                .problems
-                .iter()
-                .any(|it| it.code == "LoadRefused" && it.subject == subject && it.message.contains(words))
-        });
+        self.wait_for_reason(Reason::LoadRefused, &format!("{table}:{{id}}"), words);
     }
 
     async fn wait_for_name(&mut self, key: &str, name: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! `spec.invalidation`: keys are invalidated when their rows change in a real PostgreSQL.
+//! `spec.postgres`: keys are invalidated when their rows change in a real PostgreSQL.
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -6,9 +6,12 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams};
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::program::run_successfully;
+use mizuya_e2e::testbed::scenario::run_scenario;
 use mizuya_e2e::testbed::{Cache, Postgres, Scenario, Wait, scenario};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tokio::process::Command;
 use tokio_postgres::Client;
 
 const LIMIT: Duration = Duration::from_mins(8);
@@ -24,19 +27,19 @@ fn invalidation_ends_keys_when_their_rows_change() {
         cache
             .apply(&json!({
                 "rules": [{ "prefix": "popular:", "serveStale": "1m" }],
-                "invalidation": { "postgres": {
+                "postgres": {
                     "secretName": "mistyped",
-                    "tables": [
+                    "invalidation": { "tables": [
                         { "name": "order", "keys": ["product:{id}", "popular:{id}"] },
                         { "name": "public.order", "keys": ["list:{id}:*"], "tags": ["order:{id}"] },
-                    ],
-                } },
+                    ] },
+                },
             }))
             .await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let missing = cache.wait_for_condition("InvalidationReady", "False", STEP_LIMIT).await?;
         ensure!(missing.message.contains("the Secret mistyped does not exist"), "{}", missing.message);
-        cache.patch(&json!({ "invalidation": { "postgres": { "secretName": "database" } } })).await?;
+        cache.patch(&json!({ "postgres": { "secretName": "database" } })).await?;
 
         // Without this limit, PostgreSQL would retain WAL until its disk is full while the cache is down.
         wait_for_problem(&cache, "max_slot_wal_keep_size").await?;
@@ -78,11 +81,50 @@ fn invalidation_ends_keys_when_their_rows_change() {
         ensure!(read(&mut connection, "other").await?.is_some(), "a key without a table has ended");
         scenario.wait_for_event(STEP_LIMIT, |event| event.starts_with("InvalidationGap")).await?;
 
+        report_has_the_invalidation_pod(scenario).await?;
+
         ensure!(client.query_one(SLOT, &[]).await?.get::<_, i64>(0) == 1);
         cache.clusters().delete(&cache.name, &DeleteParams::default()).await?;
         let slots = async || Ok((client.query_one(SLOT, &[]).await?.get::<_, i64>(0) == 0).then_some(()));
         Wait::new("the slot to go with the cache", STEP_LIMIT).by_polling(slots).await
     });
+}
+
+#[test]
+fn invalidation_leaves_nothing_in_the_database_when_its_namespace_is_deleted() {
+    scenario("invalidation-namespace", LIMIT, async |_| {
+        let database = Postgres::start().await?;
+        // The namespace is deleted when this inner scenario ends.
+        let inner = run_scenario("invalidation-deleted", LIMIT, async |scenario| {
+            let client = prepare(scenario, &database).await?;
+            client.batch_execute("ALTER SYSTEM SET max_slot_wal_keep_size = '1GB'").await?;
+            client.batch_execute("SELECT pg_reload_conf()").await?;
+            let cache = scenario.cache("shop");
+            let tables = json!([{ "name": "order", "keys": ["product:{id}"] }]);
+            let postgres = json!({ "secretName": "database", "invalidation": { "tables": tables } });
+            cache.apply(&json!({ "postgres": postgres })).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            cache.wait_for_condition("InvalidationReady", "True", STEP_LIMIT).await.map(drop)
+        });
+        Box::pin(inner).await?;
+        let client = database.connect().await?;
+        let left = "SELECT FROM pg_replication_slots UNION ALL SELECT FROM pg_publication";
+        let are_dropped = async || Ok(client.query(left, &[]).await?.is_empty().then_some(()));
+        Wait::new("the slot and the publication to be dropped", STEP_LIMIT).by_polling(are_dropped).await
+    });
+}
+
+async fn report_has_the_invalidation_pod(scenario: &Scenario) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("report.tar.gz");
+    let mut report = scenario.plugin("report")?;
+    report.args(["shop", "--file"]).arg(&file);
+    run_successfully(report, "").await?;
+    let mut tar = Command::new("tar");
+    tar.arg("-xzOf").arg(&file).args(["--wildcards", "*/shop-invalidation-*/invalidation.log"]);
+    let log = run_successfully(tar, "").await?;
+    ensure!(log.contains("reading changes"), "{log}");
+    Ok(())
 }
 
 async fn prepare(scenario: &Scenario, database: &Postgres) -> Result<Client> {

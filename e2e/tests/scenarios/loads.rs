@@ -1,4 +1,4 @@
-//! `spec.loads`: a cache reads missing rows from a real PostgreSQL, and warms another cache with their keys.
+//! `spec.postgres.loads`: a cache reads missing rows from a real PostgreSQL, and warms another cache with their keys.
 
 use anyhow::{Result, ensure};
 use kube::api::DeleteParams;
@@ -31,14 +31,14 @@ fn loads_read_missing_rows_follow_their_changes_and_warm_another_cache() {
         let shop = scenario.cache("shop");
         let europe = scenario.cache("europe");
         let rows = |key| json!({ "key": key, "table": "public.users", "columns": ["id", "mail"], "ttl": "1h" });
-        let invalidation = json!({ "postgres": { "secretName": "stream" } });
+        let postgres = |loads| json!({ "secretName": "stream", "loads": loads });
         let loads = json!({ "secretName": "reader", "public": true, "rows": [rows("user:{id}")] });
-        europe.apply(&json!({ "replicas": 1, "invalidation": invalidation, "loads": loads })).await?;
+        europe.apply(&json!({ "replicas": 1, "postgres": postgres(loads) })).await?;
         let loads = json!({
             "secretName": "reader", "maxConnections": 2, "maxAge": "20s", "warmCachesSecretName": "regions",
             "rows": [rows("user:{id}"), rows("mail:{mail}")],
         });
-        shop.apply(&json!({ "auth": { "secretName": "users" }, "invalidation": invalidation, "loads": loads })).await?;
+        shop.apply(&json!({ "auth": { "secretName": "users" }, "postgres": postgres(loads) })).await?;
         shop.wait_until_ready(READY_LIMIT).await?;
 
         let is_refused = |object: &kube::core::DynamicObject| {
@@ -50,6 +50,9 @@ fn loads_read_missing_rows_follow_their_changes_and_warm_another_cache() {
         doctor.arg("shop");
         let findings = run(doctor, "").await?.stdout;
         ensure!(findings.contains("LoadRefused") && findings.contains("mail:{mail}"), "{findings}");
+        let mut sql = scenario.plugin("sql")?;
+        sql.args(["shop", "--reader", "reader"]);
+        client.batch_execute(&run_successfully(sql, "").await?).await?;
         client.batch_execute("ALTER TABLE users REPLICA IDENTITY FULL").await?;
         shop.wait_for_condition("LoadsReady", "True", STEP_LIMIT).await?;
         europe.wait_for_condition("LoadsReady", "True", STEP_LIMIT).await?;

@@ -72,10 +72,15 @@ impl Catalog {
         let row = |(position, (table, load)): (usize, (Table, Option<LoadedTable>))| {
             let keys = sql_array(table.keys.iter().chain(&table.tags).flat_map(KeyTemplate::columns));
             let loaded = sql_array(load.iter().flat_map(|load| &load.columns).map(String::as_str));
-            format!("({position}, '{}', {}, {keys}, {}, {loaded})", settings.slot, quoted(&table.name), load.is_some())
+            format!(
+                "({position}, '{}', {}, {keys}, {}, {loaded})",
+                settings.publication,
+                quoted(&table.name),
+                load.is_some()
+            )
         };
         let values = watched(settings).enumerate().map(row).collect::<Vec<_>>().join(", ");
-        ensure!(!values.is_empty(), "the settings name no table; add one to invalidation.postgres.tables or to loads");
+        ensure!(!values.is_empty(), "the settings name no table; add one to spec.postgres");
         let statement = format!(
             "PREPARE watched_tables AS WITH watched(position, publication, name, keys, is_loaded, loaded)
              AS MATERIALIZED (VALUES {values})\n{}",
@@ -85,7 +90,7 @@ impl Catalog {
     }
 
     pub(crate) async fn read(session: &mut ReplicationClient, settings: &Settings) -> Result<Self> {
-        let query = format!("SELECT (oid, xmin) FROM pg_publication WHERE pubname = '{}'", settings.slot);
+        let query = format!("SELECT (oid, xmin) FROM pg_publication WHERE pubname = '{}'", settings.publication);
         let publication = Some(text(session, &query).await?).filter(|version| !version.is_empty());
         let mut tables = Vec::new();
         for (row, (templates, load)) in rows(session, "EXECUTE watched_tables").await?.iter().zip(watched(settings)) {

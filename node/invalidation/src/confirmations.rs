@@ -35,6 +35,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 const READING_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between calls without marks, so that newly started nodes learn the problems.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The stream queries its database every second.
+const DATABASE_SILENCE: Duration = Duration::from_secs(3);
 
 /// The newest clock reading of each node.
 pub(crate) type Readings = BTreeMap<SocketAddr, ClockReading>;
@@ -52,12 +54,35 @@ pub(crate) struct Confirmations {
     news: watch::Sender<Option<News>>,
     readings: Mutex<Readings>,
     freshness: Mutex<Freshness>,
+    /// The identity of the stream's database, and when that has last answered.
+    database: Mutex<(String, Instant)>,
 }
 
 impl Confirmations {
     pub(crate) fn new(settings: &Settings) -> Self {
         let freshness = Mutex::new(Freshness::new(settings, Instant::now()));
-        Self { news: watch::Sender::default(), readings: Mutex::default(), freshness }
+        let database = Mutex::new((String::new(), Instant::now()));
+        Self { news: watch::Sender::default(), readings: Mutex::default(), freshness, database }
+    }
+
+    /// Announces the identity of the database that is streamed, or an empty text if the connection has ended.
+    pub(crate) fn set_database(&self, identity: String) {
+        *self.lock_database() = (identity, Instant::now());
+        self.news.send_modify(|_| {});
+    }
+
+    pub(crate) fn record_connected(&self) {
+        self.lock_database().1 = Instant::now();
+    }
+
+    /// Returns the identity that loads must match. Empty if the server may have been replaced since it last answered.
+    fn current_database(&self) -> String {
+        let (identity, answered) = &*self.lock_database();
+        if answered.elapsed() < DATABASE_SILENCE { identity.clone() } else { String::new() }
+    }
+
+    fn lock_database(&self) -> MutexGuard<'_, (String, Instant)> {
+        self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
@@ -119,6 +144,7 @@ impl Confirmations {
                 confirmed: news.confirmed.get(&address).copied(),
                 covered: news.covered.clone(),
                 refused: news.refused.clone(),
+                database: self.current_database(),
             });
             if let Some(request) = request {
                 let reading = client.confirm_changes(request).await?.into_inner();

@@ -16,11 +16,10 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Opens a session that accepts queries until its stream from `slot` is started.
 pub(crate) async fn connect(database: &Database, settings: &Settings, slot: &str) -> Result<ReplicationClient> {
     let Login { user, password, name } = database.login();
-    let publication = settings.slot.as_str();
-    let config = ReplicationConfig::new("127.0.0.1", user, password, name, slot, publication)
+    let config = ReplicationConfig::new("127.0.0.1", user, password, name, slot, settings.publication.as_str())
         .with_port(relay(database).await?)
         .with_tls(TlsConfig::disabled())
-        .with_application_name(publication)
+        .with_application_name(settings.slot.as_str())
         .with_max_message_size(MAX_ROW)
         .with_buffer_size(BUFFERED_EVENTS)
         .with_status_interval(STATUS_INTERVAL);
@@ -75,7 +74,7 @@ pub(crate) fn explained(error: &PgWireError) -> anyhow::Error {
     let fix = if text.contains("WAL sender") || text.contains("walsender") {
         "; run: ALTER ROLE the user of the Secret's 'uri' REPLICATION"
     } else if text.contains("is active for PID") {
-        "; another CacheCluster reads from it: set spec.invalidation.postgres.slotName"
+        "; another CacheCluster reads from it: set spec.postgres.slotName"
     } else if text.contains("function pg_logical_emit_message") {
         "; GRANT EXECUTE on this function to the user of the Secret's 'uri'"
     } else if text.contains("during recovery") || text.contains("recovery is in progress") {

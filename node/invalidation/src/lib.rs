@@ -13,6 +13,7 @@
 mod catalog;
 mod confirmations;
 mod database;
+mod deletion;
 mod freshness;
 mod http;
 mod marks;
@@ -60,7 +61,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Number of attempts to drop the slots.
 const ATTEMPTS: u32 = 5;
 
-/// Runs until SIGTERM or SIGINT. Then drops the replication slots if the cache was deleted.
+/// Runs until SIGTERM or SIGINT. Then drops the replication slots if the cache is gone.
 pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -80,15 +81,16 @@ pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
         _ = interrupt.recv() => {}
     }
     progress.set_problem(Some("stopping".to_owned()));
-    if service_account::is_deleted().await {
-        forget_changes(&read(&settings_file)?).await?;
+    let settings = read(&settings_file)?;
+    if deletion::is_cache_gone(&Nodes::new(&settings)).await {
+        forget_changes(&settings).await?;
     }
     Ok(())
 }
 
 /// Drops the cache's replication slots, so that PostgreSQL stops retaining WAL for it.
 async fn forget_changes(settings: &Settings) -> Result<()> {
-    tracing::info!(slot = settings.slot, "the cache was deleted; dropping its replication slots");
+    tracing::info!(slot = settings.slot, "the cache is gone; dropping its replication slots");
     let database = Database::read(Path::new(&settings.database_dir))?;
     let mut attempt = 0;
     while let Err(error) = clean_up(&database, settings).await {
@@ -102,13 +104,14 @@ async fn forget_changes(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Drops the slots, and the publication if this program has created it, unless a successor is using them.
+/// Drops the slots, and the publication if this program has created it, unless a successor or another cache is
+/// using them.
 async fn clean_up(database: &Database, settings: &Settings) -> Result<()> {
     let mut session = connect(database, settings, &settings.slot).await?;
     let mut slots = Slots::new(&mut session, settings);
     slots.drop_except(None).await?;
-    if !slots.is_any_active().await? {
-        publication::drop_own(&mut session, &settings.slot).await?;
+    if !slots.is_any_active().await? && !slots.is_publication_shared().await? {
+        publication::drop_own(&mut session, &settings.publication).await?;
     }
     Ok(())
 }
@@ -208,6 +211,7 @@ async fn keep_reading(database: &Database, pipeline: Pipeline<'_>) {
     let mut history = History::default();
     loop {
         let Err(error) = read_changes(database, pipeline, &mut history).await else { continue };
+        pipeline.confirmations.set_database(String::new());
         if error.is::<TablesChanged>() {
             tracing::info!("{error}");
             continue;
@@ -224,20 +228,20 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     observer.slots(settings).wait_until_released().await?;
     observer.observe().await?;
     let catalog = observer.catalog(settings).await?;
-    observer.publish(&catalog).await?;
+    observer.publish(settings, &catalog).await?;
     let catalog = observer.catalog(settings).await?;
-    let problems = catalog.problems(&settings.slot);
+    let problems = catalog.problems(&settings.publication);
     for problem in &problems {
         tracing::warn!("{}", problem.message);
     }
     if catalog.publication.is_none() {
         confirmations.set_tables(Vec::new(), problems);
-        let statement = publication::advice(&settings.slot, &catalog);
+        let statement = publication::advice(&settings.publication, &catalog);
         bail!("the publication is missing; the owner of the tables has to run: {statement}");
     }
     let next = Checkpoint { slot: slots::name(settings, &catalog), catalog };
     let mut client = connect(database, settings, &next.slot).await?;
-    observer.require_same_server(&mut client).await?;
+    confirmations.set_database(observer.require_same_server(&mut client).await?);
     advance(pipeline, &mut client, &mut observer, history, &next).await?;
     history.is_stuck = false;
     let Checkpoint { catalog, .. } = history.checkpoint.insert(next);

@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
 use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
 use mizuya_wire::{
-    admin::{InvalidateRequest, admin_client::AdminClient},
+    admin::{InvalidateRequest, StatusRequest, admin_client::AdminClient},
     invalidation::{EVERY_TAG, Settings},
 };
 use tokio::{
@@ -57,12 +58,14 @@ impl Nodes {
             problems: Vec::new(),
             tags: ended.tags.into_iter().map(Into::into).collect(),
         };
+        // Nodes accept the prefixes of templates and the empty tag, however many invalidations clients have sent.
         let take_fewer = |request: &mut InvalidateRequest| {
             request.prefixes = shorter.iter().cloned().map(Into::into).collect();
             request.tags.truncate(1);
             request.tags.iter_mut().for_each(|tag| *tag = Bytes::from_static(EVERY_TAG));
         };
-        if request.prefixes.len() + request.tags.len() > MOST_FOR_ALL_PARTITIONS {
+        let mut is_widened = request.prefixes.len() + request.tags.len() > MOST_FOR_ALL_PARTITIONS;
+        if is_widened {
             take_fewer(&mut request);
         }
         let end = Instant::now() + RETRY_LIMIT;
@@ -71,8 +74,10 @@ impl Nodes {
             if Instant::now() > end {
                 return Err(error);
             }
-            if error.to_string().starts_with("OVERLOADED") {
+            if !is_widened && error.to_string().starts_with("OVERLOADED") {
                 take_fewer(&mut request);
+                is_widened = true;
+                continue;
             }
             tracing::warn!("cannot invalidate keys, trying again: {error:#}");
             sleep(PAUSE_AFTER_ERROR).await;
@@ -93,6 +98,17 @@ impl Nodes {
         );
         *connection = Some(client);
         Ok(())
+    }
+
+    /// Whether any node serves clients, and is not shutting down.
+    pub(crate) async fn is_any_ready(&self) -> bool {
+        let is_ready = async |address| {
+            let status = self.connect(address).await?.status(StatusRequest::default()).await?;
+            anyhow::Ok(status.into_inner().ready)
+        };
+        let calls: FuturesUnordered<_> =
+            self.addresses().await.unwrap_or_default().into_iter().map(&is_ready).collect();
+        calls.any(|is_ready| std::future::ready(matches!(is_ready, Ok(true)))).await
     }
 
     async fn connect_to_any(&self) -> Result<AdminClient<Channel>> {

@@ -6,11 +6,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use mizuya_wire::invalidation::Settings;
 use pgwire_replication::ReplicationClient;
 
 use super::{
     catalog::Catalog,
     database::{rows, text},
+    slots::Slots,
 };
 
 /// Marks a publication that this program has created. Nothing is removed from any other, which may have more readers.
@@ -39,7 +41,8 @@ pub(crate) fn advice(name: &str, catalog: &Catalog) -> String {
 
 /// Adds and removes tables one by one, so that a table that is locked or has another owner doesn't affect the others.
 /// The next reading of the catalog shows what has succeeded.
-pub(crate) async fn reconcile(session: &mut ReplicationClient, name: &str, catalog: &Catalog) -> Result<()> {
+pub(crate) async fn reconcile(session: &mut ReplicationClient, settings: &Settings, catalog: &Catalog) -> Result<()> {
+    let name = &settings.publication;
     let create = |table| format!("{}; COMMENT ON PUBLICATION \"{name}\" IS '{COMMENT}'", create(name, table));
     let missing = unpublished(catalog);
     let mut exists = catalog.publication.is_some();
@@ -48,12 +51,19 @@ pub(crate) async fn reconcile(session: &mut ReplicationClient, name: &str, catal
         let add = if exists { format!("ALTER PUBLICATION \"{name}\" ADD TABLE ONLY {table}") } else { create([table]) };
         exists |= attempt(session, &add).await;
     }
-    let kept: Vec<_> =
-        catalog.tables.iter().filter(|table| !table.is_unsafe).map(|table| table.id.to_string()).collect();
+    let ids = |is_unsafe: bool| {
+        let tables = catalog.tables.iter().filter(|table| table.is_unsafe == is_unsafe);
+        tables.map(|table| table.id.to_string()).collect::<Vec<_>>().join(",")
+    };
+    // Another cache may need the tables that this one doesn't watch.
+    let is_surplus = if Slots::new(session, settings).is_publication_shared().await? {
+        format!("= ANY ('{{{}}}')", ids(true))
+    } else {
+        format!("<> ALL ('{{{}}}')", ids(false))
+    };
     let surplus = format!(
-        "SELECT prrelid::regclass FROM pg_publication_rel WHERE prpubid IN ({}) AND prrelid <> ALL ('{{{}}}')",
-        select_own(name),
-        kept.join(",")
+        "SELECT prrelid::regclass FROM pg_publication_rel WHERE prpubid IN ({}) AND prrelid {is_surplus}",
+        select_own(name)
     );
     for table in rows(session, &surplus).await?.into_iter().flatten().flatten() {
         attempt(session, &format!("ALTER PUBLICATION \"{name}\" DROP TABLE ONLY {table}")).await;

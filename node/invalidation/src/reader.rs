@@ -213,12 +213,13 @@ impl<'a> Reader<'a> {
         nodes.invalidate(all_keys(catalog.changed_since(checks.catalog))).await?;
         *checks.catalog = catalog;
         if checks.next_publishing <= now {
-            self.observer.publish(checks.catalog).await?;
+            self.observer.publish(settings, checks.catalog).await?;
             checks.next_publishing = now + PUBLISH_INTERVAL;
         }
         if let Some((_, at)) = checks.target.take_if(|(end, _)| Some(*end) <= self.received) {
             confirmations.freshness().record_current(at);
         }
+        confirmations.record_connected();
         if checks.target.is_none() {
             checks.target = Some((self.observer.end_of_wal().await?, now));
         }

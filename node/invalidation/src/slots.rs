@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mizuya_wire::invalidation::Settings;
+use mizuya_wire::invalidation::{Settings, slots_of_publication};
 use pgwire_replication::ReplicationClient;
 use tokio::time::{Instant, sleep};
 
@@ -36,14 +36,26 @@ pub(crate) struct Slots<'a> {
     session: &'a mut ReplicationClient,
     /// SQL that selects the cache's slots. Slot names have only lower-case letters, digits and `_`.
     all: String,
+    /// SQL that selects the slots of other caches that read the same publication.
+    of_others: String,
 }
 
 impl<'a> Slots<'a> {
     pub(crate) fn new(session: &'a mut ReplicationClient, settings: &Settings) -> Self {
+        let own = format!("^{}_[0-9a-f]{{8}}(_new)?$", settings.slot);
+        let readers = slots_of_publication(&settings.publication);
         Self {
             session,
-            all: format!("pg_replication_slots WHERE slot_name ~ '^{}_[0-9a-f]{{8}}(_new)?$'", settings.slot),
+            all: format!("pg_replication_slots WHERE slot_name ~ '{own}'"),
+            of_others: format!(
+                "pg_replication_slots WHERE slot_name ~ '{readers}' AND slot_name !~ '{own}' \
+                 AND database = current_database()"
+            ),
         }
+    }
+
+    pub(crate) async fn is_publication_shared(&mut self) -> Result<bool> {
+        Ok(!rows(self.session, &format!("SELECT 1 FROM {}", self.of_others)).await?.is_empty())
     }
 
     pub(crate) async fn wait_until_released(&mut self) -> Result<()> {
@@ -52,7 +64,7 @@ impl<'a> Slots<'a> {
             ensure!(
                 Instant::now() < end,
                 "another connection is using the replication slot; if it belongs to another CacheCluster, set \
-                 spec.invalidation.postgres.slotName"
+                 spec.postgres.slotName"
             );
             sleep(RELEASE_INTERVAL).await;
         }

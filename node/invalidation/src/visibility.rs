@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, str::FromStr, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use mizuya_postgres::Database;
+use mizuya_postgres::{DATABASE_IDENTITY, Database};
 use mizuya_wire::invalidation::Settings;
 use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::time::{Instant, sleep, timeout};
@@ -100,15 +100,17 @@ impl Observer {
         Ok(Self { session, stream: settings.slot.clone() })
     }
 
-    /// Checks that both sessions have reached the same server. `stream` must not be started yet.
-    pub(crate) async fn require_same_server(&mut self, stream: &mut ReplicationClient) -> Result<()> {
-        const SERVER: &str = "SELECT pg_postmaster_start_time()";
+    /// Checks that both sessions have reached the same server. `stream` must not be started yet. Returns the
+    /// database's identity.
+    pub(crate) async fn require_same_server(&mut self, stream: &mut ReplicationClient) -> Result<String> {
+        let query = format!("SELECT {DATABASE_IDENTITY}");
+        let identity = text(&mut self.session, &query).await?;
         ensure!(
-            text(&mut self.session, SERVER).await? == text(stream, SERVER).await?,
+            identity == text(stream, &query).await?,
             "two connections have reached different servers; the address in the Secret's 'uri' must always point to \
              the primary"
         );
-        Ok(())
+        Ok(identity)
     }
 
     pub(crate) async fn catalog(&mut self, settings: &Settings) -> Result<Catalog> {
@@ -121,8 +123,8 @@ impl Observer {
         Slots::new(&mut self.session, settings)
     }
 
-    pub(crate) async fn publish(&mut self, catalog: &Catalog) -> Result<()> {
-        publication::reconcile(&mut self.session, &self.stream, catalog).await
+    pub(crate) async fn publish(&mut self, settings: &Settings, catalog: &Catalog) -> Result<()> {
+        publication::reconcile(&mut self.session, settings, catalog).await
     }
 
     /// Returns a position that a working stream reaches without any further write.

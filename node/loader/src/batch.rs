@@ -133,7 +133,7 @@ impl Batch {
     }
 
     async fn connect_and_query(&mut self, values: &[&[u8]]) -> Result<Found, QueryError> {
-        let Shared { cache, counters, .. } = &*self.shared;
+        let Shared { cache, counters, same_database, .. } = &*self.shared;
         let database = self.secret.clone().map_err(QueryError::Secret)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
@@ -154,11 +154,13 @@ impl Batch {
             found.insert(value.into(), row.and_then(|row| cache.charge_row(row)));
         };
         let begun = Instant::now();
-        connection.query(statement, &parameters, max_bytes, self.lock_timeout, take).await?;
+        let identity = connection.query(statement, &parameters, max_bytes, self.lock_timeout, take).await?;
         if !parameters.is_empty() {
             counters.count_query(parameters.len(), begun.elapsed());
         }
-        Ok(found)
+        let mut same_database = same_database.lock();
+        same_database.record_queried(identity);
+        if same_database.differs(Instant::now()) { Err(QueryError::OtherDatabase) } else { Ok(found) }
     }
 }
 

@@ -41,6 +41,11 @@ pub(crate) enum QueryError {
         "the server is a standby, which may lack changes that were already invalidated; name the primary in the Secret's 'uri'"
     )]
     Standby,
+    #[error(
+        "the reader's Secret leads to another database than the one whose changes are streamed; name the same \
+         primary and database in both Secrets"
+    )]
+    OtherDatabase,
     #[error("PostgreSQL does not answer")]
     Timeout,
     #[error("the table is locked; find the session that holds the lock in pg_locks")]
@@ -118,7 +123,7 @@ impl Connection {
     }
 
     /// Calls `take` with the key value and the JSON of each row as it arrives. The JSON is `None` if it has more than
-    /// `max_bytes`.
+    /// `max_bytes`. Returns the database's identity.
     pub(crate) async fn query(
         &mut self,
         statement: &Statement,
@@ -126,11 +131,15 @@ impl Connection {
         max_bytes: usize,
         lock_timeout: Option<Duration>,
         mut take: impl FnMut(&str, Option<&str>) + Send,
-    ) -> Result<(), QueryError> {
+    ) -> Result<String, QueryError> {
+        let mut identity = String::new();
         let read = |row: Row| {
             // Rule G8, token before query.
             if row.try_get(0)? {
                 return Err(QueryError::Standby);
+            }
+            if identity.is_empty() {
+                identity = row.try_get(3)?;
             }
             if let Some(value) = row.try_get(1)? {
                 take(value, row.try_get(2)?);
@@ -143,7 +152,8 @@ impl Connection {
             lock_timeout,
             read,
         )
-        .await
+        .await?;
+        Ok(identity)
     }
 
     /// Runs one query in a transaction of its own. The three parts are pipelined, and take one round trip.

@@ -137,12 +137,19 @@ impl Dispatcher {
     }
 
     /// Replaces the connections if the Secret has changed, and the cached rows too if it names another database.
+    /// Also notices that the change stream reads another database.
     fn follow_secret(&mut self) {
         let now = Instant::now();
         if self.tables.is_empty() || now < self.next_secret_read {
             return;
         }
         self.next_secret_read = now + SECRET_INTERVAL;
+        if self.shared.same_database.lock().differs(now) {
+            // Either the server has restarted since the last query, or cached rows are from the wrong database.
+            for table in self.tables.iter_mut().filter(|table| table.failure.is_none()) {
+                table.next_probe.get_or_insert(now);
+            }
+        }
         let secret = database_secret::read(&self.settings.database_dir);
         if secret == self.secret {
             return;
@@ -233,7 +240,7 @@ impl Dispatcher {
             return;
         }
         self.idle.extend(batch.connection);
-        if matches!(query, Some(Err(QueryError::Timeout | QueryError::Standby))) {
+        if matches!(query, Some(Err(QueryError::Timeout | QueryError::Standby | QueryError::OtherDatabase))) {
             // After a database failover, the other connections point to the wrong server too.
             self.idle.clear();
         }
@@ -246,7 +253,12 @@ impl Dispatcher {
             return;
         }
         let had_failed = table.failure.is_some();
-        table.failure = query.err().map(|error| error.to_string());
+        let is_other_database = matches!(query, Err(QueryError::OtherDatabase));
+        let failure = query.err().map(|error| error.to_string());
+        if is_other_database && failure != table.failure {
+            self.shared.has_former_rows.notify_one();
+        }
+        table.failure = failure;
         if table.failure.is_some() {
             self.shared.counters.failed_queries.add(1);
             table.statement = None;

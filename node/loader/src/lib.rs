@@ -17,6 +17,7 @@ mod dispatcher;
 mod errors;
 mod memory;
 mod queue;
+mod same_database;
 mod shared;
 mod statement;
 mod statistics;
@@ -66,6 +67,12 @@ impl Loader {
             *present = settings.cloned();
             is_new
         });
+    }
+
+    /// Records the database whose changes are being streamed, or an empty text if none is. Loads from any other
+    /// database fail.
+    pub fn expect_database(&self, identity: String) {
+        self.shared.same_database.lock().record_streamed(identity, Instant::now());
     }
 
     /// Runs the queries, and warms other caches. Never returns.

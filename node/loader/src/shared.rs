@@ -10,6 +10,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use crate::{
     cache::{Cache, Storage},
     queue::Wanted,
+    same_database::SameDatabase,
     statistics::Counters,
 };
 
@@ -22,6 +23,7 @@ pub(crate) struct Shared {
     pub(crate) has_arrivals: Notify,
     /// The cache may have rows of a database that the Secret no longer names.
     pub(crate) has_former_rows: Notify,
+    pub(crate) same_database: Mutex<SameDatabase>,
     /// Broadcasts the keys of stored rows while there are other caches to warm.
     pub(crate) stored_keys: Mutex<Option<broadcast::Sender<Bytes>>>,
 }
@@ -35,6 +37,7 @@ impl Shared {
             arrivals: Mutex::default(),
             has_arrivals: Notify::new(),
             has_former_rows: Notify::new(),
+            same_database: Mutex::default(),
             stored_keys: Mutex::default(),
         }
     }

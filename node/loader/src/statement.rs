@@ -1,5 +1,6 @@
 //! Builds the query for a table from the catalog's description of it (rule G4, no SQL; rule G5, one key for a row).
 
+use mizuya_postgres::DATABASE_IDENTITY;
 use mizuya_wire::{invalidation::quoted_name, settings::loads::Rows};
 
 /// Returns a [`Description`] for the table `$1` and its key column `$2`, or no row.
@@ -38,8 +39,8 @@ enum KeyType {
 
 /// The query for one entry of `loads.rows`. `$1` is the key values as text, and `$2` the maximum row size in bytes.
 ///
-/// Each result row has three columns: whether the server is in recovery, the key value, and the JSON object unless it
-/// is too large. If nothing matches, there is one result row without a key value.
+/// Each result row has four columns: whether the server is in recovery, the key value, the JSON object unless it is too
+/// large, and the database's identity. If nothing matches, there is one result row without a key value.
 pub(crate) struct Statement {
     pub(crate) sql: String,
     key_type: KeyType,
@@ -60,8 +61,8 @@ impl Statement {
             rows.columns.iter().map(|column| format!("t.{}", quoted_name(column))).collect::<Vec<_>>().join(", ");
         // `OFFSET 0` keeps PostgreSQL from building each JSON object twice.
         let sql = format!(
-            "SELECT pg_is_in_recovery(), found.key, CASE WHEN octet_length(found.value) <= $2 THEN found.value END \
-             FROM (SELECT) AS one LEFT JOIN (\
+            "SELECT pg_is_in_recovery(), found.key, CASE WHEN octet_length(found.value) <= $2 THEN found.value END, \
+             {DATABASE_IDENTITY} FROM (SELECT) AS one LEFT JOIN (\
              SELECT t.{key}::text AS key, (SELECT row_to_json(r.*) FROM (SELECT {columns}) AS r)::text AS value \
              FROM {name} AS t WHERE t.{key} = ANY ($1::{array}) OFFSET 0) AS found ON true"
         );

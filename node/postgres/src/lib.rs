@@ -17,6 +17,10 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
+/// An SQL expression that is equal in two sessions only if they use the same database of the same running server. A
+/// copy from a backup has the same system identifier as its original, but another start time.
+pub const DATABASE_IDENTITY: &str = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())";
+
 /// The `SSLRequest` message of PostgreSQL's protocol.
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -87,7 +87,8 @@ pub struct Batch {
     /// The topology and the clock reading that the commands share.
     pub context: BatchContext,
     pub effects: Effects,
-    /// Whether read-through is configured (`spec.loads`), so that a miss may have to be loaded from the database.
+    /// Whether read-through is configured (`spec.postgres.loads`), so that a miss may have to be loaded from the
+    /// database.
     pub has_loads: bool,
     /// Whether the HTTP cache owns keys, which clients must not write.
     pub has_origins: bool,

@@ -11,8 +11,6 @@ use parking_lot::Mutex;
 
 /// A problem that stays is logged again after this time.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
-/// The invalidation pod's problems expire unless it repeats them, because the pod may have been removed.
-const REPORTED_FOR: Duration = Duration::from_mins(1);
 /// Beyond this limit, new problems are not recorded until others are resolved.
 const MAX_PROBLEMS: usize = 256;
 
@@ -38,7 +36,6 @@ pub struct Problems {
 struct Known {
     problem: Problem,
     logged: Millis,
-    reported: Millis,
     found_by: FoundBy,
 }
 
@@ -54,8 +51,7 @@ impl Problems {
         let mut known = self.known.lock();
         let keys: BTreeSet<(String, String)> = found.iter().map(key).collect();
         known.retain(|key, problem| {
-            let is_expired = problem.found_by == FoundBy::Invalidation && problem.reported + REPORTED_FOR <= now;
-            let stays = if problem.found_by == found_by { keys.contains(key) } else { !is_expired };
+            let stays = problem.found_by != found_by || keys.contains(key);
             if !stays {
                 tracing::info!(code = key.0, subject = key.1, "problem resolved");
             }
@@ -72,7 +68,7 @@ impl Problems {
                 tracing::warn!(code = problem.code, subject = problem.subject, "{}", problem.message);
             }
             let logged = logged.filter(|_| !is_due).unwrap_or(now);
-            known.insert(key(&problem), Known { problem, logged, reported: now, found_by });
+            known.insert(key(&problem), Known { problem, logged, found_by });
         }
     }
 }

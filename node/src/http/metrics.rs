@@ -440,11 +440,11 @@ fn cluster(registry: &mut Registry, status: &StatusReply) {
         *states.entry(state_name(member.state)).or_default() += 1;
     }
     by_label(registry, "members", "Members by state", "state", states);
-    let mut problems = BTreeMap::new();
+    let problems = Family::<[(&str, String); 2], Gauge>::default();
     for problem in &status.problems {
-        *problems.entry(problem.code.clone()).or_default() += 1;
+        problems.get_or_create(&[("code", problem.code.clone()), ("subject", problem.subject.clone())]).inc();
     }
-    by_label(registry, "problems", "Open problems by code", "code", problems);
+    registry.register("problems", "Open problems by `code` and `subject`, such as a table or a member", problems);
 }
 
 fn miss_ratio_curve(registry: &mut Registry, status: &StatusReply) {
@@ -479,7 +479,7 @@ mod tests {
             epoch: 7,
             totals: Some(Totals { keys: 5, hits: 9, ..Totals::default() }),
             members: vec![member("a", MemberState::Active), member("b", MemberState::Down)],
-            problems: vec![Problem { code: "PeerUnresolved".to_owned(), ..Problem::default() }],
+            problems: vec![Problem::new(mizuya_wire::Reason::InvalidationStopped, "public.\"Users\"", "")],
             sizing_windows: vec![SizingWindow {
                 reads: 8,
                 curve: vec![CurvePoint { nodes: 6, misses: 2, variance: 0 }],
@@ -559,7 +559,7 @@ mod tests {
             "mizuya_members{state=\"active\"} 1",
             "mizuya_members{state=\"down\"} 1",
             "mizuya_members{state=\"leaving\"} 0",
-            "mizuya_problems{code=\"PeerUnresolved\"} 1",
+            r#"mizuya_problems{code="InvalidationStopped",subject="public.\"Users\""} 1"#,
             "mizuya_evicted_entry_age_seconds_bucket{le=\"+Inf\"} 2",
             "# EOF",
         ] {

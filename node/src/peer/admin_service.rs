@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status};
 use super::{PeerPort, caller::check_caller};
 use crate::{
     client::{ClientPort, access::Access},
-    engine::{Engine, local_client::LocalClient, problems::FoundBy},
+    engine::{Engine, local_client::LocalClient},
     memory::limit::resident_anonymous,
     security::{Security, refusals::Refusals},
 };
@@ -237,7 +237,7 @@ impl Admin for AdminService {
         let InvalidateRequest { keys, prefixes, problems, tags } = request.into_inner();
         // A request that invalidates nothing carries the caller's complete list of problems, which may be empty.
         if keys.is_empty() && prefixes.is_empty() && tags.is_empty() {
-            self.engine.problems().update(problems, FoundBy::Invalidation, self.engine.clock().now);
+            self.clients.loads().record_stream_problems(problems);
         }
         let partitions = self.engine.partitions();
         let mut changed: BTreeMap<Partition, Vec<Bytes>> = BTreeMap::new();

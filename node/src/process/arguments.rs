@@ -46,7 +46,7 @@ pub enum Command {
         #[arg(long = "name", value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Invalidate keys of a cache when rows change in PostgreSQL; the operator runs this for spec.invalidation
+    /// Invalidate keys of a cache when rows change in PostgreSQL; the operator runs this for spec.postgres
     Invalidate {
         /// Settings file (YAML)
         #[arg(long, value_name = "FILE")]

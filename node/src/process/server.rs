@@ -252,7 +252,7 @@ impl Server {
         }
         let listed_peers = Mutex::new(None);
         let on_load = move |settings: &Settings| {
-            loads.loader.configure(settings.loads.as_ref());
+            loads.configure(settings);
             engine.set_rules(settings);
             engine.node().admin().set_sizing(settings.sizing);
             engine.node().admin().set_repair_policy(RepairPolicy::of(settings));

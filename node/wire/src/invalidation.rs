@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 /// The newest version of the file's format that this program reads.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 /// Longest prefix that nodes invalidate.
 pub const MAX_PREFIX: usize = 1 << 10;
 /// The implicit tag of every tagged key, which allows invalidating all of them.
@@ -24,15 +24,16 @@ pub struct Settings {
     pub security_dir: String,
     /// Folder with the database URI in the file `uri`, and optionally its CA certificate in `ca.crt`.
     pub database_dir: String,
-    /// Name of the replication slot and of the publication.
+    /// Name of the publication, which several caches may share.
+    pub publication: String,
+    /// Prefix of the names of this cache's replication slots, and the stream's `application_name`. Either the name of
+    /// the publication, or that name followed by `_` and eight hexadecimal digits.
     pub slot: String,
     pub tables: Vec<Table>,
-    /// Tables whose rows the nodes load. Their keys are invalidated like those of `tables`. Since version 3 of the
-    /// format.
+    /// Tables whose rows the nodes load. Their keys are invalidated like those of `tables`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loads: Vec<LoadedTable>,
-    /// Whether to send the nodes watermarks of the change stream's progress (rule G11, maximum age). Since version 3 of
-    /// the format.
+    /// Whether to send the nodes watermarks of the change stream's progress (rule G11, maximum age).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub marks: bool,
 }
@@ -58,6 +59,11 @@ impl LoadedTable {
     }
 }
 
+/// Returns a regular expression for the names of the replication slots of all caches that read a publication.
+pub fn slots_of_publication(publication: &str) -> String {
+    format!("^{publication}(_[0-9a-f]{{8}}){{1,2}}(_new)?$")
+}
+
 /// Quotes the name of a column, table or schema for SQL.
 pub fn quoted_name(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
@@ -74,7 +80,7 @@ pub struct Table {
     /// Schema-qualified, unless the schema is in the user's search path.
     pub name: String,
     pub keys: Vec<KeyTemplate>,
-    /// Tags of keys. Since version 2 of the format.
+    /// Tags of keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<KeyTemplate>,
 }

@@ -246,7 +246,7 @@ pub enum Reason {
     InvalidationGap,
     /// PostgreSQL treats the cache as a synchronous standby.
     CommitsWaitForCache,
-    /// A table in `spec.loads` would not report all changes of its rows.
+    /// A table in `spec.postgres.loads` would not report all changes of its rows.
     LoadRefused,
     /// A node can't load rows from the database.
     LoadsFailing,

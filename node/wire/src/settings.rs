@@ -14,7 +14,7 @@ mod origin;
 mod unknown;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
@@ -244,6 +244,10 @@ pub struct Settings {
     /// Keys whose rows the node reads from PostgreSQL on a miss. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<Loads>,
+    /// PostgreSQL tables whose changes `mizuya-node invalidate` streams to this cache. Each has a problem while that
+    /// program does not report to this node. A change takes effect without a restart.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub watched_tables: BTreeSet<String>,
     /// Settings of mode `single`.
     #[serde(skip_serializing_if = "is_default")]
     pub single: Single,
@@ -478,6 +482,7 @@ impl Default for Settings {
             maps: Vec::new(),
             origins: Vec::new(),
             loads: None,
+            watched_tables: BTreeSet::new(),
             single: Single::default(),
             log: "info".to_owned(),
         }

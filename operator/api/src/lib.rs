@@ -19,8 +19,8 @@ pub use spec::{
     Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction,
     ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
     Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate, Ports,
-    PostgresInvalidation, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown,
-    Service, ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
+    Postgres, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown, Service,
+    ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
     Accuracy, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,

@@ -70,7 +70,7 @@ pub struct CacheClusterStatus {
     /// Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingStatus>,
-    /// Effective limits on database connections. Absent without `spec.loads`.
+    /// Effective limits on database connections. Absent without `spec.postgres.loads`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<LoadsStatus>,
     /// Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
@@ -214,6 +214,8 @@ pub struct PlannedChange {
 pub enum ChangeKind {
     /// The change, or a part of it, will not be applied.
     Blocked,
+    /// The owner of the tables has to run SQL in the database.
+    Database,
     /// Pods start.
     Start,
     /// All pods stop.
@@ -283,12 +285,12 @@ pub struct QuorumStatus {
     pub consistency: String,
 }
 
-/// Effective connection limits for `spec.loads`. The `spec.invalidation` pod opens two more connections, as its own
+/// Effective connection limits for `spec.postgres.loads`. The invalidation pod opens two more connections, as its own
 /// database user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoadsStatus {
-    /// Limit for all nodes together: `spec.loads.maxConnections`, or the number of nodes if that is higher.
+    /// Limit for all nodes together: `spec.postgres.loads.maxConnections`, or the number of nodes if that is higher.
     pub max_connections: i32,
     /// Limit for each node while all nodes run.
     pub connections_per_node: i32,

@@ -481,63 +481,56 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec",
-        ".invalidation",
-        "!has(self.invalidation) || self.mode == 'ha'",
-        "invalidation works in mode ha only: leave it out, or set mode to ha",
+        ".postgres",
+        "!has(self.postgres) || self.mode == 'ha'",
+        "postgres works in mode ha only: leave it out, or set mode to ha",
     ),
     rule(
-        "spec",
+        "spec.postgres",
         ".invalidation",
-        "!has(self.invalidation) || !has(self.invalidation.postgres.tables) || \
-         self.invalidation.postgres.tables.all(table, (has(table.keys) && table.keys.size() > 0 || \
+        "has(self.invalidation) || has(self.loads)",
+        "postgres has nothing to watch: set invalidation or loads in it, or leave it out",
+    ),
+    rule(
+        "spec.postgres",
+        ".slotName",
+        "!has(self.slotName) || self.slotName.matches('^[a-z0-9_]{1,50}$')",
+        "postgres: slotName must be 1 to 50 lower-case letters, digits or '_'; leave it out for a generated name",
+    ),
+    rule(
+        "spec.postgres.invalidation",
+        ".tables",
+        "self.tables.all(table, (has(table.keys) && table.keys.size() > 0 || \
          has(table.tags) && table.tags.size() > 0) && (!has(table.keys) || table.keys.all(key, key.matches('^[^{*]'))))",
         "invalidation: each table needs keys or tags, and each key must begin with a literal prefix, such as user:{id}",
     ),
     rule(
-        "spec",
-        ".invalidation",
-        "!has(self.invalidation) || !has(self.invalidation.postgres.tables) || \
-         self.invalidation.postgres.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches('^[^{*](.*[^*])?$')))",
+        "spec.postgres.invalidation",
+        ".tables",
+        "self.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches('^[^{*](.*[^*])?$')))",
         "invalidation: tags must begin with a literal prefix and can't end with *, such as category:{id}",
     ),
     rule(
         "spec",
-        ".invalidation",
-        "!has(self.invalidation) || !has(self.invalidation.postgres.slotName) || self.invalidation.postgres.slotName.matches('^[a-z0-9_]{1,50}$')",
-        "invalidation: slotName must be 1 to 50 lower-case letters, digits or '_'; leave it out for a generated name",
-    ),
-    rule(
-        "spec",
-        ".invalidation",
-        "!has(self.invalidation) || has(self.loads) || has(self.invalidation.postgres.tables) && self.invalidation.postgres.tables.size() > 0",
-        "invalidation has nothing to watch: set postgres.tables or spec.loads, or leave it out",
-    ),
-    rule(
-        "spec",
-        ".loads",
-        "!has(self.loads) || has(self.invalidation)",
-        "loads needs the change stream of the same database: set invalidation.postgres.secretName",
-    ),
-    rule(
-        "spec",
-        ".loads",
-        "!has(self.loads) || self.loads.public || has(self.auth) && !self.auth.allowAnonymous",
+        ".postgres.loads",
+        "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || \
+         has(self.auth) && !self.auth.allowAnonymous",
         "loads would let every client read these tables without a password: set auth without allowAnonymous, or set \
-         loads.public to true",
+         postgres.loads.public to true",
     ),
     rule(
-        "spec",
+        "spec.postgres",
         ".loads.secretName",
-        "!has(self.loads) || !has(self.invalidation) || self.loads.secretName != self.invalidation.postgres.secretName && \
-         (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.invalidation.postgres.secretName)",
-        "nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, \
-         use a Secret with a user who may only SELECT",
+        "!has(self.loads) || self.loads.secretName != self.secretName && \
+         (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.secretName)",
+        "nodes must not get the Secret in postgres.secretName, whose user can read every change in the database: for \
+         loads, use a Secret with a user who may only SELECT",
     ),
     // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
     rule(
         "spec",
-        ".loads.maxAge",
-        "!has(self.loads) || !has(self.loads.maxAge) || self.replicas == 0 || \
+        ".postgres.loads.maxAge",
+        "!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || \
          (type(self.replication.memberCountQuorum) == int ? \
          self.replication.memberCountQuorum >= 3 || \
          2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : \
@@ -546,39 +539,39 @@ pub const RULES: &[Rule] = &[
          nodes and set replication.memberCountQuorum to auto",
     ),
     rule(
-        "spec.loads",
+        "spec.postgres.loads",
         ".maxAge",
         "!has(self.maxAge) || self.maxAge.matches('^[0-9]{1,6}(ms|s|m|h)$') && duration(self.maxAge) >= duration('1s')",
         "loads.maxAge must be a duration of at least 1s",
     ),
     rule(
-        "spec.loads",
+        "spec.postgres.loads",
         ".maxConnections",
         "self.maxConnections >= 1 && self.maxConnections <= 1000",
         "loads.maxConnections must be between 1 and 1000",
     ),
     rule(
-        "spec.loads",
+        "spec.postgres.loads",
         ".rows",
         "self.rows.all(row, oldSelf.rows.all(old, old.key != row.key || old.table == row.table && old.columns == row.columns))",
         "loads: the table and columns of a key cannot be changed, because cached rows would keep the old ones: use \
          another key, such as v2:user:{id}",
     ),
     rule(
-        "spec.loads.rows[]",
+        "spec.postgres.loads.rows[]",
         ".key",
         "self.key.matches('^([^{}]|[{][{]|[}][}])+[{][^{}]+[}]([^{}]|[{][{]|[}][}])*$') && !self.key.endsWith('*')",
         "loads: key must be a literal prefix followed by exactly one column in braces, without * at the end, such as \
          user:{id}",
     ),
     rule(
-        "spec.loads.rows[]",
+        "spec.postgres.loads.rows[]",
         ".table",
         "self.table.matches('^[^.\"]+[.][^.\"]+$')",
         "loads: table must be a schema and a name without quotes, such as public.users",
     ),
     rule(
-        "spec.loads.rows[]",
+        "spec.postgres.loads.rows[]",
         ".ttl",
         "self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')",
         "loads: ttl must be a duration such as 1h",

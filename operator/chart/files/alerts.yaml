@@ -78,10 +78,10 @@ groups:
       severity: warning
   - alert: MizuyaProblemReported
     annotations:
-      description: '{{ $labels.namespace }}/{{ $labels.cache }} has the problem {{ $labels.code }}. Its status.problems has the cause and the fix.'
+      description: '{{ $labels.namespace }}/{{ $labels.cache }} has the problem {{ $labels.code }}{{ with $labels.subject }} with {{ . }}{{ end }}. Its status.problems has the cause and the fix.'
       runbook: docs/alerts.md#mizuyaproblemreported
       summary: A pod reports a problem
-    expr: max by (namespace, cache, code) (mizuya_problems) > 0
+    expr: max by (namespace, cache, code, subject) (mizuya_problems) > 0
     for: 5m
     labels:
       severity: warning

@@ -9,7 +9,7 @@ use crate::{
     cli, completion, doctor, firewall,
     kubernetes::{KubectlFlags, Kubernetes},
     output::Format,
-    plan, report, status, top, warm,
+    plan, report, sql, status, top, warm,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -40,6 +40,7 @@ enum Verb {
     Firewall(firewall::Arguments),
     Report(report::Arguments),
     Plan(plan::Arguments),
+    Sql(sql::Arguments),
     Warm(Box<warm::Arguments>),
     Completion(completion::Arguments),
 }
@@ -66,6 +67,7 @@ pub(crate) async fn run() -> Result<ExitCode> {
         Verb::Firewall(verb) => firewall::run(verb, &kubernetes().await?, format).await,
         Verb::Report(verb) => report::run(verb, &kubernetes().await?, format).await,
         Verb::Plan(verb) => Box::pin(plan::run(verb, &kubernetes().await?, format)).await,
+        Verb::Sql(verb) => sql::run(verb, kubernetes, format).await,
         Verb::Warm(verb) => Box::pin(warm::run(verb, &kubernetes().await?, format)).await,
         Verb::Completion(verb) => {
             ensure!(format.is_none(), "completion prints a shell script: remove --output");

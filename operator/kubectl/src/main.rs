@@ -1,10 +1,11 @@
 //! `kubectl mizuya`: the kubectl plugin that inspects, diagnoses and warms caches.
 //!
-//! Each verb is a module: [`status`], [`top`], [`doctor`], [`cli`], [`firewall`], [`report`], [`plan`], [`warm`] and
-//! [`completion`]. [`command_line`] selects the verb. The verbs share:
+//! Each verb is a module: [`status`], [`top`], [`doctor`], [`cli`], [`firewall`], [`report`], [`plan`], [`sql`],
+//! [`warm`] and [`completion`]. [`command_line`] selects the verb. The verbs share:
 //!
 //! - [`kubernetes`]: kubectl's flags, and the connection to the API server;
 //! - [`cache`]: finds a CacheCluster and connects to its pods, as `kubectl port-forward` does, with a [`login`];
+//! - [`manifests`]: reads each CacheCluster in a file;
 //! - [`snapshot`]: the state of a cache at one moment;
 //! - [`diagnosis`]: turns snapshots into findings, without IO;
 //! - [`output`]: tables, colours, JSON and YAML.
@@ -18,10 +19,12 @@ mod doctor;
 mod firewall;
 mod kubernetes;
 mod login;
+mod manifests;
 mod output;
 mod plan;
 mod report;
 mod snapshot;
+mod sql;
 mod status;
 mod top;
 mod warm;

@@ -1,15 +1,15 @@
 //! `kubectl mizuya plan`.
 
-use std::{fs, io, path::PathBuf, process::ExitCode, sync::Arc};
+use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use kube::{
     Api, Client,
     api::{Patch, PatchParams},
     runtime::events::Recorder,
 };
-use mizuya_api::{CacheCluster, ChangeKind, KIND, OperatorStatus, PlannedChange};
+use mizuya_api::{CacheCluster, ChangeKind, OperatorStatus, PlannedChange};
 use mizuya_operator::{
     io::{
         node_client::NodeClient,
@@ -18,11 +18,12 @@ use mizuya_operator::{
     },
     logic::{operator_facts::OperatorFacts, preview::preview},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
     kubernetes::Kubernetes,
+    manifests,
     output::{self, Format},
 };
 
@@ -56,16 +57,9 @@ struct Plan {
 }
 
 pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
-    let file = &arguments.file;
-    let text = if file.as_os_str() == "-" { io::read_to_string(io::stdin()) } else { fs::read_to_string(file) };
-    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
-    let mut manifests: Vec<Value> =
-        serde_yaml_ng::Deserializer::from_str(&text).map(Value::deserialize).collect::<Result<_, _>>()?;
-    manifests.retain(|manifest| manifest["kind"] == KIND);
-    ensure!(!manifests.is_empty(), "{} has no {KIND}", file.display());
     let mut plans = Vec::new();
-    for manifest in manifests {
-        let name = manifest["metadata"]["name"].as_str().context("a CacheCluster has no metadata.name")?;
+    for manifest in manifests::read(&arguments.file)? {
+        let name = manifests::name(&manifest)?;
         let namespace = manifest["metadata"]["namespace"].as_str().unwrap_or(&kubernetes.namespace);
         let changes = kubernetes.request(changes(&kubernetes.client, namespace, name, &manifest)).await?;
         plans.push(Plan { name: name.to_owned(), namespace: namespace.to_owned(), changes });

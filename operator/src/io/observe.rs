@@ -254,8 +254,8 @@ impl Observer {
     /// Returns the name of the database Secret if it is missing. Reads only metadata, because the operator does not
     /// need the password.
     async fn missing_database_secret(&self, kubernetes: &KubernetesState) -> Option<String> {
-        let invalidation = kubernetes.cluster.spec.invalidation.as_ref();
-        let name = &invalidation.filter(|_| kubernetes.invalidation_is_ready() == Some(false))?.postgres.secret_name;
+        let postgres = kubernetes.cluster.spec.postgres.as_ref();
+        let name = &postgres.filter(|_| kubernetes.invalidation_is_ready() == Some(false))?.secret_name;
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &kubernetes.id().namespace);
         let is_missing = !is_secret_name(name) || matches!(secrets.get_metadata_opt(name).await, Ok(None));
         is_missing.then(|| name.clone())
@@ -284,7 +284,7 @@ impl Observer {
         let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.as_ref());
         let storage = self.named_secret(&id, storage).await?;
         let credentials = Credentials::new(spec, users.as_ref(), tls.as_ref(), storage.as_ref());
-        let Some(loads) = &spec.loads else { return Ok(credentials) };
+        let Some(loads) = spec.loads() else { return Ok(credentials) };
         let database = self.named_secret(&id, Some(&loads.secret_name)).await?;
         let warm_caches = self.named_secret(&id, loads.warm_caches_secret_name.as_ref()).await?;
         Ok(credentials

@@ -155,8 +155,8 @@ impl Child {
     /// Whether this spec needs the child. Always true for the disruption budget.
     pub fn is_part_of(self, spec: &CacheClusterSpec) -> bool {
         match self {
-            Self::InvalidationAccount | Self::Invalidation => spec.invalidation.is_some(),
-            Self::InvalidationPolicy => spec.invalidation.is_some() && spec.network.policy,
+            Self::InvalidationAccount | Self::Invalidation => spec.postgres.is_some(),
+            Self::InvalidationPolicy => spec.postgres.is_some() && spec.network.policy,
             Self::NetworkPolicy => spec.network.policy,
             Self::OriginsService => !spec.origins.is_empty(),
             Self::StatefulSet => !spec.placement.per_node,

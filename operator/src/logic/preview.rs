@@ -3,11 +3,14 @@
 //! `status.plan` and `kubectl mizuya plan` both show the result. It describes the first reconcile of the real planner,
 //! and predicts later steps with the planner's own checks.
 
-use mizuya_wire::{settings::Environments, wording::counted};
+use std::collections::BTreeSet;
+
+use mizuya_wire::{invalidation, settings::Environments, wording::counted};
 use serde_json::Value;
 
 use super::{
     autoscale::curve::{Curve, percent},
+    children,
     names::{Child, TEMPLATE_ANNOTATION},
     observed::{
         Observed,
@@ -24,7 +27,7 @@ use super::{
     },
     quantity::{human_readable, rough_time},
 };
-use crate::crd::{ChangeKind, PlannedChange};
+use crate::crd::{ChangeKind, LoadedRows, PlannedChange};
 
 /// Bytes per second that one node is assumed to send or receive. `make bench-transfer` measures the real rate.
 const TRANSFER_RATE: u64 = 100 << 20;
@@ -45,10 +48,10 @@ pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
         return blocked.into_iter().collect();
     }
     if let Some(start_or_stop) = preview.start_or_stop() {
-        return vec![blocked.unwrap_or(start_or_stop)];
+        return [blocked.unwrap_or(start_or_stop)].into_iter().chain(preview.database()).collect();
     }
     let capacity = if blocked.is_none() { [preview.moves(), preview.misses()] } else { [None, None] };
-    [blocked, preview.live(), preview.pods()].into_iter().chain(capacity).flatten().collect()
+    [blocked, preview.database(), preview.live(), preview.pods()].into_iter().chain(capacity).flatten().collect()
 }
 
 fn change(kind: ChangeKind, message: impl Into<String>) -> PlannedChange {
@@ -95,6 +98,42 @@ impl Preview<'_> {
             (current @ 1.., 0) => Some(change(ChangeKind::Stop, format!("stops {}; {keys}", counted(current, "pod")))),
             _ => None,
         }
+    }
+
+    /// Mentions the SQL that the invalidation pod's role is usually not allowed to run.
+    fn database(&self) -> Option<PlannedChange> {
+        let kubernetes = &self.observed.kubernetes;
+        let read = |config_map: &Value| {
+            let file = config_map["data"][children::invalidation::FILE].as_str()?;
+            serde_yaml_ng::from_str::<invalidation::Settings>(file).ok()
+        };
+        let before = kubernetes.children.get(&Child::Settings).and_then(read);
+        let Some(postgres) = &kubernetes.cluster.spec.postgres else {
+            let message = format!(
+                "stops reading the publication {}; `kubectl mizuya sql --cleanup` with the previous manifest prints \
+                 the SQL that drops it",
+                before?.publication
+            );
+            return Some(change(ChangeKind::Database, message));
+        };
+        let publication = children::invalidation::publication(&self.observed.id().name, postgres);
+        let before = before.filter(|before| before.publication == publication);
+        let is_watched = |name: &String| before.iter().flat_map(|before| &before.tables).any(|it| it.name == *name);
+        let is_loaded = |rows: &&LoadedRows| {
+            let mut loaded = before.iter().flat_map(|before| &before.loads);
+            loaded.any(|it| it.table == rows.table && it.key.to_string() == rows.key && it.columns == rows.columns)
+        };
+        let watched = postgres.invalidated_tables().iter().map(|table| &table.name).filter(|name| !is_watched(name));
+        let loaded = postgres.loads.iter().flat_map(|loads| &loads.rows).filter(|rows| !is_loaded(rows));
+        let new: BTreeSet<&str> = watched.chain(loaded.map(|rows| &rows.table)).map(String::as_str).collect();
+        (!new.is_empty()).then(|| {
+            let message = format!(
+                "needs {} in the publication {publication}; first, the owner has to run the SQL that \
+                 `kubectl mizuya sql` prints",
+                Vec::from_iter(new).join(", ")
+            );
+            change(ChangeKind::Database, message)
+        })
     }
 
     fn live(&self) -> Option<PlannedChange> {

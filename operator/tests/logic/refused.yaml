@@ -261,16 +261,16 @@
   spec: {hotKeys: {nearCacheTtl: 101ms}}
   refused: 'hotKeys.nearCacheTtl must be a duration from 1ms to 100ms'
 - name: invalidation-of-a-single-cache
-  spec: {mode: single, invalidation: {postgres: {secretName: db, tables: []}}}
-  refused: 'invalidation works in mode ha only'
+  spec: {mode: single, postgres: {secretName: db, invalidation: {tables: [{name: users, keys: ['user:{id}']}]}}}
+  refused: 'postgres works in mode ha only'
 - name: invalidation-of-every-key
-  spec: {invalidation: {postgres: {secretName: db, tables: [{name: users, keys: ['{id}']}]}}}
+  spec: {postgres: {secretName: db, invalidation: {tables: [{name: users, keys: ['{id}']}]}}}
   refused: 'each key must begin with a literal prefix'
 - name: invalidation-of-tags-by-their-beginning
-  spec: {invalidation: {postgres: {secretName: db, tables: [{name: users, tags: ['user:{id}:*']}]}}}
+  spec: {postgres: {secretName: db, invalidation: {tables: [{name: users, tags: ['user:{id}:*']}]}}}
   refused: 'tags must begin with a literal prefix'
 - name: slot-with-a-dash
-  spec: {invalidation: {postgres: {secretName: db, slotName: my-slot, tables: []}}}
+  spec: {postgres: {secretName: db, slotName: my-slot, invalidation: {tables: [{name: users, keys: ['user:{id}']}]}}}
   refused: 'slotName must be 1 to 50 lower-case letters'
 - name: origin-timeout-too-long
   spec: {origins: [{name: a, port: 8090, url: 'http://a', timeout: 2h}]}
@@ -333,42 +333,39 @@
   spec: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}
   refused: 'jitterPercent must be between 0 and 90'
 - name: invalidation-of-nothing
-  spec: {invalidation: {postgres: {secretName: stream}}}
-  refused: 'invalidation has nothing to watch'
-- name: loads-without-invalidation
-  spec: {loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
-  refused: 'loads needs the change stream'
+  spec: {postgres: {secretName: stream}}
+  refused: 'postgres has nothing to watch'
 - name: loads-without-auth
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads would let every client read'
 - name: loads-for-anonymous-clients
-  spec: {auth: {secretName: users, allowAnonymous: true}, invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {auth: {secretName: users, allowAnonymous: true}, postgres: {secretName: stream, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads would let every client read'
 - name: loads-with-the-secret-of-the-stream
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: stream, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
-  refused: 'nodes must not get the Secret of invalidation'
+  spec: {postgres: {secretName: stream, loads: {secretName: stream, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  refused: 'nodes must not get the Secret in postgres.secretName'
 - name: max-age-with-two-nodes
-  spec: {replicas: 2, invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-with-a-minority
-  spec: {replicas: 4, replication: {memberCountQuorum: 2}, invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-too-short
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge must be a duration'
 - name: loads-without-connections
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxConnections must be between'
 - name: loaded-key-with-two-columns
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'exactly one column in braces'
 - name: loaded-table-without-schema
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}}
   refused: 'table must be a schema and a name'
 - name: loaded-rows-without-ttl
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}}
   refused: 'loads: ttl must be a duration'
 - name: loaded-key-with-other-columns
-  before: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}
-  spec: {invalidation: {postgres: {secretName: stream}}, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}
+  before: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
   refused: 'the table and columns of a key cannot be changed'

@@ -73,7 +73,7 @@ async fn under_default_deny(scenario: &Scenario, other_namespace: &str) -> Resul
     let spec = json!({
         "replicas": 3,
         "origins": [{ "name": "shop", "port": ORIGIN_PORT, "url": url }],
-        "invalidation": { "postgres": { "secretName": "database", "tables": tables } },
+        "postgres": { "secretName": "database", "invalidation": { "tables": tables } },
     });
     cache.apply(&Ballast::spec(spec)).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
@@ -104,7 +104,7 @@ async fn under_default_deny(scenario: &Scenario, other_namespace: &str) -> Resul
     let left = scenario.kubectl(&["get", "networkpolicies", "-o", "name"]).await?;
     ensure!(left.trim() == "networkpolicy.networking.k8s.io/application", "policies are left: {left}");
     // The database stops when this function returns.
-    cache.patch(&json!({ "invalidation": null })).await?;
+    cache.patch(&json!({ "postgres": null })).await?;
     cache.wait_until_ready(READY_LIMIT).await
 }
 

@@ -1,9 +1,11 @@
 //! A table's cached values are current, or a problem names the table.
 
-use super::{Shop, StreamAge, loaded_rows, wait_for_count};
+use super::{SLOT, Shop, StreamAge, loaded_rows, wait_for_count};
 use anyhow::Result;
-use mizuya_e2e::load::connection::Reply;
+use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_testkit::wait_until_async;
+use mizuya_wire::Reason;
+use mizuya_wire::settings::{KeyRule, MapSettings, Settings};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
@@ -63,6 +65,46 @@ async fn a_stream_that_hangs_or_fails_is_a_problem_of_its_tables_with_the_newest
     shop.wait_for_problem("public.products", "is published only in part");
     shop.start_reader_with_scheme("mysql")?;
     shop.wait_for_problem("public.products", "must begin with postgresql://");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_client_that_invalidates_too_many_prefixes_does_not_stop_the_stream() -> Result<()> {
+    let mut shop = Shop::without_reader().await?;
+    // The operator gives each template's prefix a rule. The other rule makes nodes remember invalidations.
+    let rule = |prefix: &str, serve_stale| KeyRule { prefix: prefix.to_owned(), serve_stale, ..KeyRule::default() };
+    let rules = vec![rule("products-of:", Duration::ZERO), rule("s", Duration::from_hours(1))];
+    let maps = vec![MapSettings { rules, ..MapSettings::default() }];
+    shop.cluster.configure(move |settings| Settings { maps: maps.clone(), partitions: 4, ..settings });
+    shop.cluster.restart(1);
+    shop.cache = Connection::open(shop.cluster.client_address(1)).await?;
+    let mut flood = 0;
+    while shop.cache.call(&["INVALIDATEPREFIX", &format!("s{flood}")]).await.is_ok() {
+        flood += 1;
+    }
+    let refused = shop.cache.call(&["INVALIDATEPREFIX", "products-of:1:"]).await;
+    assert!(format!("{refused:?}").contains("OVERLOADED"), "{refused:?}");
+    shop.tables = vec![json!({ "name": "products", "keys": ["products-of:{id}:*"] })];
+    shop.read_changes().await?;
+    shop.cache.call(&["SET", "products-of:1:a", "old"]).await?;
+    shop.sql("DELETE FROM products WHERE id = 1").await?;
+    shop.wait_until_gone("products-of:1:a").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn failing_loads_an_exceeded_max_age_and_a_lost_slot_are_in_every_view() -> Result<()> {
+    let rows = [loaded_rows("products", "version")];
+    let mut shop = Shop::with_loads(json!({ "public": true, "max_age": "1s", "rows": rows })).await?;
+    shop.wait_for_reason(Reason::MaxAgeExceeded, "products:{id}", "behind");
+    shop.read_changes().await?;
+    shop.wait_for_reason(Reason::LoadsFailing, "products:{id}", "GRANT SELECT");
+    shop.sql(
+        "SELECT pg_terminate_backend(active_pid, 10000), pg_drop_replication_slot(slot_name) FROM pg_replication_slots",
+    )
+    .await?;
+    shop.wait_for_reason(Reason::InvalidationGap, SLOT, "changes were missed");
     Ok(())
 }
 

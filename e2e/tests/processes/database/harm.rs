@@ -1,7 +1,9 @@
 //! The change stream never makes the application's statements fail or lose their durability.
 
-use super::{HELD_COMMITS, NAME, Shop, wait_for_count};
+use super::{HELD_COMMITS, NAME, SLOT, Shop, wait_for_count};
 use anyhow::{Context, Result};
+use mizuya_wire::Reason;
+use mizuya_wire::settings::Settings;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -57,12 +59,67 @@ async fn a_publication_is_dropped_with_its_slot_only_if_the_cache_has_created_it
     let settings = std::fs::read_to_string(stream.settings_file())?;
     for name in ["second", "third"] {
         stream.replace_settings_file(&settings.replace(NAME, name));
-        let slot = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^{name}_.{{8}}$'");
+        let slot = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^{name}_.{{8}}_.{{8}}$'");
         wait_for_count(&shop.client, 1, &slot).await?;
     }
     let names = shop.client.query_one("SELECT ARRAY(SELECT pubname::text FROM pg_publication ORDER BY 1)", &[]).await?;
     assert_eq!(names.get::<_, Vec<String>>(0), [NAME, "third"]);
     wait_for_count(&shop.client, 1, "SELECT count(*) FROM pg_replication_slots").await
+}
+
+const LEFTOVERS: &str = "SELECT (SELECT count(*) FROM pg_replication_slots) + (SELECT count(*) FROM pg_publication)";
+
+/// Opens a shop whose reader has created the publication.
+async fn with_own_publication() -> Result<Shop> {
+    let mut shop = Shop::without_reader().await?;
+    shop.sql("ALTER ROLE mizuya SUPERUSER; DROP PUBLICATION mizuya_shop").await?;
+    shop.read_changes().await?;
+    Ok(shop)
+}
+
+/// When a namespace is deleted, all its pods get SIGTERM while their service accounts still exist.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_reader_that_stops_with_all_nodes_drops_its_slot_and_its_publication() -> Result<()> {
+    let mut shop = with_own_publication().await?;
+    shop.cluster.terminate(1);
+    shop.stream.take().context("the stream runs")?.stop();
+    wait_for_count(&shop.client, 0, LEFTOVERS).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_reader_that_stops_alone_keeps_its_slot_and_the_node_reports_its_tables() -> Result<()> {
+    let mut shop = with_own_publication().await?;
+    shop.cluster.configure(|settings| Settings { watched_tables: ["public.products".to_owned()].into(), ..settings });
+    // A problem shows that the reader has reported to the node.
+    shop.sql("ALTER PUBLICATION mizuya_shop SET (publish = 'insert')").await?;
+    shop.wait_for_problem("public.products", "only in part");
+    shop.stream.take().context("the stream runs")?.stop();
+    wait_for_count(&shop.client, 2, LEFTOVERS).await?;
+    shop.wait_for_problem("public.products", "does not report");
+    shop.sql("ALTER PUBLICATION mizuya_shop SET (publish = 'insert, update, delete, truncate')").await?;
+    shop.start_reader()?;
+    shop.cluster.until(1, "no problem", |status| status.problems.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_publication_and_its_tables_stay_while_a_cache_of_the_same_name_reads_it() -> Result<()> {
+    let mut shop = with_own_publication().await?;
+    let other = "mizuya_shop_ffffffff_00000000";
+    shop.sql(&format!("SELECT pg_create_logical_replication_slot('{other}', 'pgoutput')")).await?;
+    shop.sql("CREATE TABLE theirs (id int PRIMARY KEY); ALTER PUBLICATION mizuya_shop ADD TABLE theirs").await?;
+    let sender = shop.wait_until_reading(0).await?;
+    shop.start_reader()?;
+    shop.wait_until_reading(sender).await?;
+    let stream = shop.stream.as_ref().context("the stream runs")?;
+    stream.replace_settings_file(&std::fs::read_to_string(stream.settings_file())?.replace(NAME, "second"));
+    wait_for_count(&shop.client, 1, "SELECT count(*) FROM pg_publication WHERE pubname = 'second'").await?;
+    wait_for_count(&shop.client, 0, &format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name ^@ '{SLOT}'"))
+        .await?;
+    wait_for_count(&shop.client, 2, "SELECT count(*) FROM pg_publication_tables WHERE pubname = 'mizuya_shop'").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -72,8 +129,7 @@ async fn the_stream_stops_instead_of_confirming_commits_as_a_standby() -> Result
     let writer = shop.database.connect().await?;
     shop.refill(1, &writer).await?;
     shop.set_standbys("*").await?;
-    let message = shop.cluster.until_problem(1, "CommitsWaitForCache", "public.products");
-    assert!(message.contains("ALTER SYSTEM SET synchronous_standby_names"), "{message}");
+    shop.wait_for_reason(Reason::CommitsWaitForCache, "public.products", "ALTER SYSTEM SET synchronous_standby_names");
     let commit =
         tokio::spawn(async move { writer.batch_execute("UPDATE products SET version = 2 WHERE id = 1").await });
     wait_for_count(&shop.client, 1, HELD_COMMITS).await?;

@@ -132,3 +132,53 @@ async fn after_the_secret_names_another_database_no_row_of_the_former_is_served(
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn no_row_is_served_from_another_database_than_the_one_whose_changes_are_streamed() -> Result<()> {
+    let shop = Shop::open().await?;
+    // A copy has the same system identifier, database and tables.
+    let copy = shop.database.start_synchronous_replica().await?;
+    shop.sql("ALTER SYSTEM RESET synchronous_standby_names").await?;
+    shop.sql("SELECT pg_reload_conf()").await?;
+    copy.connect().await?.batch_execute("SELECT pg_promote()").await?;
+    copy.connect().await?.batch_execute("UPDATE users SET version = 2").await?;
+    let cache = shop.cache(1, json!({})).await?;
+    let mut client = cache.connect(0).await?;
+    let stream = shop.follow_changes(&cache).await?;
+    shop.point_reader_at(copy.port)?;
+    cache.wait_for_problems(|problems| problems.contains("another database"));
+    refusal(&mut client, "GET user:1", "LOADFAILED").await?;
+
+    // Without the stream there is nothing to compare with. What was loaded meanwhile doesn't stay.
+    drop(stream);
+    wait_for_reply(&mut client, "GET user:1", &user(1, 2)).await?;
+    let _stream = shop.follow_changes(&cache).await?;
+    cache.wait_for_problems(|problems| problems.contains("another database"));
+    wait_for_reply(&mut client, "EXISTS user:1", &Reply::Integer(0)).await?;
+
+    // A restart changes the identity for both connections.
+    shop.point_reader_at(shop.database.port)?;
+    wait_for_reply(&mut client, "GET user:1", &user(1, 1)).await?;
+    shop.database.restart().await?;
+    shop.database.connect().await?.batch_execute("UPDATE users SET version = 3 WHERE id = 1").await?;
+    wait_for_reply(&mut client, "GET user:1", &user(1, 3)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL and PgBouncer"]
+async fn rows_are_loaded_through_pgbouncer_in_transaction_mode() -> Result<()> {
+    let shop = Shop::open().await?;
+    let pooler = shop.database.start_pooler("reader").await?;
+    shop.point_reader_at(pooler.port)?;
+    let cache = shop.cache(2, json!({})).await?;
+    let _stream = shop.follow_changes(&cache).await?;
+    let mut clients = [cache.connect(0).await?, cache.connect(1).await?];
+    for id in 1..=20 {
+        assert_eq!(send(&mut clients[id % 2], &format!("GET user:{id}")).await?, user(id, 1));
+    }
+    let sessions = shop.owner.query("SELECT FROM pg_stat_activity WHERE usename = 'reader'", &[]).await?;
+    assert_eq!(sessions.len(), 1, "both nodes share one session");
+    shop.sql("UPDATE users SET version = 2 WHERE id = 1").await?;
+    wait_for_reply(&mut clients[0], "GET user:1", &user(1, 2)).await
+}

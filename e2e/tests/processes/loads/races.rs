@@ -160,7 +160,7 @@ async fn a_near_cache_does_not_outlast_max_age() -> Result<()> {
             let mut admin = cache.cluster.admin(node + 1);
             let confirmed = Some(admin.confirm_changes(ConfirmChangesRequest::default()).await?.into_inner());
             let covered = vec![CoveredRows { key: "user:{id}".to_owned(), table: "public.users".to_owned() }];
-            admin.confirm_changes(ConfirmChangesRequest { confirmed, covered, refused: Vec::new() }).await?;
+            admin.confirm_changes(ConfirmChangesRequest { confirmed, covered, ..Default::default() }).await?;
         }
         let promised = Instant::now() + MAX_AGE;
         send(&mut cache.connect(0).await?, "DEL user:7").await?;

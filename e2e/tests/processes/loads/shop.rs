@@ -63,6 +63,14 @@ impl Shop {
         Ok(())
     }
 
+    /// Changes the port in the nodes' Secret.
+    pub(super) fn point_reader_at(&self, port: u16) -> Result<()> {
+        let file = self.folder.path().join("reader/uri");
+        let mut uri = url::Url::parse(&fs::read_to_string(&file)?)?;
+        uri.set_port(Some(port)).ok().context("the URI has a host")?;
+        Ok(fs::write(file, uri.as_str())?)
+    }
+
     pub(super) async fn sql(&self, statements: &str) -> Result<()> {
         Ok(self.owner.batch_execute(statements).await?)
     }
@@ -110,8 +118,9 @@ impl Shop {
     pub(super) async fn follow_changes(&self, cache: &Cache) -> Result<Process> {
         let table = |rows: &Value| json!({ "table": rows["table"], "key": rows["key"], "columns": rows["columns"] });
         let settings = json!({
-            "version": 3, "nodes": cache.cluster.ip(1), "peer_port": 3322, "security_dir": cache.cluster.folder(),
-            "database_dir": self.folder.path().join("stream"), "slot": "mizuya_shop", "tables": [],
+            "version": 4, "nodes": cache.cluster.ip(1), "peer_port": 3322, "security_dir": cache.cluster.folder(),
+            "database_dir": self.folder.path().join("stream"), "tables": [],
+            "publication": "mizuya_shop", "slot": "mizuya_shop",
             "loads": cache.rows().iter().map(table).collect::<Vec<_>>(), "marks": !cache.loads()["max_age"].is_null(),
         });
         let program = cache.cluster.start_invalidation(&settings.to_string());

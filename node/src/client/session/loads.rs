@@ -105,7 +105,7 @@ impl PendingLoads {
     }
 }
 
-/// Whether the key matches a template of `spec.loads`. Says nothing about whether its row is cached.
+/// Whether the key matches a template of `spec.postgres.loads`. Says nothing about whether its row is cached.
 pub(super) fn is_loaded(engine: &Engine, database: Database, key: &[u8]) -> bool {
     database.is_default() && engine.node().protection().rules().loads().contains(key)
 }

@@ -11,8 +11,9 @@ use crate::field_schemas;
 #[serde(rename_all = "camelCase")]
 pub struct Loads {
     /// Name of the Secret with the URI of the PostgreSQL primary in the key `uri`, such as
-    /// `postgresql://reader:password@host:5432/database`, and optionally a CA certificate in `ca.crt`. Use the same
-    /// database as `invalidation`, and a user that may only SELECT.
+    /// `postgresql://reader:password@host:5432/database`, and optionally a CA certificate in `ca.crt`. The nodes get
+    /// this Secret, so use a user that may only SELECT. Loads fail unless it leads to the same database as
+    /// `postgres.secretName`.
     pub secret_name: String,
     /// Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one;
     /// `status.loads` shows the effective limit.
@@ -60,7 +61,7 @@ pub struct LoadedRows {
     #[schemars(length(min = 1, max = 256), inner(length(min = 1, max = 63)))]
     pub columns: Vec<String>,
     /// TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such
-    /// as `ALTER TABLE`.
+    /// as `REVOKE`.
     #[schemars(schema_with = "field_schemas::duration")]
     pub ttl: String,
 }

@@ -2,13 +2,13 @@
 
 mod access;
 mod cluster;
-mod invalidation;
 mod loads;
 mod logging;
 mod memory;
 mod network;
 mod origins;
 mod pods;
+mod postgres;
 mod rules;
 mod scaling;
 mod storage;
@@ -22,13 +22,13 @@ use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
 
 pub use access::{Auth, ClientLimits, Tls, TlsMode};
 pub use cluster::{Environment, HotKeys, Isolation, Mode, Replication};
-pub use invalidation::{InvalidatedTable, Invalidation, PostgresInvalidation};
 pub use loads::{LoadedRows, Loads};
 pub use logging::{LogLevel, Logging};
 pub use memory::{Eviction, Memory};
 pub use network::{ExternalTrafficPolicy, IpFamilyPolicy, Network, Ports, Service, ServiceType};
 pub use origins::{Origin, RequestBodies};
 pub use pods::{Placement, PodMetadata, PodTemplate, Resources, Update, Zones};
+pub use postgres::{InvalidatedTable, Invalidation, Postgres};
 pub use rules::{Drill, KeyRule, NamedMap};
 pub use scaling::{Autoscaling, ScaleDown, Sizing};
 pub use storage::{Restore, Retention, RetentionPolicy, Storage};
@@ -196,14 +196,11 @@ pub struct CacheClusterSpec {
     /// restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<NamedMap>,
-    /// Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
+    /// Keeps the cache current with a PostgreSQL database. A separate invalidation pod streams committed changes from a
+    /// logical replication slot. PostgreSQL needs `wal_level = logical`, a limit in `max_slot_wal_keep_size`, and the
+    /// publication that `kubectl mizuya sql` prints. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub invalidation: Option<Invalidation>,
-    /// Read-through caching: on a miss, the cache loads the row from PostgreSQL, with single-flight across all nodes.
-    /// Needs `invalidation`, which keeps the rows current. Adding or removing it, or naming another Secret, causes a
-    /// rolling restart; other changes need no restart.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub loads: Option<Loads>,
+    pub postgres: Option<Postgres>,
     /// HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the
     /// Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does
     /// not. A change takes effect within seconds, without a restart.
@@ -271,8 +268,7 @@ impl Default for CacheClusterSpec {
             default_ttl: None,
             max_concurrent_fills: None,
             maps: Vec::new(),
-            invalidation: None,
-            loads: None,
+            postgres: None,
             origins: Vec::new(),
             default_map: None,
             partitions: 256,
@@ -290,6 +286,11 @@ impl Default for CacheClusterSpec {
 }
 
 impl CacheClusterSpec {
+    /// Returns `postgres.loads`.
+    pub fn loads(&self) -> Option<&Loads> {
+        self.postgres.as_ref()?.loads.as_ref()
+    }
+
     /// Whether the nodes run as a cluster. This includes mode `single`, whose node hands its keys over to a replacement
     /// pod.
     pub fn is_clustered(&self) -> bool {

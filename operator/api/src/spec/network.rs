@@ -120,7 +120,7 @@ pub enum IpFamilyPolicy {
 pub struct Network {
     /// Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a
     /// default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the
-    /// `invalidation` pod may connect anywhere.
+    /// invalidation pod may connect anywhere.
     pub policy: bool,
     /// Whether all pods in the cache's namespace can connect to the client port and the ports of `origins`.
     pub same_namespace: bool,

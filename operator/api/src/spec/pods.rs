@@ -16,7 +16,7 @@ use crate::field_schemas;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodTemplate {
-    /// Additional labels and annotations. They also apply to the `invalidation` pod.
+    /// Additional labels and annotations. They also apply to the invalidation pod.
     #[serde(default, skip_serializing_if = "PodMetadata::is_empty")]
     pub metadata: PodMetadata,
     /// A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`,

@@ -42,13 +42,13 @@ pub struct KeyRule {
     /// expire together.
     pub jitter_percent: i32,
     /// Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".
-    /// Also how long `loads` and `FILL` cache a missing row, by default `5s`.
+    /// Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub negative_ttl: Option<String>,
     /// Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was
     /// deleted expires when those 5 seconds end, because its client may have read the database before the change. The
-    /// default is `5s` for the `keys` of `invalidation`, and otherwise no window.
+    /// default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_window: Option<String>,
@@ -75,7 +75,7 @@ pub struct KeyRule {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
     /// Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of
-    /// `loads`, and to `FETCH` (Mizuya's single-flight `GET`), which asks the client to reload the value.
+    /// `postgres.loads`, and to `FETCH` (Mizuya's single-flight `GET`), which asks the client to reload the value.
     /// `status.statistics.accuracy` counts the mismatches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,

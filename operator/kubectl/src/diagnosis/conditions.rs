@@ -109,10 +109,10 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
             (Some(("tls.secretName", cause)), _, Some(tls)) if cause.contains("does not exist") => {
                 format!("kubectl {scope} create secret tls {} --cert=FILE --key=FILE {DELAY}", tls.secret_name)
             }
-            (Some(("loads.secretName", cause)), ..) if cause.contains("does not exist") => format!(
+            (Some(("postgres.loads.secretName", cause)), ..) if cause.contains("does not exist") => format!(
                 "kubectl {scope} create secret generic {} --from-literal=uri=postgresql://USER:PASSWORD@HOST/DATABASE \
                  {DELAY}",
-                spec.loads.as_ref().map_or("NAME", |loads| &loads.secret_name)
+                spec.loads().map_or("NAME", |loads| &loads.secret_name)
             ),
             _ => String::new(),
         },

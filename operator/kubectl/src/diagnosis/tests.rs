@@ -1,4 +1,4 @@
-use mizuya_wire::admin::CacheActivity;
+use mizuya_wire::{Reason, admin::CacheActivity};
 use serde_json::{Value, from_value, json};
 
 use super::{diagnose, finding::Finding, keys};
@@ -58,6 +58,17 @@ fn each_problem_of_the_nodes_is_named_once_with_a_next_step() {
         assert_one(&diagnose(&snapshot(&changes), None), [&subject, fix]);
         changes["/stats/problems"] = problems;
         assert_one(&diagnose(&snapshot(&changes), None), [&subject, fix]);
+    }
+}
+
+#[test]
+fn every_problem_of_a_table_is_a_finding_with_its_name() {
+    for (reason, _) in Reason::described().filter(|(reason, _)| *reason >= Reason::InvalidationStopped) {
+        let problems = json!([{ "code": reason.as_str(), "subject": "public.prices", "message": "its message" }]);
+        for source in ["/cache/status/problems", "/stats/problems"] {
+            let findings = diagnose(&snapshot(&json!({ source: problems })), None);
+            assert_one(&findings, [&format!("{reason} [\"public.prices\"]"), "its message"]);
+        }
     }
 }
 

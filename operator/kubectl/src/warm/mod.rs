@@ -44,12 +44,12 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya warm sessions --from redis://redis.example.com:6379/1   # only database 1
   kubectl mizuya warm pages --from pages --from-context europe --prefix page: --max-ttl 10m
   kubectl mizuya warm pages --origin shop --paths paths.txt
-  kubectl mizuya warm shop --keys keys.txt                               # rows of spec.loads";
+  kubectl mizuya warm shop --keys keys.txt                               # rows of spec.postgres.loads";
 
 /// Warm a cache before clients need it.
 ///
 /// Copies strings, hashes, sets, sorted sets and lists with their TTLs, each into the database that it came from, or
-/// prefetches responses from an origin. Keys of spec.loads are never copied: the cache loads them from its own
+/// prefetches responses from an origin. Keys of spec.postgres.loads are never copied: the cache loads them from its own
 /// database. Existing keys are not changed, so an interrupted run can be repeated.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -86,7 +86,7 @@ pub(crate) struct Arguments {
     /// File with the paths to request, one per line [default: the paths cached in the source]
     #[arg(long, value_name = "FILE", requires = "origin", conflicts_with = "from")]
     paths: Option<PathBuf>,
-    /// File with keys of spec.loads to load from the database, one per line; - for standard input
+    /// File with keys of spec.postgres.loads to load from the database, one per line; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "origin", "paths", "database", "prefix", "max_ttl"])]
     keys: Option<PathBuf>,
     /// Maximum number of keys to copy or request per second

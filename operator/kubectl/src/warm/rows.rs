@@ -1,4 +1,4 @@
-//! Makes a cache load rows from its own database (`spec.loads`). Only keys are sent, never values.
+//! Makes a cache load rows from its own database (`spec.postgres.loads`). Only keys are sent, never values.
 
 use std::{fmt, path::Path};
 
@@ -27,12 +27,12 @@ impl fmt::Display for Loaded {
     }
 }
 
-/// The key templates of a cache's `spec.loads`.
+/// The key templates of a cache's `spec.postgres.loads`.
 pub(super) struct LoadedKeys(Vec<RowKey>);
 
 impl LoadedKeys {
     pub(super) fn of(spec: &CacheClusterSpec) -> Result<Self> {
-        let rows = spec.loads.iter().flat_map(|loads| &loads.rows);
+        let rows = spec.loads().into_iter().flat_map(|loads| &loads.rows);
         Ok(Self(rows.map(|rows| rows.key.parse().map_err(|error| anyhow!("{error}"))).collect::<Result<_>>()?))
     }
 
@@ -48,12 +48,12 @@ impl LoadedKeys {
 
     fn parse(&self, text: &str) -> Result<Vec<Vec<u8>>> {
         if self.0.is_empty() {
-            bail!("the cache loads no rows: set spec.loads, or copy entries with --from");
+            bail!("the cache loads no rows: set spec.postgres.loads, or copy entries with --from");
         }
         let keys = text.lines().filter(|line| !line.is_empty());
         if let Some(key) = keys.clone().find(|key| !self.contains(key.as_bytes())) {
             let templates: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-            bail!("'{}' matches no key of spec.loads; it has: {}", key.escape_debug(), templates.join(", "));
+            bail!("'{}' matches no key of spec.postgres.loads; it has: {}", key.escape_debug(), templates.join(", "));
         }
         Ok(keys.map(Into::into).collect())
     }
@@ -85,6 +85,6 @@ mod tests {
         let keys = LoadedKeys(vec!["user:{id}".parse().unwrap()]);
         assert_eq!(keys.parse("user:1\r\n\nuser:2\n").unwrap(), [b"user:1", b"user:2"]);
         let error = keys.parse("user:1\nuser:1:cart").unwrap_err().to_string();
-        assert_eq!(error, "'user:1:cart' matches no key of spec.loads; it has: user:{id}");
+        assert_eq!(error, "'user:1:cart' matches no key of spec.postgres.loads; it has: user:{id}");
     }
 }

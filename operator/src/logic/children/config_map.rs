@@ -5,7 +5,7 @@
 //! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
 //! | `peers`, `former_size` | not at all: members find each other by gossip, and the file is only read when a node starts |
 //! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
-//! | `repair_after`, `restore_timeout`, `allow_eviction` | nodes reload the mounted file |
+//! | `repair_after`, `restore_timeout`, `allow_eviction`, `watched_tables` | nodes reload the mounted file |
 //! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
 //! | `settings_generation`, `revision`, `generated_by` | not at all |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
@@ -50,7 +50,7 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     let settings = settings(desired)?;
     let text = settings.to_yaml().map_err(|e| RenderError::Settings(e.to_string()))?;
     let mut files = BTreeMap::from([(FILE.to_owned(), text)]);
-    if let Some(spec) = &desired.cluster.spec.invalidation {
+    if let Some(spec) = &desired.cluster.spec.postgres {
         files.insert(invalidation::FILE.to_owned(), invalidation::settings(desired, spec)?);
     }
     Ok(ConfigMap { metadata: desired.id.metadata(Child::Settings), data: Some(files), ..ConfigMap::default() })
@@ -70,7 +70,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     if !spec.origins.is_empty() {
         invalidation::add_tag_rule(&mut maps, &default_map);
     }
-    if let Some(spec) = &spec.invalidation {
+    if let Some(spec) = &spec.postgres {
         invalidation::add_fill_windows(&mut maps, &default_map, spec)?;
     }
     let mut settings = Settings {
@@ -125,6 +125,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         maps,
         origins: spec.origins.iter().map(origin).collect::<Result<_, _>>()?,
         loads: loads::settings(spec)?,
+        watched_tables: spec.postgres.as_ref().map(invalidation::watched_tables).unwrap_or_default(),
         log: log_filter(spec.logging.level).to_owned(),
         ..Settings::default()
     };
@@ -135,9 +136,10 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
 
 /// Hashes the hot-reloaded settings. Nodes report this hash once they have applied them.
 fn revision(settings: &Settings) -> Result<String, RenderError> {
-    let Settings { auth, tls, clients, maps, origins, loads, log, sizing, memory_limit, .. } = settings;
+    let Settings { auth, tls, clients, maps, origins, loads, watched_tables, log, sizing, memory_limit, .. } = settings;
     let repair = (settings.repair_after, settings.restore_timeout, settings.allow_eviction);
-    let json = serde_json::to_value((auth, tls, clients, maps, origins, loads, log, sizing, memory_limit, repair));
+    let postgres = (loads, watched_tables);
+    let json = serde_json::to_value((auth, tls, clients, maps, origins, postgres, log, sizing, memory_limit, repair));
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
@@ -301,6 +303,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         maps: Vec::new(),
         origins: Vec::new(),
         loads: None,
+        watched_tables: BTreeSet::new(),
         log: constant.log.clone(),
         sizing: constant.sizing,
         repair_after: constant.repair_after,

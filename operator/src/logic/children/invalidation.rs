@@ -1,9 +1,9 @@
-//! The `Deployment` and settings of the invalidation pod, which streams changes from a database (`spec.invalidation`).
+//! The `Deployment` and settings of the invalidation pod, which streams changes from a database (`spec.postgres`).
 //!
-//! The pod's `ServiceAccount` has no permissions. It is deleted with the CacheCluster or with `spec.invalidation`,
+//! The pod's `ServiceAccount` has no permissions. It is deleted with the CacheCluster or with `spec.postgres`,
 //! which signals the pod to drop its replication slot (rule O19, deletion).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use mizuya_wire::{
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{DesiredState, RenderError, loads};
 use crate::{
-    crd::{Invalidation, PostgresInvalidation},
+    crd::Postgres,
     logic::{
         drift,
         names::{Child, INVALIDATION, Identity, MARKS_ANNOTATION},
@@ -42,9 +42,7 @@ pub fn account(desired: &DesiredState<'_>) -> ServiceAccount {
 }
 
 /// Renders the settings file for `mizuya-node invalidate`.
-pub fn settings(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Result<String, RenderError> {
-    let PostgresInvalidation { slot_name, tables, .. } = &invalidation.postgres;
-    let has_tags = tables.iter().any(|table| !table.tags.is_empty());
+pub fn settings(desired: &DesiredState<'_>, postgres: &Postgres) -> Result<String, RenderError> {
     let table = |table: &crate::crd::InvalidatedTable| {
         Ok(Table {
             name: table.name.clone(),
@@ -53,17 +51,16 @@ pub fn settings(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Resu
         })
     };
     let loads = loads::settings(&desired.cluster.spec)?.unwrap_or_default();
-    let loaded: Vec<LoadedTable> = loads.rows.into_iter().map(loaded_table).collect();
     let settings = Settings {
-        // Use the lowest format version that has all needed fields, so that older images can read the file.
-        version: if loaded.is_empty() { 1 + u32::from(has_tags) } else { FORMAT_VERSION },
+        version: FORMAT_VERSION,
         nodes: desired.id.peers_domain(),
         peer_port: desired.cluster.spec.ports.gossip_port() as u16,
         security_dir: format!("{FOLDER}/security"),
         database_dir: DATABASE_FOLDER.to_owned(),
-        slot: slot_name.clone().unwrap_or_else(|| default_slot(&desired.id)),
-        tables: tables.iter().map(table).collect::<Result<_, RenderError>>()?,
-        loads: loaded,
+        publication: publication(&desired.id.name, postgres),
+        slot: postgres.slot_name.clone().unwrap_or_else(|| default_slot(&desired.id)),
+        tables: postgres.invalidated_tables().iter().map(table).collect::<Result<_, RenderError>>()?,
+        loads: loads.rows.into_iter().map(loaded_table).collect(),
         marks: !loads.max_age.is_zero(),
     };
     serde_yaml_ng::to_string(&settings).map_err(|e| RenderError::Settings(e.to_string()))
@@ -74,14 +71,29 @@ fn loaded_table(rows: Rows) -> LoadedTable {
 }
 
 fn template(text: &str) -> Result<KeyTemplate, RenderError> {
-    text.parse().map_err(|error| RenderError::Settings(format!("invalidation.postgres.tables: {error}")))
+    text.parse().map_err(|error| RenderError::Settings(format!("postgres.invalidation.tables: {error}")))
 }
 
 /// Derives a slot name that is unique even across Kubernetes clusters, because a slot allows only one reader.
 fn default_slot(id: &Identity) -> String {
     let hash = drift::hash(&json!(id.uid));
-    let name: String = id.name.replace('-', "_").chars().take(MAX_NAME).collect();
-    format!("mizuya_{name}_{}", &hash[..hash.len().min(8)])
+    format!("{}_{}", default_publication(&id.name), &hash[..hash.len().min(8)])
+}
+
+/// Returns the publication's name. It follows from the manifest alone, so that the tables' owner can create the
+/// publication before the cache exists. Caches of the same name share it.
+pub fn publication(cache: &str, postgres: &Postgres) -> String {
+    postgres.slot_name.clone().unwrap_or_else(|| default_publication(cache))
+}
+
+fn default_publication(cache: &str) -> String {
+    format!("mizuya_{}", cache.replace('-', "_").chars().take(MAX_NAME).collect::<String>())
+}
+
+/// Returns the names of all tables whose changes are streamed, as the spec spells them.
+pub fn watched_tables(postgres: &Postgres) -> BTreeSet<String> {
+    let loaded = postgres.loads.iter().flat_map(|loads| &loads.rows).map(|rows| &rows.table);
+    postgres.invalidated_tables().iter().map(|table| &table.name).chain(loaded).cloned().collect()
 }
 
 /// Gives HTTP tag keys a fill window. A response that is in flight while its tag is invalidated is stored afterwards,
@@ -109,14 +121,15 @@ fn rules_of<'a>(maps: &'a mut Vec<MapSettings>, default_map: &str) -> &'a mut Ve
 }
 
 /// Gives invalidated keys a fill window. A client may read a row before it changes and write it to the cache after the
-/// invalidation; the window expires such stale writes.
+/// invalidation; the window expires such stale writes. The rule also reserves the invalidation of the template's prefix
+/// (rule R3, groups of keys).
 pub fn add_fill_windows(
     maps: &mut Vec<MapSettings>,
     default_map: &str,
-    invalidation: &Invalidation,
+    postgres: &Postgres,
 ) -> Result<(), RenderError> {
     let rules = rules_of(maps, default_map);
-    for key in invalidation.postgres.tables.iter().flat_map(|table| &table.keys) {
+    for key in postgres.invalidated_tables().iter().flat_map(|table| &table.keys) {
         let key = template(key)?;
         let prefix = key.prefix();
         if !rules.iter().any(|rule| rule.prefix == prefix && rule.database.is_none()) {
@@ -132,7 +145,7 @@ pub fn add_fill_windows(
     Ok(())
 }
 
-pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Value {
+pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     let id = &desired.id;
     let spec = &desired.cluster.spec;
     let labels = id.labels_of(INVALIDATION);
@@ -144,7 +157,7 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
     }
     // With `loads.maxAge`, nodes serve no cached row until the pod sends watermarks of the change stream. The
     // annotation restarts the pod, which takes seconds; updating a mounted file takes a minute.
-    if spec.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
+    if postgres.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
         metadata["annotations"][MARKS_ANNOTATION] = json!("true");
     }
     let file = |name: &str| json!({ "key": name, "path": format!("security/{name}") });
@@ -171,7 +184,7 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
             { "configMap": { "name": Child::Settings.name(&id.name), "items": [{ "key": FILE, "path": FILE }] } },
             { "secret": { "name": Child::SecuritySecret.name(&id.name), "items": files } },
         ] } },
-        { "name": "database", "secret": { "secretName": invalidation.postgres.secret_name, "defaultMode": 0o440 } },
+        { "name": "database", "secret": { "secretName": postgres.secret_name, "defaultMode": 0o440 } },
     ]);
     let more_pull_secrets =
         additions.spec.and_then(|mut spec| spec.get_mut("imagePullSecrets")?.as_array_mut().map(std::mem::take));
@@ -207,12 +220,12 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crd::InvalidatedTable;
+    use crate::crd::{InvalidatedTable, Invalidation};
 
-    fn invalidation(keys: &[&str]) -> Invalidation {
+    fn invalidation(keys: &[&str]) -> Postgres {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
         let tables = vec![InvalidatedTable { name: "users".to_owned(), keys, tags: Vec::new() }];
-        Invalidation { postgres: PostgresInvalidation { tables, ..PostgresInvalidation::default() } }
+        Postgres { invalidation: Some(Invalidation { tables }), ..Postgres::default() }
     }
 
     #[test]

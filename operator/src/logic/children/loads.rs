@@ -1,4 +1,4 @@
-//! Converts `spec.loads` to the settings that the nodes and the invalidation pod share.
+//! Converts `spec.postgres.loads` to the settings that the nodes and the invalidation pod share.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ pub const DATABASE_FOLDER: &str = "/etc/mizuya-loads";
 /// Folder of the Secret with the addresses of other caches.
 pub const WARM_CACHES_FOLDER: &str = "/etc/mizuya-warm-caches";
 
-/// Converts `spec.loads`. Invalid values are rejected later, by the settings' validation.
+/// Converts `spec.postgres.loads`. Invalid values are rejected later, by the settings' validation.
 pub fn settings(spec: &CacheClusterSpec) -> Result<Option<Loads>, RenderError> {
-    let Some(loads) = &spec.loads else { return Ok(None) };
+    let Some(loads) = spec.loads() else { return Ok(None) };
     Ok(Some(Loads {
         database_dir: DATABASE_FOLDER.to_owned(),
         max_connections: u32::try_from(loads.max_connections).unwrap_or_default(),

@@ -60,7 +60,7 @@ pub struct DesiredState<'a> {
     pub volume_size: Quantity,
     /// Names of all users that can log in.
     pub users: &'a BTreeSet<String>,
-    /// `host:port` of the database and of the other caches that `spec.loads` connects to.
+    /// `host:port` of the database and of the other caches that `spec.postgres.loads` connects to.
     pub load_servers: &'a BTreeSet<String>,
     /// How the operator was installed.
     pub operator: &'a OperatorFacts,
@@ -101,7 +101,7 @@ impl DesiredState<'_> {
             Child::DaemonSet if self.replicas == 0 => return Ok(None),
             Child::DaemonSet => serde_json::to_value(daemon_set::render(self)?),
             Child::StatefulSet => serde_json::to_value(stateful_set::render(self)?),
-            Child::InvalidationAccount | Child::Invalidation => match &self.cluster.spec.invalidation {
+            Child::InvalidationAccount | Child::Invalidation => match &self.cluster.spec.postgres {
                 None => return Ok(None),
                 Some(_) if child == Child::InvalidationAccount => serde_json::to_value(invalidation::account(self)),
                 Some(spec) => Ok(invalidation::deployment(self, spec)),

@@ -262,8 +262,8 @@ fn user_secrets<'a>(
     let tls = spec.tls.as_ref().map(|tls| ("tls", config_map::TLS_FOLDER, tls.secret_name.as_str()));
     let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.as_deref());
     let storage = storage.map(|secret| ("storage-key", config_map::DATA_KEY.0, secret));
-    let database = spec.loads.as_ref().map(|loads| ("loads", loads::DATABASE_FOLDER, loads.secret_name.as_str()));
-    let warm_caches = spec.loads.as_ref().and_then(|loads| loads.warm_caches_secret_name.as_deref());
+    let database = spec.loads().map(|loads| ("loads", loads::DATABASE_FOLDER, loads.secret_name.as_str()));
+    let warm_caches = spec.loads().and_then(|loads| loads.warm_caches_secret_name.as_deref());
     let warm_caches = warm_caches.map(|secret| ("warm-caches", loads::WARM_CACHES_FOLDER, secret));
     [users, tls, storage, database, warm_caches].into_iter().flatten()
 }

@@ -46,11 +46,11 @@ pub struct Credentials {
     pub users: BTreeSet<String>,
     /// Expiry of the client port's certificate.
     pub certificate_expiry: Option<Timestamp>,
-    /// `host:port` of the database and of the other caches that `spec.loads` connects to.
+    /// `host:port` of the database and of the other caches that `spec.postgres.loads` connects to.
     pub load_servers: BTreeSet<String>,
 }
 
-/// The Secrets that `spec.loads` names. `None` if a Secret doesn't exist.
+/// The Secrets that `spec.postgres.loads` names. `None` if a Secret doesn't exist.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadSecrets<'a> {
     pub database: Option<&'a NamedSecret>,
@@ -172,13 +172,13 @@ fn storage_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Opt
 fn load_servers(spec: &Loads, secrets: LoadSecrets<'_>) -> Result<BTreeSet<String>, String> {
     const DATABASE: &str = "an address such as postgresql://reader:password@host:5432/database in uri";
     const CACHES: &str = "an address such as rediss://user:password@host:3320 in each key except ca.crt";
-    let field = "loads.secretName";
+    let field = "postgres.loads.secretName";
     let name = &spec.secret_name;
     let files = &secrets.database.ok_or_else(|| missing(field, name, DATABASE))?.files;
     let database = files.get("uri").and_then(|uri| server_in(uri, &["postgresql", "postgres"], 5432));
     let mut servers = BTreeSet::from([database.ok_or_else(|| format!("{field}: the Secret {name} needs {DATABASE}"))?]);
     if let Some(name) = &spec.warm_caches_secret_name {
-        let field = "loads.warmCachesSecretName";
+        let field = "postgres.loads.warmCachesSecretName";
         let files = &secrets.warm_caches.ok_or_else(|| missing(field, name, CACHES))?.files;
         for (key, address) in files.iter().filter(|(key, _)| *key != CA_CERTIFICATE) {
             let server = server_in(address, &["redis", "rediss"], 6379);

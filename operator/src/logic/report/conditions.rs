@@ -15,8 +15,8 @@
 //! | `CredentialsInSync` | every node uses the newest passwords and certificates; only with `auth` or `tls` |
 //! | `UsersKnown` | the users in the spec and in the Secret match; only with ACL rules or per-user limits |
 //! | `VolumesLargeEnough` | two snapshots of a full node fit; only with `storage` |
-//! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `invalidation` |
-//! | `LoadsReady` | nodes load missing rows, and the change stream keeps them up to date; only with `loads` |
+//! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `postgres` |
+//! | `LoadsReady` | nodes load missing rows, and the change stream keeps them up to date; only with `postgres.loads` |
 //! | `ZonesKnown` | copies of a key are kept in different zones |
 //!
 //! Exactly one of `Ready`, `Reconciling` and `Stalled` is true. Tools such as Argo CD and Flux read them by the kstatus
@@ -124,13 +124,16 @@ fn invalidation_is_ready(observed: &Observed, problems: &[ProblemStatus]) -> Opt
     const KIND: &str = "InvalidationReady";
     if observed.kubernetes.invalidation_is_ready()? {
         // The pod stays ready while single tables are not streamed.
-        if let Some(problem) = problems.iter().find(|problem| problem.code == Reason::InvalidationStopped.as_str()) {
+        let is_stale = |problem: &&ProblemStatus| {
+            matches!(problem.code.parse(), Ok(Reason::InvalidationStopped | Reason::CommitsWaitForCache))
+        };
+        if let Some(problem) = problems.iter().find(is_stale) {
             return Some(ConditionValue::no(KIND, Reason::NotReading, &problem.message));
         }
         return Some(ConditionValue::yes(KIND, Reason::Reading, "changes in the database invalidate their keys"));
     }
     if let Some(name) = &observed.diagnosis.missing_database_secret {
-        let message = credentials::missing("invalidation.postgres.secretName", name, "the database's address in uri");
+        let message = credentials::missing("postgres.secretName", name, "the database's address in uri");
         return Some(ConditionValue::no(KIND, Reason::SecretMissing, message));
     }
     let cluster = observed.id().name;
@@ -150,11 +153,11 @@ fn invalidation_is_ready(observed: &Observed, problems: &[ProblemStatus]) -> Opt
     Some(ConditionValue::no(KIND, Reason::NotReading, message))
 }
 
-/// Computes `LoadsReady`. Returns `None` without `spec.loads`, and while the cache is stopped.
+/// Computes `LoadsReady`. Returns `None` without `spec.postgres.loads`, and while the cache is stopped.
 fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Option<ConditionValue> {
     const KIND: &str = "LoadsReady";
     let observed = reconciled.observed;
-    let loads = observed.kubernetes.cluster.spec.loads.as_ref().filter(|_| reconciled.plan.replicas > 0)?;
+    let loads = observed.kubernetes.cluster.spec.loads().filter(|_| reconciled.plan.replicas > 0)?;
     let reported = |reason: Reason| {
         let problem = problems.iter().find(|problem| problem.code == reason.as_str())?;
         Some(ConditionValue::no(KIND, reason, &problem.message))
@@ -170,7 +173,8 @@ fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Optio
     });
     let has_loads = |(_, reply): (u32, &StatusReply)| reply.loads.is_some();
     let not_everywhere = (observed.nodes.none_replied() || !observed.nodes.successful().all(has_loads)).then(|| {
-        let message = "not every node loads rows yet; if this lasts, check that their image supports spec.loads";
+        let message =
+            "not every node loads rows yet; if this lasts, check that their image supports spec.postgres.loads";
         ConditionValue::no(KIND, Reason::WaitingForNodes, message)
     });
     // Causes come before their consequences.

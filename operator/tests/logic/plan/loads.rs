@@ -1,7 +1,7 @@
-//! `spec.loads`: the settings of the nodes and the invalidation pod, and the status.
+//! `spec.postgres.loads`: the settings of the nodes and the invalidation pod, and the status.
 
 use mizuya_operator::{
-    crd::CacheClusterSpec,
+    crd::{CacheClusterSpec, ChangeKind},
     logic::{
         names::Child,
         observed::{
@@ -9,6 +9,7 @@ use mizuya_operator::{
             credentials::{LoadSecrets, NamedSecret},
         },
         plan::plan,
+        preview::preview,
         report::{ApplyOutcome, report},
     },
 };
@@ -21,7 +22,7 @@ fn spec(more: &Value) -> CacheClusterSpec {
     let rows = json!([{ "key": "user:{id}", "table": "public.users", "columns": ["id", "name"], "ttl": "1h" }]);
     let mut loads = json!({ "secretName": "reader", "public": true, "rows": rows });
     loads.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let spec = json!({ "invalidation": { "postgres": { "secretName": "stream" } }, "loads": loads });
+    let spec = json!({ "postgres": { "secretName": "stream", "loads": loads } });
     serde_json::from_value(spec).unwrap()
 }
 
@@ -30,7 +31,7 @@ fn secret(key: &str, address: &str) -> NamedSecret {
 }
 
 fn world_with(spec: CacheClusterSpec, secrets: LoadSecrets<'_>) -> World {
-    let credentials = Credentials::default().with_loads(spec.loads.as_ref().unwrap(), secrets);
+    let credentials = Credentials::default().with_loads(spec.loads().unwrap(), secrets);
     let mut world = World::new(spec);
     world.credentials = credentials;
     world
@@ -64,6 +65,11 @@ fn nodes_get_the_secret_of_the_reader_and_may_connect_to_its_server() {
     assert!(mounts.contains(&loads.database_dir) && mounts.contains(&loads.warm_caches_dir.unwrap()));
     let stream: invalidation::Settings = serde_yaml_ng::from_str(file("invalidation.yaml")).unwrap();
     assert!(stream.marks && stream.version == invalidation::FORMAT_VERSION);
+    // `kubectl mizuya sql` knows the publication from the manifest, and the pattern of its slots from that.
+    assert_eq!(stream.publication, format!("mizuya_{}", world.observe().id().name.replace('-', "_")));
+    assert_eq!(stream.slot.strip_prefix(&stream.publication).map(str::len), Some(9));
+    let watched = Settings::load(file("settings.yaml")).unwrap().settings.watched_tables;
+    assert_eq!(Vec::from_iter(watched), ["public.users"]);
     assert_eq!(stream.loads[0].streamed().keys, [loads.rows[0].key.template().clone()]);
 }
 
@@ -82,7 +88,7 @@ fn a_secret_for_loads_that_nodes_could_not_use_is_refused() {
     let good = secret("uri", "postgresql://db/shop");
     let bad = secret("url", "hunter2");
     for (database, warm_caches, words) in [
-        (None, None, "loads.secretName: the Secret reader does not exist"),
+        (None, None, "postgres.loads.secretName: the Secret reader does not exist"),
         (Some(&bad), None, "the Secret reader needs an address such as postgresql://"),
         (Some(&good), None, "the Secret regions does not exist"),
         (Some(&good), Some(&bad), "url has none"),
@@ -120,11 +126,40 @@ fn the_condition_of_loads_names_the_cause_and_what_follows() {
 }
 
 #[test]
-fn invalidation_is_not_ready_while_one_table_is_not_streamed() {
+fn every_problem_of_a_table_is_in_the_status_and_a_stale_table_makes_invalidation_not_ready() {
     let mut world = running(&json!({}));
-    world.nodes.problems = vec![Problem::new(Reason::InvalidationStopped, "prices", "prices is a view")];
-    let mut observed = world.observe();
-    observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "readyReplicas": 1 } }));
-    let ready = condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "InvalidationReady");
-    assert_eq!([ready.status, ready.message], ["False", "prices is a view"]);
+    for (reason, _) in Reason::described().filter(|(reason, _)| *reason >= Reason::InvalidationStopped) {
+        world.nodes.problems = vec![Problem::new(reason, "prices", "the fix")];
+        let mut observed = world.observe();
+        observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "readyReplicas": 1 } }));
+        let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
+        assert_eq!(
+            json!(status.problems),
+            json!([{ "code": reason.as_str(), "subject": "prices", "message": "the fix" }])
+        );
+        assert_eq!(condition(&status, "Degraded").status, "True", "{reason}");
+        let ready = condition(&status, "InvalidationReady");
+        let is_stale = matches!(reason, Reason::InvalidationStopped | Reason::CommitsWaitForCache);
+        assert_eq!(ready.status == "False" && ready.message == "the fix", is_stale, "{reason}");
+    }
+}
+
+#[test]
+fn a_preview_mentions_the_sql_for_new_tables_and_for_the_cleanup() {
+    let database = |world: &World, postgres: Value| {
+        let mut observed = world.observe();
+        observed.kubernetes.cluster.spec.postgres = serde_json::from_value(postgres).unwrap();
+        let found = preview(&observed).into_iter().find(|change| change.kind == ChangeKind::Database);
+        found.map(|change| change.message).unwrap_or_default()
+    };
+    let mut postgres = json!(spec(&json!({})).postgres);
+    let new = database(&World::new(CacheClusterSpec::default()), postgres.clone());
+    assert!(new.starts_with("needs public.users in the publication mizuya_") && new.contains("mizuya sql"), "{new}");
+    let world = running(&json!({}));
+    assert_eq!(database(&world, postgres.clone()), "");
+    postgres["invalidation"] = json!({ "tables": [{ "name": "prices", "keys": ["price:{id}"] }] });
+    assert!(database(&world, postgres.clone()).starts_with("needs prices in"));
+    postgres["slotName"] = json!("other");
+    assert!(database(&world, postgres).starts_with("needs prices, public.users in the publication other;"));
+    assert!(database(&world, Value::Null).contains("sql --cleanup"));
 }

@@ -117,9 +117,10 @@ const ALERTS: [Alert; 22] = [
         name: "MizuyaProblemReported",
         severity: Severity::Warning,
         pending: "5m",
-        expression: "max by (namespace, cache, code) (mizuya_problems) > 0",
+        expression: "max by (namespace, cache, code, subject) (mizuya_problems) > 0",
         summary: "A pod reports a problem",
-        description: "CACHE has the problem {{ $labels.code }}. Its status.problems has the cause and the fix.",
+        description: "CACHE has the problem {{ $labels.code }}{{ with $labels.subject }} with {{ . }}{{ end }}. \
+            Its status.problems has the cause and the fix.",
     },
     Alert {
         name: "MizuyaCacheStalled",

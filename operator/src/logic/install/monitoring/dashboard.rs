@@ -246,7 +246,7 @@ fn sources() -> Section {
             .help("Only with spec.origins."),
         Panel::graph("Invalidation delay", "s")
             .series("delay", "max(mizuya_invalidation_delay_seconds{CACHE})")
-            .help("From the last commit in PostgreSQL to the invalidation of its keys. Only with spec.invalidation."),
+            .help("From the last commit in PostgreSQL to the invalidation of its keys. Only with spec.postgres."),
     ];
     Section { title: "Database and HTTP origins", lines: vec![line] }
 }

@@ -1,0 +1,130 @@
+//! `kubectl mizuya sql`.
+//!
+//! The plugin never connects to the database, so the script itself checks that publishing a table is safe.
+
+use std::{path::PathBuf, process::ExitCode};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use mizuya_api::{LoadedRows, Postgres};
+use mizuya_operator::logic::children::invalidation::publication;
+use mizuya_wire::{
+    invalidation::{quoted_name, quoted_table, slots_of_publication},
+    settings::loads::RowKey,
+};
+use serde::Serialize;
+
+use crate::{
+    cache::{Cache, CacheName},
+    kubernetes::Kubernetes,
+    manifests,
+    output::{self, Format},
+};
+
+const EXAMPLES: &str = "Examples:
+  kubectl mizuya sql -f shop.yaml | psql -v ON_ERROR_STOP=1 shop
+  kubectl mizuya sql shop --reader shop_reader   # for a cache that exists
+  kubectl mizuya sql -f shop.yaml --cleanup      # after the cache was deleted";
+
+/// Print the SQL that prepares PostgreSQL for spec.postgres.
+///
+/// The owner of the tables runs it: it creates the publication, and lets the role of spec.postgres.loads read the
+/// loaded columns. It can be run again, and changes nothing if a table's updates would fail in a publication. This
+/// command only prints.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    cache: CacheName,
+    /// Manifests to read instead of a cache in Kubernetes, or - for standard input
+    #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "name")]
+    file: Option<PathBuf>,
+    /// The user in the Secret of spec.postgres.loads
+    #[arg(long, value_name = "ROLE", default_value = "mizuya_reader")]
+    reader: String,
+    /// Print the SQL that drops the unused replication slots and the publication instead
+    #[arg(long, conflicts_with = "reader")]
+    cleanup: bool,
+}
+
+#[derive(Serialize)]
+struct Script {
+    name: String,
+    sql: String,
+}
+
+/// Calls `connect` only if there is no file.
+pub(crate) async fn run(
+    arguments: &Arguments,
+    connect: impl AsyncFnOnce() -> Result<Kubernetes>,
+    format: Option<Format>,
+) -> Result<ExitCode> {
+    let mut caches: Vec<(String, Option<Postgres>)> = Vec::new();
+    if let Some(file) = &arguments.file {
+        for manifest in manifests::read(file)? {
+            let name = manifests::name(&manifest)?;
+            let postgres = serde_json::from_value(manifest["spec"]["postgres"].clone());
+            caches.push((name.to_owned(), postgres.with_context(|| format!("spec.postgres of {name} is invalid"))?));
+        }
+    } else {
+        let cache = Cache::find(&connect().await?, arguments.cache.name.as_deref()).await?;
+        caches.push((cache.id.name, cache.object.spec.postgres));
+    }
+    let mut scripts = Vec::new();
+    for (name, postgres) in caches {
+        let Some(postgres) = postgres else { continue };
+        let publication = publication(&name, &postgres);
+        // No API server has validated a file.
+        ensure!(
+            publication.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')),
+            "the publication '{publication}' must have only lower-case letters, digits or '_': set postgres.slotName"
+        );
+        let sql =
+            if arguments.cleanup { cleanup(&publication) } else { setup(&publication, &postgres, &arguments.reader)? };
+        scripts.push(Script { name, sql });
+    }
+    ensure!(!scripts.is_empty(), "there is no spec.postgres, so no SQL is needed");
+    output::print(format, &scripts, |scripts| scripts.iter().map(|script| script.sql.as_str()).collect())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn setup(publication: &str, postgres: &Postgres, reader: &str) -> Result<String> {
+    let loaded = || postgres.loads.iter().flat_map(|loads| &loads.rows);
+    let invalidated = postgres.invalidated_tables().iter().map(|table| table.name.clone());
+    let tables: Vec<_> =
+        invalidated.chain(loaded().map(|rows| quoted_table(&rows.table))).map(|name| literal(&name)).collect();
+    let grants = loaded().map(|rows| grants(rows, reader)).collect::<Result<String>>()?;
+    let publish = include_str!("publish.sql").replace("@publication", publication);
+    Ok(format!("BEGIN;\n{}{grants}COMMIT;\n", publish.replace("@tables", &tables.join(", "))))
+}
+
+/// Allows reading the key's column and the loaded columns, and no others.
+fn grants(rows: &LoadedRows, reader: &str) -> Result<String> {
+    let key: RowKey = rows.key.parse().map_err(anyhow::Error::msg)?;
+    let (schema, _) = rows
+        .table
+        .split_once('.')
+        .with_context(|| format!("write {} with its schema, as in public.users", rows.table))?;
+    let others = rows.columns.iter().map(String::as_str).filter(|column| *column != key.column());
+    let columns: Vec<_> = [key.column()].into_iter().chain(others).map(quoted_name).collect();
+    let reader = quoted_name(reader);
+    Ok(format!(
+        "GRANT USAGE ON SCHEMA {} TO {reader};\nGRANT SELECT ({}) ON {} TO {reader};\n",
+        quoted_name(schema),
+        columns.join(", "),
+        quoted_table(&rows.table)
+    ))
+}
+
+fn cleanup(publication: &str) -> String {
+    include_str!("cleanup.sql")
+        .replace("@publication", publication)
+        .replace("@slots", &slots_of_publication(publication))
+}
+
+/// Quotes a text so that it can end neither its literal nor the dollar-quoted block around it.
+fn literal(text: &str) -> String {
+    let is_special = |char: char| "'\\$".contains(char) || char.is_control();
+    let escape = |char: char| if is_special(char) { format!("\\u{:04x}", char as u32) } else { char.into() };
+    format!("{}'{}'", if text.contains(is_special) { "E" } else { "" }, text.chars().map(escape).collect::<String>())
+}
