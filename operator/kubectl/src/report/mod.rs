@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use k8s_openapi::api::{
-    apps::v1::{DaemonSet, StatefulSet},
+    apps::v1::{DaemonSet, Deployment, StatefulSet},
     core::v1::{PersistentVolumeClaim, Pod, Service},
     networking::v1::NetworkPolicy,
     policy::v1::PodDisruptionBudget,
@@ -20,7 +20,7 @@ use kube::{
     api::{ListParams, LogParams},
     core::NamespaceResourceScope,
 };
-use mizuya_operator::logic::names::{CONTAINER, MANAGER};
+use mizuya_operator::logic::names::{CONTAINER, Child, INVALIDATION, MANAGER};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 
@@ -101,29 +101,57 @@ async fn collect(cache: &Cache, snapshot: &Snapshot) -> Contents {
     contents.add("poddisruptionbudgets.yaml", children::<PodDisruptionBudget>(cache).await);
     contents.add("persistentvolumeclaims.yaml", children::<PersistentVolumeClaim>(cache).await);
     let kubernetes = &cache.kubernetes;
-    let pods = kubernetes.api::<Pod>();
     for pod in &snapshot.pods {
         let name = &pod.state.name;
         contents.add(&format!("{name}/pod.yaml"), yaml(&pod.pod));
         if let Some(stats) = pod.stats() {
             contents.add(&format!("{name}/stats.yaml"), yaml(stats));
         }
-        let mut params = LogParams { container: Some(CONTAINER.to_owned()), ..log_limits() };
-        if pod.state.ever_ran {
-            let log = kubernetes.request(pods.logs(name, &params)).await;
-            contents.add(&format!("{name}/node.log"), log.map(|log| redact::node_log(&log)));
-        }
-        if pod.container().is_some_and(|container| container.restart_count > 0) {
-            params.previous = true;
-            let log = kubernetes.request(pods.logs(name, &params)).await;
-            contents.add(&format!("{name}/previous.log"), log.map(|log| redact::node_log(&log)));
-        }
+        add_logs(&mut contents, kubernetes, &pod.pod, CONTAINER).await;
+    }
+    if cache.spec().postgres.is_some() {
+        add_invalidation(&mut contents, cache).await;
     }
     contents.add("operator.log", operator_log(cache).await);
     let server = kubernetes.request(kubernetes.client.apiserver_version()).await.ok().map(|info| info.git_version);
     let about = json!({ "at": snapshot.at, "plugin": env!("CARGO_PKG_VERSION"), "kubernetes": server, "missing": contents.missing });
     contents.add("about.yaml", yaml(&about));
     contents
+}
+
+async fn add_invalidation(contents: &mut Contents, cache: &Cache) {
+    let kubernetes = &cache.kubernetes;
+    let name = Child::Invalidation.name(&cache.id.name);
+    let deployment = kubernetes.request(kubernetes.api::<Deployment>().get(&name)).await;
+    contents.add("deployment.yaml", deployment.and_then(|deployment| yaml(&deployment)));
+    let labels: Vec<_> = cache.id.labels_of(INVALIDATION).iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let selection = ListParams::default().labels(&labels.join(","));
+    match kubernetes.request(kubernetes.api::<Pod>().list(&selection)).await {
+        Ok(pods) => {
+            for pod in pods {
+                contents.add(&format!("{}/pod.yaml", pod.name_any()), yaml(&pod));
+                add_logs(contents, kubernetes, &pod, INVALIDATION).await;
+            }
+        }
+        Err(error) => contents.add(&name, Err(error)),
+    }
+}
+
+/// Adds the log of a container that has ever run, and that of its previous run.
+async fn add_logs(contents: &mut Contents, kubernetes: &Kubernetes, pod: &Pod, container: &str) {
+    let mut statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let Some(status) = statuses.find(|status| status.name == container) else { return };
+    let has_restarted = status.restart_count > 0;
+    let is_waiting = status.state.as_ref().is_none_or(|state| state.waiting.is_some());
+    let has_ended = status.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    let name = pod.name_any();
+    for (file, previous, exists) in [(container, false, !is_waiting || has_ended), ("previous", true, has_restarted)] {
+        if exists {
+            let params = LogParams { container: Some(container.to_owned()), previous, ..log_limits() };
+            let log = kubernetes.request(kubernetes.api::<Pod>().logs(&name, &params)).await;
+            contents.add(&format!("{name}/{file}.log"), log.map(|log| redact::node_log(&log)));
+        }
+    }
 }
 
 impl Contents {
