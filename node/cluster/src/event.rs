@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use mizuya_store::{commands::Database, partition::Partition};
 
-use crate::membership::member::Generation;
+use crate::membership::member::{Generation, MemberName};
 
 /// The kind of a subscription. The discriminants are part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -157,6 +157,46 @@ pub struct EventBatch {
     /// The version of the receiver's interests that the sender had when it first became a primary. `None` means
     /// `confirmed`.
     pub serving_from: Option<u64>,
+}
+
+/// What members send each other about events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EventMessage {
+    Interests(InterestUpdate),
+    Batch(EventBatch),
+}
+
+impl EventMessage {
+    /// Returns the approximate size in a frame, in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        match self {
+            Self::Interests(update) => update.weight(),
+            Self::Batch(batch) => batch.weight(),
+        }
+    }
+}
+
+impl InterestUpdate {
+    pub(crate) fn weight(&self) -> usize {
+        self.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum()
+    }
+}
+
+impl EventBatch {
+    pub(crate) fn weight(&self) -> usize {
+        self.events.iter().map(Event::weight).sum()
+    }
+}
+
+/// A message that travels through a third member, because its sender has no stream to its receiver (rule E10, relayed
+/// events).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RelayedEvents {
+    pub from: MemberName,
+    /// The sender's generation.
+    pub generation: Generation,
+    pub to: MemberName,
+    pub message: EventMessage,
 }
 
 #[cfg(test)]

@@ -247,6 +247,7 @@ impl Node {
         self.protection().tick(self.members(), clock, effects);
         self.shared.outboxes.tick(clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
+        self.choose_event_relays(clock.now, effects);
         self.events().tick(&self.shared.view, self.shared.config.timing.suspicion, clock.now, effects);
         self.answer_publishers(clock.now, effects);
     }
@@ -329,6 +330,26 @@ impl Node {
             let reports = status::reports_of_all(&own, &self.shared, &self.control.lock());
             sizing.observe(reports.as_deref(), now);
         }
+    }
+
+    /// Finds a relay for each live member to which this member has no stream (rule E10, relayed events).
+    fn choose_event_relays(&self, now: Millis, effects: &mut Effects) {
+        let routing = self.shared.view.routing();
+        let Some(topology) = routing.topology.as_ref().filter(|_| self.events().is_used()) else { return };
+        let outbox = |name| self.shared.outboxes.outbox(name);
+        let mut unreachable = Vec::new();
+        for member in topology.live().filter(|member| Some(member.id) != routing.me && !outbox(&member.name).is_open())
+        {
+            let control = self.control.lock();
+            let reachability = &control.reachability;
+            let relay = events::choose_relay(topology, |relay| {
+                Some(relay.id) != routing.me
+                    && self.shared.outboxes.outbox(&relay.name).is_open()
+                    && reachability.heartbeats.hears(&relay.name, member.id)
+            });
+            unreachable.push((member.name.clone(), relay));
+        }
+        self.events().set_unreachable(unreachable, now, effects);
     }
 
     fn confirm_interests(&self, clock: Clock, effects: &mut Effects) {

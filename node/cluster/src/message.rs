@@ -15,7 +15,7 @@
 //! | handing a partition over | `Usage` |
 //! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
 //! | ending an isolated command | `Inquiry` |
-//! | pub/sub and other events | `Interests`, `Events` |
+//! | pub/sub and other events | `Interests`, `Events`, [`RelayedEvents`] |
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use mizuya_store::{
 use mizuya_wire::admin::Totals;
 
 use crate::{
-    event::{Event, EventBatch, InterestUpdate},
+    event::{EventBatch, EventMessage, InterestUpdate, RelayedEvents},
     flat::{Appends, Confirms},
     forward_batch::{ForwardBatch, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName, MemberState, ProtocolRange},
@@ -311,6 +311,16 @@ pub enum Message {
     },
     Interests(InterestUpdate),
     Events(EventBatch),
+    RelayedEvents(Box<RelayedEvents>),
+}
+
+impl From<EventMessage> for Message {
+    fn from(message: EventMessage) -> Self {
+        match message {
+            EventMessage::Interests(update) => Self::Interests(update),
+            EventMessage::Batch(batch) => Self::Events(batch),
+        }
+    }
 }
 
 /// Which of the two streams to a peer carries a message.
@@ -358,8 +368,9 @@ impl Message {
             | Self::Confirms(Confirms(bytes))
             | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
             Self::NearCacheInvalidation { key: Some(key), .. } => key.len(),
-            Self::Interests(update) => update.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum(),
-            Self::Events(batch) => batch.events.iter().map(Event::weight).sum(),
+            Self::Interests(update) => update.weight(),
+            Self::Events(batch) => batch.weight(),
+            Self::RelayedEvents(relayed) => relayed.message.weight(),
             Self::Propose(topology) | Self::Committed { topology, .. } => topology.partitions.len() * 24,
             Self::ProposeChange(difference) => difference.changed.len() * 24,
             _ => 0,

@@ -19,7 +19,8 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
     let outbox = shared.outboxes.outbox(peer);
     let changes_first = outbox.changes_first();
     // Events get half of a frame at most, so that a flood of them delays no other messages (rule E5, queues of events).
-    let events = partitions.events.take_messages(peer, max_bytes / 2, &shared.view);
+    let own = (&shared.config.identity.name, shared.config.identity.generation);
+    let events = partitions.events.take_messages(peer, own, max_bytes / 2, &shared.view);
     let mut bytes: usize = events.iter().map(Message::weight).sum();
     let max_bytes = max_bytes.max(bytes + max_bytes / 2);
     let (mut messages, taken) = if changes_first { (Vec::new(), 0) } else { outbox.take(max_bytes - bytes) };

@@ -350,3 +350,35 @@ fn the_idle_timeout_spares_subscribers() {
     }
     assert_eq!(listener.ask_text("PING"), "*2 $4 pong $0");
 }
+
+mod as_root {
+    use mizuya_testkit::root::Split;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn subscribers_and_tracking_clients_are_served_across_a_cut_link() {
+        let cluster = Cluster::new(3).with(|settings| Settings { replica_count: 1, ..settings }).started();
+        let [second, third] = [2, 3].map(|member| cluster.key_of(member));
+        let _split = Split::between(&cluster, 2, &[3]);
+        for (member, key) in [(2, &third), (3, &second)] {
+            // The reply comes through the relay once the direct stream has timed out.
+            cluster.client(member).ask_until(&format!("GET {key}"), |reply| reply == "$-1\r\n");
+        }
+        for (member, key) in [(2, &third), (3, &second)] {
+            let mut subscriber = subscriber(&cluster, member, &format!("SUBSCRIBE {key}"));
+            let mut tracker = cluster.client(member);
+            tracker.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), (&format!("GET {key}"), "_")]);
+            let mut writer = cluster.client(1);
+            for number in 0..100 {
+                assert_eq!(ask(&mut writer, &format!("PUBLISH {key} {number}")), ":1");
+            }
+            for number in 0..100 {
+                assert_eq!(next(&mut subscriber), format!("message {key} {number}"));
+            }
+            writer.expect(&[(&format!("SET {key} new"), "+OK")]);
+            assert_eq!(next(&mut tracker), format!("invalidate {key}"));
+        }
+    }
+}

@@ -11,6 +11,8 @@ use crate::{
     call::CallContext,
     control::{Sender, reachability::Verdict},
     effects::Effects,
+    event::{EventMessage, RelayedEvents},
+    events::Path,
     membership::member::{Generation, MemberId, MemberName},
     message::{Forward, Lane, Message},
     receiving,
@@ -185,20 +187,13 @@ impl PeersApi<'_> {
             }
             Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, &mut cx),
             Message::Interests(update) => {
-                self.node.events().receive_interests(
-                    (from.clone(), generation),
-                    &update,
-                    &self.node.shared.view,
-                    clock.now,
-                    effects,
-                );
+                self.receive_events((from.clone(), generation), EventMessage::Interests(update), Path::Direct, &mut cx);
             }
-            Message::Events(batch) if batch.to == self.node.shared.config.identity.generation => {
-                self.node.events().receive_batch((from.clone(), generation), batch, clock.now, effects);
-                self.node.confirm_interests(clock, effects);
-                self.node.answer_publishers(clock.now, effects);
+            Message::Events(batch) => {
+                self.receive_events((from.clone(), generation), EventMessage::Batch(batch), Path::Direct, &mut cx);
             }
-            Message::Chunk(_) | Message::Digests(_) | Message::Events(_) => {}
+            Message::RelayedEvents(relayed) => self.receive_relayed(from, relayed, &mut cx),
+            Message::Chunk(_) | Message::Digests(_) => {}
             control => {
                 // Only the data stream brings answers to forwarded commands.
                 if control.lane() == Lane::Data {
@@ -213,6 +208,41 @@ impl PeersApi<'_> {
             }
         }
         None
+    }
+
+    fn receive_events(
+        self,
+        from: (MemberName, Generation),
+        message: EventMessage,
+        path: Path,
+        cx: &mut CallContext<'_>,
+    ) {
+        let now = cx.now();
+        match message {
+            EventMessage::Interests(update) => {
+                self.node.events().receive_interests(from, &update, &self.node.shared.view, now, cx.effects);
+            }
+            EventMessage::Batch(batch) if batch.to == self.node.shared.config.identity.generation => {
+                self.node.events().receive_batch(from, batch, path, now, cx.effects);
+                self.node.confirm_interests(cx.clock, cx.effects);
+                self.node.answer_publishers(now, cx.effects);
+            }
+            EventMessage::Batch(_) => {}
+        }
+    }
+
+    /// Handles a relayed message for this member, or passes on one that `peer` has written for another member.
+    fn receive_relayed(self, peer: &MemberName, relayed: Box<RelayedEvents>, cx: &mut CallContext<'_>) {
+        if relayed.to == *cx.own_name() {
+            return self.receive_events((relayed.from, relayed.generation), relayed.message, Path::Relayed, cx);
+        }
+        let routing = self.node.shared.view.routing();
+        let receiver = routing.topology.as_ref().and_then(|topology| topology.named(&relayed.to));
+        if let Some(receiver) = receiver.filter(|_| relayed.from == *peer)
+            && self.node.shared.outboxes.outbox(&receiver.name).push_relayed(relayed)
+        {
+            cx.effects.wake_peer(&receiver.name);
+        }
     }
 
     /// Returns the ID of this generation of a member in the committed topology.

@@ -95,6 +95,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Forwarded { id, outcome } => Kind::Forwarded(records::forwarded_out(id, outcome)),
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
         Message::Events(batch) => Kind::Events(events::batch_out(batch)),
+        Message::RelayedEvents(relayed) => Kind::RelayedEvents(events::relayed_out(*relayed)),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
         Message::Inquiry { partition, attempt } => Kind::Inquiry(wire::Inquiry {
             partition: u32::from(partition.0),
@@ -170,6 +171,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         },
         Kind::Interests(update) => Message::Interests(events::interests_in(update)),
         Kind::Events(batch) => Message::Events(events::batch_in(batch)?),
+        Kind::RelayedEvents(relayed) => Message::RelayedEvents(Box::new(events::relayed_in(relayed)?)),
         Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
         Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
             Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }

@@ -14,7 +14,10 @@ use prost::Message as _;
 
 use super::*;
 use crate::{
-    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
+    event::{
+        Event, EventBatch, EventMessage, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting,
+        Publication, RelayedEvents,
+    },
     forward_batch::ForwardBatch,
     membership::member::{Intent, Member, MemberId, MemberState, Past, ProtocolRange},
     message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
@@ -371,9 +374,21 @@ fn events() -> impl Strategy<Value = Message> {
     ]
 }
 
+fn relayed_events() -> impl Strategy<Value = Message> {
+    (events(), any::<u64>()).prop_map(|(message, generation)| {
+        let message = match message {
+            Message::Interests(update) => EventMessage::Interests(update),
+            Message::Events(batch) => EventMessage::Batch(batch),
+            other => unreachable!("{other:?}"),
+        };
+        let [from, to] = ["from", "to"].map(MemberName::from);
+        Message::RelayedEvents(Box::new(RelayedEvents { from, generation: Generation(generation), to, message }))
+    })
+}
+
 proptest! {
     #[test]
-    fn every_message_arrives_as_it_was_sent(message in prop_oneof![control(), data(), events()]) {
+    fn every_message_arrives_as_it_was_sent(message in prop_oneof![control(), data(), events(), relayed_events()]) {
         let sent = to_wire(message.clone(), NOW).encode_to_vec();
         let arrived = wire::Message::decode(Bytes::from(sent)).unwrap();
         prop_assert_eq!(from_wire(arrived, NOW), Ok(Some(message)));

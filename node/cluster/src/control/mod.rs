@@ -244,7 +244,8 @@ impl Control {
             | Message::NearCacheInvalidation { .. }
             | Message::Inquiry { .. }
             | Message::Interests(_)
-            | Message::Events(_) => {}
+            | Message::Events(_)
+            | Message::RelayedEvents(_) => {}
         }
     }
 

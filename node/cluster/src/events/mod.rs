@@ -14,6 +14,7 @@
 
 mod feed;
 mod peer;
+mod relays;
 mod state;
 mod table;
 
@@ -27,12 +28,11 @@ use bytes::Bytes;
 use mizuya_store::{clock::Millis, partition::Partition, resp::Reply};
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::feed::{AddressedEvent, CatchUp, Recipients};
-use self::{
-    peer::Continuity,
-    state::{EventsState, Stream},
-    table::MAX_MATCHING_WORK,
+pub(crate) use self::{
+    feed::{AddressedEvent, CatchUp, Recipients},
+    relays::{Path, choose_relay},
 };
+use self::{peer::Continuity, state::EventsState, table::MAX_MATCHING_WORK};
 use crate::{
     effects::Effects,
     event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestTicket, InterestUpdate, KeyspaceSetting},
@@ -169,7 +169,7 @@ impl Events {
         work.min(MAX_MATCHING_WORK)
     }
 
-    fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Acquire)
     }
 
@@ -339,9 +339,7 @@ impl Events {
     // ---- other members
 
     pub(crate) fn stream_up(&self, name: &MemberName, effects: &mut Effects) {
-        let mut state = self.state.write();
-        state.streams.insert(name.clone(), Stream::default());
-        state.processes_of(name).for_each(|(_, peer)| peer.owes_batch = true);
+        self.state.write().stream_up(name);
         if self.is_used() {
             effects.wake_peer(name);
         }
@@ -360,11 +358,27 @@ impl Events {
         }
     }
 
-    pub(crate) fn take_messages(&self, name: &MemberName, max_bytes: usize, view: &View) -> Vec<Message> {
+    /// Sets the live members without a stream, each with a member that could relay to it. Call this at every tick.
+    pub(crate) fn set_unreachable(
+        &self,
+        unreachable: Vec<(MemberName, Option<MemberName>)>,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
+        self.state.write().set_unreachable(unreachable, now, effects);
+    }
+
+    pub(crate) fn take_messages(
+        &self,
+        name: &MemberName,
+        own: (&MemberName, Generation),
+        max_bytes: usize,
+        view: &View,
+    ) -> Vec<Message> {
         if !self.is_used() {
             return Vec::new();
         }
-        self.state.write().take_messages(name, max_bytes.max(1) as u64, &view.routing())
+        self.state.write().take_messages(name, own, max_bytes.max(1) as u64, &view.routing())
     }
 
     pub(crate) fn receive_interests(
@@ -399,6 +413,7 @@ impl Events {
         &self,
         from: (MemberName, Generation),
         batch: EventBatch,
+        path: Path,
         now: Millis,
         effects: &mut Effects,
     ) {
@@ -410,7 +425,7 @@ impl Events {
         let promised = state.promised;
         let peer = state.peer(from, now);
         peer.note_heard(now);
-        let continuity = peer.receive(batch, promised);
+        let continuity = peer.receive(batch, path, promised);
         // The sender learns the new position, even if no client needs to know of the gap.
         effects.has_events |= continuity == Continuity::Gap;
         state.note(continuity, effects);

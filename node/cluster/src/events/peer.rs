@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::{feed::Feed, table::InterestTable};
+use super::{feed::Feed, relays::Path, table::InterestTable};
 use crate::{
     event::{Event, EventBatch, InterestKind, InterestUpdate},
     membership::member::{Generation, MemberName, MemberState},
@@ -56,6 +56,8 @@ pub(super) struct Peer {
     /// The version of this member's interests that the peer has.
     pub(super) confirmed: u64,
     source: Source,
+    /// The path of the peer's newest batch.
+    path: Path,
     received: Vec<Event>,
     /// The position after `received`.
     expected: u64,
@@ -70,7 +72,7 @@ pub(super) struct Peer {
     created: Millis,
     /// When the peer's last batch arrived.
     last_heard: Millis,
-    /// While the peer tracks keys, it is sent a batch by this time at the latest.
+    /// While the peer tracks keys or is reached through a relay, it is sent a batch by this time at the latest.
     next_keepalive: Millis,
     gone_since: Option<Millis>,
     /// Since when the peer has made no progress in confirming this member's interests.
@@ -89,6 +91,7 @@ impl Peer {
             owes_batch: false,
             confirmed: 0,
             source: Source::Silent,
+            path: Path::Direct,
             received: Vec::new(),
             expected: 0,
             delivered: 0,
@@ -127,10 +130,11 @@ impl Peer {
         self.last_heard = now;
     }
 
-    /// Schedules a keepalive, which tells the peer that its invalidations arrive (rule I5, missed changes). Returns
-    /// whether a batch has become due.
-    pub(super) fn keep_alive(&mut self, suspicion_time: Duration, now: Millis) -> bool {
-        let is_due = now >= self.next_keepalive && !self.interests.of(InterestKind::Prefix).is_empty();
+    /// Schedules a keepalive, which tells the peer that its invalidations arrive (rule I5, missed changes), or that the
+    /// relay on the `path` to it works (rule E10, relayed events). Returns whether a batch has become due.
+    pub(super) fn keep_alive(&mut self, path: Path, suspicion_time: Duration, now: Millis) -> bool {
+        let is_needed = path == Path::Relayed || !self.interests.of(InterestKind::Prefix).is_empty();
+        let is_due = is_needed && now >= self.next_keepalive;
         if is_due {
             self.next_keepalive = now + suspicion_time / KEEPALIVES_PER_SUSPICION;
             self.owes_batch = true;
@@ -157,7 +161,7 @@ impl Peer {
         self.serving_from.get_or_insert(version);
     }
 
-    pub(super) fn receive(&mut self, batch: EventBatch, promised: u64) -> Continuity {
+    pub(super) fn receive(&mut self, batch: EventBatch, path: Path, promised: u64) -> Continuity {
         self.feed.set_delivered(batch.delivered);
         if batch.position < self.expected {
             // The batch is from a closed stream, whose events were already reported as a gap.
@@ -171,6 +175,7 @@ impl Peer {
             self.confirmed = batch.confirmed;
             self.behind_since = None;
         }
+        self.path = path;
         self.source = if batch.is_last { Source::Finished } else { Source::Open };
         self.expected = batch.position.saturating_add(batch.events.iter().map(|event| event.weight() as u64).sum());
         self.received.extend(batch.events);
@@ -210,11 +215,23 @@ impl Peer {
     }
 
     pub(super) fn stream_ended(&mut self) -> Continuity {
-        let was_open = self.source == Source::Open;
+        let was_open = self.source == Source::Open && self.path == Path::Direct;
         if was_open {
             self.source = Source::Broken;
         }
         Continuity::gap_if(was_open && !mutant!("broken_stream_makes_no_gap"))
+    }
+
+    /// Reports a gap if relayed batches have stopped. A relay may drop them, and no stream to this member ends then.
+    pub(super) fn check_relay(&mut self, suspicion_time: Duration, now: Millis) -> Continuity {
+        let is_gap = self.source == Source::Open
+            && self.path == Path::Relayed
+            && now >= self.last_heard + suspicion_time
+            && !mutant!("silent_relay_makes_no_gap");
+        if is_gap {
+            self.source = Source::Broken;
+        }
+        Continuity::gap_if(is_gap)
     }
 
     /// Whether the whole table should be sent again, because the peer doesn't confirm `version`.

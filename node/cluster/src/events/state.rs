@@ -11,11 +11,12 @@ use mizuya_store::clock::Millis;
 use super::{
     feed::Feed,
     peer::{Continuity, Peer},
+    relays::{Path, Relays},
     table::InterestTable,
 };
 use crate::{
     effects::Effects,
-    event::{Interest, InterestUpdate, KeyspaceSetting},
+    event::{EventMessage, Interest, InterestUpdate, KeyspaceSetting, RelayedEvents},
     membership::member::{self, Generation, MemberName},
     message::Message,
     topology::{Routing, Topology},
@@ -26,7 +27,7 @@ const MAX_UNSENT_CHANGES: usize = 4096;
 
 pub(super) type Process = (MemberName, Generation);
 
-/// An open stream to a peer, and the part of this member's interests that it has carried.
+/// An open stream or a relayed route to a peer, and the part of this member's interests that it has carried.
 #[derive(Default)]
 pub(super) struct Stream {
     /// The version that was last sent. With 0, the whole table is sent next.
@@ -44,6 +45,7 @@ pub(super) struct EventsState {
     pub(super) feed: Arc<Feed>,
     pub(super) peers: BTreeMap<Process, Peer>,
     pub(super) streams: BTreeMap<MemberName, Stream>,
+    relays: Relays,
     pub(super) has_gap: bool,
     pub(super) is_leaving: bool,
 }
@@ -58,6 +60,7 @@ impl EventsState {
             feed: Feed::new(None),
             peers: BTreeMap::new(),
             streams: BTreeMap::new(),
+            relays: Relays::default(),
             has_gap: false,
             is_leaving: false,
         }
@@ -109,7 +112,54 @@ impl EventsState {
         awaited.map(|peer| peer.map_or(0, |peer| peer.confirmed)).fold(self.version, u64::min)
     }
 
-    pub(super) fn take_messages(&mut self, name: &MemberName, max_bytes: u64, routing: &Routing) -> Vec<Message> {
+    /// Records an open stream to a peer, which replaces a relay.
+    pub(super) fn stream_up(&mut self, name: &MemberName) {
+        self.relays.remove(name);
+        self.streams.insert(name.clone(), Stream::default());
+        self.processes_of(name).for_each(|(_, peer)| peer.owes_batch = true);
+    }
+
+    /// Updates the relays, and wakes them: an event wakes only the stream to its receiver. See [`Relays::update`].
+    pub(super) fn set_unreachable(
+        &mut self,
+        mut unreachable: Vec<(MemberName, Option<MemberName>)>,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
+        // A stream may have opened since the caller has looked.
+        unreachable.retain(|(name, _)| self.relays.is_relayed(name) || !self.streams.contains_key(name));
+        let former: Vec<_> = self.relays.routes().map(|(name, _)| name.clone()).collect();
+        self.relays.update(unreachable, now);
+        for name in former.iter().filter(|name| !self.relays.is_relayed(name)) {
+            self.streams.remove(name);
+        }
+        for (name, relay) in self.relays.routes() {
+            self.streams.entry(name.clone()).or_default();
+            effects.wake_peer(relay);
+        }
+    }
+
+    /// Takes the messages for a peer, and for the members to which it relays. `own` is this process.
+    pub(super) fn take_messages(
+        &mut self,
+        name: &MemberName,
+        own: (&MemberName, Generation),
+        max_bytes: u64,
+        routing: &Routing,
+    ) -> Vec<Message> {
+        let relayed: Vec<_> =
+            self.relays.routes().filter(|(_, relay)| *relay == name).map(|(to, _)| to.clone()).collect();
+        let max_bytes = max_bytes.div_ceil(1 + relayed.len() as u64);
+        let mut messages: Vec<_> = self.take_for(name, max_bytes, routing).into_iter().map(Message::from).collect();
+        for to in relayed {
+            let wrap = |message| RelayedEvents { from: own.0.clone(), generation: own.1, to: to.clone(), message };
+            let taken = self.take_for(&to, max_bytes, routing);
+            messages.extend(taken.into_iter().map(|message| Message::RelayedEvents(Box::new(wrap(message)))));
+        }
+        messages
+    }
+
+    fn take_for(&mut self, name: &MemberName, max_bytes: u64, routing: &Routing) -> Vec<EventMessage> {
         let mut messages = Vec::new();
         if let Some(stream) = self.streams.get_mut(name).filter(|stream| stream.sent < self.version)
             && routing.me.is_some()
@@ -123,13 +173,13 @@ impl EventsState {
             let counts = if base == 0 { self.interests.all() } else { changed.into_iter().map(counted).collect() };
             let update =
                 InterestUpdate { base, version: self.version, epoch: routing.epoch, counts, keyspace: self.keyspace };
-            messages.push(Message::Interests(update));
+            messages.push(EventMessage::Interests(update));
         }
         let is_leaving = self.is_leaving && !mutant!("planned_leave_makes_a_gap");
         for ((_, generation), peer) in self.processes_of(name) {
             if let Some(mut batch) = peer.next_batch(*generation, max_bytes) {
                 batch.is_last = is_leaving && peer.feed.is_drained();
-                messages.push(Message::Events(batch));
+                messages.push(EventMessage::Batch(batch));
             }
         }
         messages
@@ -167,8 +217,8 @@ impl EventsState {
         changed
     }
 
-    /// Sends the table again to members that don't confirm it, and reports a gap for primaries that lack it. Also
-    /// schedules keepalives and delivery reports.
+    /// Sends the table again to members that don't confirm it, and reports a gap for primaries that lack it and
+    /// for silent relays. Also schedules keepalives and delivery reports.
     pub(super) fn check_members(
         &mut self,
         routing: &Routing,
@@ -179,16 +229,19 @@ impl EventsState {
         let Some(topology) = &routing.topology else { return };
         let Self { version, promised, .. } = *self;
         for member in topology.live().filter(|member| Some(member.id) != routing.me) {
+            let path = if self.relays.is_relayed(&member.name) { Path::Relayed } else { Path::Direct };
             let peer = self.peer((member.name.clone(), member.generation), now);
             peer.member_at = Some(routing.epoch);
-            if peer.keep_alive(suspicion_time, now) || peer.report_delivered() {
+            if peer.keep_alive(path, suspicion_time, now) || peer.report_delivered() {
                 effects.wake_peer(&member.name);
             }
             let needs_resend = peer.needs_resend(version, now);
+            let of_relay = peer.check_relay(suspicion_time, now);
             if peer.confirmed < promised && topology.holdings(member.id).primaries > 0 {
                 let continuity = peer.serves_uninformed(suspicion_time, now);
                 self.note(continuity, effects);
             }
+            self.note(of_relay, effects);
             if let Some(stream) = self.streams.get_mut(&member.name).filter(|_| needs_resend) {
                 *stream = Stream::default();
             }

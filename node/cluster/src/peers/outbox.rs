@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::pacing::{Floor, Frame, Pace};
 use crate::{
     budget::headroom::Shedding,
+    event::RelayedEvents,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     message::{Forwarded, Lane, Message},
     send_queue::SendQueue,
@@ -19,6 +20,8 @@ use crate::{
 
 /// Maximum number of queued messages. Changes don't count, because they wait in the partitions' logs.
 pub(crate) const MAX_WAITING: usize = 65_536;
+/// While this many bytes of other members' events are queued, further ones are dropped. One member's window fits.
+const MAX_RELAYED_BYTES: usize = 8 << 20;
 /// Capacity that is reserved for a frame's messages.
 const TAKEN: usize = 1024;
 /// Maximum bytes of a buffered reply in one message.
@@ -44,6 +47,8 @@ struct Inner {
     /// The peer's stream to this member works: a message has arrived on it since either stream last broke.
     has_return_stream: bool,
     messages: VecDeque<Message>,
+    /// The bytes of the [`RelayedEvents`] in `messages`.
+    relayed_bytes: usize,
     /// Short replies, which share one message until it is full or taken. They need no order with other messages.
     replies: ReplyBatchWriter,
     control_messages: VecDeque<Message>,
@@ -59,6 +64,7 @@ struct Inner {
 impl Inner {
     fn drop_messages(&mut self) {
         self.messages.clear();
+        self.relayed_bytes = 0;
         self.replies = ReplyBatchWriter::default();
         self.control_messages.clear();
         self.buffered.clear();
@@ -134,6 +140,18 @@ impl Outbox {
         let fits = inner.open && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
         if fits {
             inner.messages.push_back(message);
+        }
+        fits
+    }
+
+    /// Queues another member's events. Returns false if they were dropped, which their receiver reports as a gap.
+    pub(crate) fn push_relayed(&self, relayed: Box<RelayedEvents>) -> bool {
+        let mut inner = self.inner.lock();
+        // Half of the queue is left for this member's own messages.
+        let fits = inner.open && inner.messages.len() < MAX_WAITING / 2 && inner.relayed_bytes < MAX_RELAYED_BYTES;
+        if fits {
+            inner.relayed_bytes += relayed.message.weight();
+            inner.messages.push_back(Message::RelayedEvents(relayed));
         }
         fits
     }
@@ -269,6 +287,9 @@ impl Outbox {
         while bytes < max_bytes {
             let Some(message) = inner.messages.pop_front() else { break };
             bytes += message.weight();
+            if let Message::RelayedEvents(relayed) = &message {
+                inner.relayed_bytes -= relayed.message.weight();
+            }
             messages.push(message);
         }
         (messages, bytes)
