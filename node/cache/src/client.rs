@@ -250,8 +250,13 @@ impl Cache for Client {
                     Some(reply) => return Err(CacheError::unexpected(&reply)),
                 };
                 for ((at, ticket), reply) in missing.into_iter().zip(tickets).zip(replies) {
-                    if let Value::BulkString(value) = reply {
-                        self.fetcher.keep(&keys[at], values[at].insert(value.into()), ticket);
+                    match reply {
+                        Value::BulkString(value) => {
+                            self.fetcher.keep(&keys[at], values[at].insert(value.into()), ticket)
+                        }
+                        Value::Nil => {}
+                        // A long `MGET` has an error in the place of each value that is unavailable.
+                        reply => return Err(CacheError::unexpected(&reply)),
                     }
                     self.fetcher.count(usize::from(values[at].is_some()), 1);
                 }

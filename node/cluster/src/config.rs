@@ -51,7 +51,7 @@ pub struct Config {
     pub total_reply_credit: u64,
     /// Bytes per second that transfers get even while clients keep the node busy (rule U7, transfers).
     pub min_transfer_rate: u64,
-    /// See rule X10, limits of isolation.
+    /// The level at the start (rule X11, levels).
     pub isolation: Isolation,
     /// Mode `disabled`: every command works as on an empty cache.
     pub is_disabled: bool,

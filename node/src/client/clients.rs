@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     os::fd::RawFd,
     ptr,
@@ -42,7 +42,7 @@ pub(super) struct Labels {
     pub(super) name: String,
     /// Name and version.
     pub(super) library: (String, String),
-    /// `None` for the user `default`.
+    /// `None` until the client authenticates. It counts as the user `default` meanwhile.
     pub(super) user: Option<Box<str>>,
     /// The numbers of its channels, patterns and shard channels.
     pub(super) subscriptions: [u32; 3],
@@ -86,6 +86,12 @@ pub(super) struct Client {
     last_progress: AtomicU64,
     pub(super) gets_pushes: AtomicBool,
     should_move: AtomicBool,
+    /// Another task has shut the socket down.
+    is_killed: AtomicBool,
+    /// The connection executes no further command, and only sends its last replies.
+    has_finished: AtomicBool,
+    /// The number of the multi-step command that is running, or 0.
+    running_task: AtomicU64,
 }
 
 impl Client {
@@ -108,7 +114,28 @@ impl Client {
             last_progress: AtomicU64::new(now.0),
             gets_pushes: AtomicBool::new(false),
             should_move: AtomicBool::new(false),
+            is_killed: AtomicBool::new(false),
+            has_finished: AtomicBool::new(false),
+            running_task: AtomicU64::new(0),
         }
+    }
+
+    /// Shuts the socket down. The caller must hold the lock of the list, so that the descriptor is not reused.
+    fn kill(&self) -> bool {
+        self.is_killed.store(true, Ordering::Release);
+        shutdown(self.socket.descriptor, Shutdown::Both).is_ok()
+    }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_finished(&self) {
+        self.has_finished.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_running_task(&self, number: Option<u64>) {
+        self.running_task.store(number.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The address at which the client has reached this node.
@@ -354,7 +381,28 @@ impl Clients {
         // A connection leaves this list before it closes its socket, so under the lock no descriptor is reused.
         let open = self.open.lock();
         let matching = open.values().filter(|client| client.matches(filter, now));
-        matching.filter(|client| shutdown(client.socket.descriptor, Shutdown::Both).is_ok()).count() as u64
+        matching.filter(|client| client.kill()).count() as u64
+    }
+
+    /// Closes the connections that have authenticated as one of these users.
+    pub(super) fn kill_users(&self, is_selected: impl Fn(&str) -> bool) {
+        for client in self.open.lock().values() {
+            if client.labels.lock().user.as_deref().is_some_and(&is_selected) {
+                client.kill();
+            }
+        }
+    }
+
+    /// Whether no connection executes commands any more.
+    pub(super) fn have_finished(&self) -> bool {
+        self.open.lock().values().all(|client| client.has_finished.load(Ordering::Relaxed))
+    }
+
+    /// Returns the connection and the number of each multi-step command that is running.
+    pub(super) fn running_tasks(&self) -> BTreeSet<(u64, u64)> {
+        let open = self.open.lock();
+        let tasks = open.values().map(|client| (client.id, client.running_task.load(Ordering::Relaxed)));
+        tasks.filter(|(_, number)| *number != 0).collect()
     }
 
     /// The busiest clients, by host and user.

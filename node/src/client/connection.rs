@@ -4,6 +4,9 @@
 //! the commands until the socket is writable again. [`Phase`] says what a connection waits for. In no phase do both
 //! sides block on writing, so a pipeline can't deadlock.
 //!
+//! If the socket fails, the commands that the client has sent are still executed, and their replies are dropped (rule
+//! C9, closed sockets).
+//!
 //! An idle connection takes less than 2 KiB, which a test checks: it has no read buffer, and rarely used state is
 //! boxed.
 
@@ -15,7 +18,7 @@ use std::{
     ops::RangeInclusive,
     os::fd::AsRawFd,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -65,6 +68,8 @@ const LONG_LINGER: Duration = Duration::from_secs(10);
 const LONG_LINGER_BYTES: u64 = 1 << 30;
 /// How long a client may stop reading its final replies before it is disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
+/// How long after its socket has failed a connection may start commands.
+const WITHOUT_CLIENT: Duration = Duration::from_mins(1);
 /// Poll interval of a paused connection, which checks whether it may continue, and of a connection with a memory
 /// reservation, which checks whether other connections wait for memory.
 const MEMORY_CHECK: Duration = Duration::from_millis(100);
@@ -93,6 +98,10 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
         }
         let Some(open) = &mut connection else { return };
         let mut result = open.serve().await;
+        if result.is_err() {
+            Box::pin(open.finish_without_client()).await;
+        }
+        open.session.client().set_finished();
         // The thread's close permit is taken only if closing can't block on the client.
         let ends_at_once = open.input_end == InputEnd::ByClient && !open.session.has_output() && open.writer.is_plain();
         let is_closing = result.is_err() || ends_at_once;
@@ -399,8 +408,55 @@ impl Connection {
         }
     }
 
+    /// Executes the remaining commands after [`Connection::serve`] has failed, and drops their replies. If the node has
+    /// broken the connection off, only the commands that have begun remain.
+    async fn finish_without_client(&mut self) {
+        self.check_killed();
+        if self.session.is_closing() && self.session.is_answered() {
+            return;
+        }
+        self.writer.abort();
+        self.session.discard_replies();
+        self.registration.port.engine.unblock_fetches_of(self.registration.id);
+        // The kernel may hold more commands. Reading is all that can still fail, and only until the input has ended.
+        let all = async {
+            if self.serve().await.is_err() {
+                self.input_end = InputEnd::ByClient;
+                let _ = self.serve().await;
+            }
+        };
+        if timeout(WITHOUT_CLIENT, all).await.is_err() {
+            self.session.break_off();
+            self.input_end = InputEnd::ByNode;
+            let _ = self.serve().await;
+        }
+    }
+
+    /// Keeps a killed connection from starting the rest of its pipeline.
+    fn check_killed(&mut self) {
+        if self.session.client().is_killed() {
+            self.session.break_off();
+        }
+    }
+
+    /// Keeps a pipeline or a client that doesn't read from delaying the shutdown (rule L2, shutdown).
+    fn check_overdue(&mut self) -> io::Result<()> {
+        if !self.registration.port.admission.is_overdue.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.session.refuse_further_commands();
+        if self.session.is_held_up_by_client() && !self.session.is_answered() {
+            self.session.break_off();
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client doesn't read while the node shuts down"));
+        }
+        Ok(())
+    }
+
     /// Returns `None` if the connection should be closed.
     fn next_wait(&mut self, draining: Option<&Draining>) -> io::Result<Option<Wait>> {
+        if draining.is_some() {
+            self.check_overdue()?;
+        }
         self.session.report_pinned_bytes(self.input.pinned_bytes());
         let phase = self.phase(draining);
         let intake = match phase {
@@ -441,7 +497,7 @@ impl Connection {
         if is_answered && (self.session.is_closing() || self.input_end != InputEnd::Open) {
             return Phase::Closing;
         }
-        if (draining.is_some() || self.input_end != InputEnd::Open)
+        if (draining.is_some() || self.input_end != InputEnd::Open || self.session.discards_replies())
             && let Some(task) = self.session.interruptible_task()
         {
             task.interrupt();
@@ -513,7 +569,11 @@ impl Connection {
             Intake::Full(_) => "the client pipelined too many commands without reading the replies",
             Intake::Open | Intake::Paused => return Ok(()),
         };
-        if Instant::now() < reservation.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
+        if Instant::now() < reservation.until() {
+            return Ok(());
+        }
+        self.session.break_off();
+        Err(io::Error::new(io::ErrorKind::TimedOut, text))
     }
 
     /// Executes the commands that can run now. Returns whether a command has yielded to other clients of this thread.
@@ -524,8 +584,14 @@ impl Connection {
             // A closing connection discards the rest of its input.
             if session.is_closing() { bytes.len() } else { taken }
         });
-        if self.session.is_broken() {
-            return Err(io::Error::other("a push message or part of a reply was lost"));
+        let mut yields = self.session.should_yield();
+        if self.session.discards_replies() {
+            // Without a socket, nothing else would interrupt a pipeline of long replies.
+            yields |= self.session.has_output();
+            self.session.discard_replies();
+            self.check_killed();
+        } else if self.session.is_broken() {
+            return Err(io::Error::other("a push message or part of a reply was lost, or the connection was killed"));
         }
         if let Some(reservation) = &mut self.backpressure.reservation {
             let input_bytes = self.input.len() + self.session.pending_request_bytes();
@@ -534,7 +600,10 @@ impl Connection {
                 self.backpressure.reservation = None;
             }
         }
-        Ok(self.session.should_yield())
+        if yields && self.registration.port.admission.is_overdue.load(Ordering::Relaxed) {
+            self.session.refuse_further_commands();
+        }
+        Ok(yields)
     }
 
     /// Writes replies to the socket as far as its buffer has space.
@@ -581,6 +650,7 @@ impl Connection {
         }
         if count == 0 {
             self.input_end = InputEnd::ByClient;
+            self.check_killed();
             if !self.is_answered() {
                 self.registration.port.engine.unblock_fetches_of(self.registration.id);
             }
@@ -611,7 +681,8 @@ impl Connection {
     /// Returns when to wake up even if no event occurs.
     fn next_deadline(&self, phase: &Phase, throttled: Option<&ThrottledRead>) -> Option<Instant> {
         match phase {
-            Phase::Draining { until: end, .. } => *end,
+            // Poll, because no event signals that the port is overdue.
+            Phase::Draining { until: end, .. } => end.or_else(|| Some(Instant::now() + MEMORY_CHECK)),
             // The throttled read has its own timer.
             _ if throttled.is_some() => None,
             // Poll, because no event signals that memory is free again, or that others wait for this client's memory.

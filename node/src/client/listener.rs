@@ -1,6 +1,6 @@
 //! Accepts connections of clients and gives each to a thread.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::{
     io::AsyncWriteExt,
@@ -13,8 +13,10 @@ use super::{clients::Clients, connection, port::ClientPort};
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long connections may take to end after the port was closed.
+/// How long after the port was closed connections may start commands, and wait for their clients to read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the commands that have begun may take after that. A script takes at most a minute.
+const FINISH_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long sending an error to a refused client may take.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,10 +44,17 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
         }
     }
     drop(listener);
-    let ended = timeout(CLOSE_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
-    if ended.is_err() {
+    if have_ended(&mut connections, CLOSE_TIMEOUT).await {
+        return;
+    }
+    context.admission.is_overdue.store(true, Ordering::Relaxed);
+    if !have_ended(&mut connections, FINISH_TIMEOUT).await {
         tracing::warn!(connections = connections.len(), "clients did not finish in time; closing their connections");
     }
+}
+
+async fn have_ended(connections: &mut JoinSet<()>, within: Duration) -> bool {
+    timeout(within, async { while connections.join_next().await.is_some() {} }).await.is_ok()
 }
 
 /// Sends the max-clients error and closes the connection. The error is short and the socket's buffer is empty, so in

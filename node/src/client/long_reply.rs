@@ -8,6 +8,10 @@ use mizuya_store::{
     resp::{OutputBuffer, Protocol, Relay, Reply, ReplyWriter},
 };
 
+use super::reply_scope::ReplyScope;
+
+const LOST: &str = "UNAVAILABLE the node that held the value is no longer reachable; try again";
+
 /// The reply to one part of a request.
 #[derive(Debug)]
 pub(super) enum PartReply {
@@ -42,6 +46,8 @@ pub(super) struct RemoteReply {
     relay: Relay,
     /// The list's header has not arrived yet.
     has_list_header: bool,
+    /// The client has received a part of the next value.
+    is_in_value: bool,
     is_lost: bool,
 }
 
@@ -54,12 +60,9 @@ impl RemoteReply {
             received: BytesMut::new(),
             relay: Relay::default(),
             has_list_header: false,
+            is_in_value: false,
             is_lost: false,
         }
-    }
-
-    fn lost() -> Self {
-        Self { is_lost: true, ..Self::new(0, 0) }
     }
 
     /// Writes the received part of the next value. Returns whether the value is complete.
@@ -68,7 +71,10 @@ impl RemoteReply {
             return false;
         }
         self.has_list_header = false;
-        self.relay.pass_on(&mut self.received, protocol, out)
+        let before = self.received.len();
+        let is_complete = self.relay.pass_on(&mut self.received, protocol, out);
+        self.is_in_value = !is_complete && (self.is_in_value || self.received.len() < before);
+        is_complete
     }
 
     fn take_line(&mut self) -> Option<Bytes> {
@@ -100,7 +106,7 @@ pub(super) enum WriteProgress {
     Full,
     /// Request more bytes from the peer.
     Fetch { id: u64, bytes: u64 },
-    /// The rest is lost after the client received a part. Closing the connection is the only way to signal that.
+    /// The rest is lost after the client received a part of a value. Only closing the connection can signal that.
     Broken,
 }
 
@@ -120,11 +126,13 @@ pub(super) struct LongReply {
 enum Source {
     Here(vec::IntoIter<Reply>),
     Remote(RemoteReply),
+    /// The part's error.
+    Failed(Reply),
 }
 
 impl LongReply {
-    /// Builds the reply once all parts are answered. A failed part's error becomes the whole reply, unless the client
-    /// has already received some of it.
+    /// Builds the reply once all parts are answered. A failed part's error becomes the whole reply. If the client has
+    /// already received some of a list, the error takes the place of each of the part's values instead.
     pub(super) fn new(parts: impl IntoIterator<Item = PartReply>, merge: Option<&ReplyMerge>) -> Result<Self, Reply> {
         let mut order = vec![0];
         if let Some(positions) = merge.and_then(ReplyMerge::positions) {
@@ -138,7 +146,7 @@ impl LongReply {
         let is_list = merge.is_some();
         let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));
         let source = |part| match part {
-            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Remote(RemoteReply::lost())),
+            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Failed(error)),
             PartReply::Here(error) if error.is_error() => Err(error),
             PartReply::Here(Reply::Array(values)) => Ok(Source::Here(values.into_iter())),
             PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
@@ -153,13 +161,17 @@ impl LongReply {
         self.parts.iter().map(remote).sum()
     }
 
+    /// Returns the ids of the parts that other members buffer.
+    pub(super) fn remote_ids(&self) -> impl Iterator<Item = u64> {
+        self.parts.iter().filter_map(|part| if let Source::Remote(remote) = part { Some(remote.id) } else { None })
+    }
+
     /// Replaces a part's reply, because the member that buffered the first reply is gone.
     pub(super) fn replace(&mut self, part: usize, reply: PartReply) {
         let is_list = self.is_list;
         if let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) {
             *source = match reply {
-                // Values of other parts may have been written, so the error can't be the whole reply.
-                PartReply::Here(error) if is_list && error.is_error() => Source::Remote(RemoteReply::lost()),
+                PartReply::Here(error) if error.is_error() => Source::Failed(error),
                 PartReply::Here(Reply::Array(values)) if is_list => Source::Here(values.into_iter()),
                 PartReply::Here(value) => Source::Here(vec![value].into_iter()),
                 PartReply::Remote(remote) => Source::Remote(RemoteReply { has_list_header: is_list, ..remote }),
@@ -188,46 +200,50 @@ impl LongReply {
     }
 
     /// Writes the received data until about `window` bytes are queued for the client.
-    pub(super) fn write(&mut self, protocol: Protocol, out: &mut OutputBuffer, window: usize) -> WriteProgress {
+    pub(super) fn write(
+        &mut self,
+        protocol: Protocol,
+        scope: ReplyScope,
+        out: &mut OutputBuffer,
+        window: usize,
+    ) -> WriteProgress {
         use bytes::Buf;
         while let Some(part) = self.order.get(self.written) {
             if out.remaining() >= window {
                 return WriteProgress::Full;
             }
-            let is_complete = match &mut self.parts[*part] {
+            let source = &mut self.parts[*part];
+            match source {
                 Source::Here(values) => {
                     begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
                     values.next().unwrap_or(Reply::Nil).encode(protocol, out);
-                    true
                 }
-                Source::Remote(remote) if remote.is_lost && remote.received.is_empty() => {
-                    return self.fail(protocol, out);
+                Source::Failed(error) => {
+                    scope.restrict(error.clone()).encode(protocol, out);
+                    if !self.is_begun {
+                        return WriteProgress::Done;
+                    }
                 }
                 Source::Remote(remote) => {
                     if !remote.received.is_empty() {
                         begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
                     }
-                    let is_complete = remote.write_value(protocol, out);
-                    if !is_complete && remote.is_lost {
-                        return WriteProgress::Broken;
+                    if !remote.write_value(protocol, out) {
+                        if !remote.is_lost {
+                            return remote.wants(window as u64).unwrap_or(WriteProgress::Wait);
+                        }
+                        if remote.is_in_value {
+                            return WriteProgress::Broken;
+                        }
+                        // Only reads have lists. Any other command may have written.
+                        let error = Reply::error(LOST);
+                        *source = Source::Failed(if self.is_list { error } else { error.after_writes() });
+                        continue;
                     }
-                    if !is_complete {
-                        return remote.wants(window as u64).unwrap_or(WriteProgress::Wait);
-                    }
-                    true
                 }
-            };
-            self.written += usize::from(is_complete);
+            }
+            self.written += 1;
         }
-        WriteProgress::Done
-    }
-
-    fn fail(&self, protocol: Protocol, out: &mut OutputBuffer) -> WriteProgress {
-        if self.is_begun {
-            return WriteProgress::Broken;
-        }
-        Reply::error("UNAVAILABLE the node that held the value is no longer reachable; try again")
-            .encode(protocol, out);
         WriteProgress::Done
     }
 }
@@ -252,7 +268,7 @@ mod tests {
         let mut most = 0;
         let mut remote: Vec<(u64, Bytes)> = remote.to_vec();
         loop {
-            match reply.write(protocol, &mut out, 64) {
+            match reply.write(protocol, ReplyScope::Request, &mut out, 64) {
                 WriteProgress::Fetch { id, bytes } => {
                     let (_, rest) = remote.iter_mut().find(|(remote, _)| *remote == id).unwrap();
                     let piece = rest.split_to(bytes as usize);
@@ -303,30 +319,40 @@ mod tests {
         let begin = |received: &[u8]| {
             let mut reply = LongReply::new([PartReply::Remote(RemoteReply::new(1, 100))], None).unwrap();
             let mut out = OutputBuffer::default();
-            assert_eq!(reply.write(Protocol::Resp2, &mut out, 64), WriteProgress::Fetch { id: 1, bytes: 64 });
+            assert_eq!(
+                reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64),
+                WriteProgress::Fetch { id: 1, bytes: 64 }
+            );
             reply.receive(1, received);
-            reply.write(Protocol::Resp2, &mut out, 64);
+            reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64);
             reply.lose(1);
-            (reply.write(Protocol::Resp2, &mut out, 64), out.into_bytes())
+            (reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64), out.into_bytes())
         };
         let (progress, out) = begin(b"");
-        assert!(progress == WriteProgress::Done && out.starts_with(b"-UNAVAILABLE"), "{out:?}");
+        assert!(progress == WriteProgress::Done && out.starts_with(b"-OUTCOMEUNKNOWN"), "{out:?}");
         assert_eq!(begin(b"$93\r\nabc"), (WriteProgress::Broken, Bytes::from_static(b"$93\r\nabc")));
     }
 
     #[test]
     fn a_part_that_could_not_be_read_again_is_not_taken_for_missing_keys() {
         let orders =
-            [(vec![vec![0], vec![1, 2]], WriteProgress::Broken), (vec![vec![2], vec![0, 1]], WriteProgress::Done)];
+            [(vec![vec![0], vec![1, 2]], "*3\r\n:1\r\n-NO\r\n-NO\r\n"), (vec![vec![2], vec![0, 1]], "-NO\r\n")];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
             let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];
             let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(order))).unwrap();
-            reply.replace(1, PartReply::Here(Reply::error("OUTCOMEUNKNOWN")));
-            let mut out = OutputBuffer::default();
-            assert_eq!(reply.write(Protocol::Resp2, &mut out, 64), expected);
-            assert_eq!(out.into_bytes().starts_with(b"-UNAVAILABLE"), expected == WriteProgress::Done);
+            reply.replace(1, PartReply::Here(Reply::error("NO")));
+            assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, expected);
         }
+    }
+
+    #[test]
+    fn values_that_are_lost_between_two_items_of_a_list_become_errors() {
+        let parts = [PartReply::Remote(RemoteReply::new(1, 100))];
+        let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(vec![vec![0, 1]]))).unwrap();
+        reply.receive(1, b"*2\r\n$1\r\na\r\n$9");
+        reply.lose(1);
+        assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, format!("*2\r\n$1\r\na\r\n-{LOST}\r\n"));
     }
 
     #[test]

@@ -33,6 +33,7 @@ mod long_reply;
 mod port;
 mod pushes;
 mod reply_queue;
+mod reply_scope;
 mod session;
 pub(crate) mod stream;
 

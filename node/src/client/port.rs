@@ -67,6 +67,7 @@ impl PortContext {
             pushed_messages: self.pushes.pushed_messages.load(Ordering::Relaxed),
             closed_slow_subscribers: self.pushes.closed_slow.load(Ordering::Relaxed),
             event_gaps: self.engine.node().events().gaps(),
+            split_transactions: self.engine.node().executor().report.split_transactions(),
             ..self.clients.traffic()
         }
     }
@@ -189,6 +190,23 @@ impl ClientPort {
         !shed.is_empty()
     }
 
+    /// Closes the connections of users that no longer exist. An idle connection would not notice that by itself.
+    pub(crate) fn disconnect_removed_users(&self) {
+        let users = self.context.access.users();
+        self.context.clients.kill_users(|name| users.find(name.as_bytes()).is_none());
+    }
+
+    /// Returns a check for whether the multi-step commands that are running now have ended.
+    pub(crate) fn watch_running_commands(&self) -> impl Fn() -> bool {
+        let running = self.context.clients.running_tasks();
+        move || self.context.clients.running_tasks().is_disjoint(&running)
+    }
+
+    /// Whether no connection executes commands any more, after [`ClientPort::close`].
+    pub(crate) fn has_finished_commands(&self) -> bool {
+        self.context.clients.have_finished()
+    }
+
     /// Accepts no more connections, and lets the open ones end between two commands (rule L3, closed connections).
     pub fn close(&self) {
         self.context.admission.closed.cancel();
@@ -201,6 +219,8 @@ impl ClientPort {
 pub(super) struct Admission {
     /// The port is closed permanently.
     pub(super) closed: CancellationToken,
+    /// The port has been closed for a while. Connections only finish the commands that have begun.
+    pub(super) is_overdue: AtomicBool,
     /// The drain signal of the currently open connections.
     connections: Mutex<Arc<DrainSignal>>,
 }

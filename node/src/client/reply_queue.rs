@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use super::{
     command_stats::CommandStats,
     long_reply::{LongReply, PartReply, RemoteReply, WriteProgress},
+    reply_scope::ReplyScope,
 };
 use crate::engine::reply_router::LateReply;
 
@@ -32,6 +33,7 @@ const KIB: u64 = 1 << 10;
 /// A request that is unanswered, or whose reply waits for earlier ones.
 struct PendingReply {
     protocol: Protocol,
+    scope: ReplyScope,
     /// Counted until all earlier requests are answered too, because a batch stays in memory until its last reply.
     request_bytes: u32,
     /// Bytes of the answered parts, while other parts are unanswered or buffered by other members.
@@ -47,6 +49,7 @@ pub(super) struct SingleRequest {
     pub(super) weight: u32,
     /// Size of the request's arguments.
     pub(super) bytes: u32,
+    pub(super) is_script: bool,
 }
 
 enum ReplyState {
@@ -135,6 +138,8 @@ pub(super) struct ReplyQueue {
     remote_kib: u32,
     /// The partitions with unanswered requests (rule F2, order of commands).
     awaited: AwaitedPartitions,
+    /// The scope of the next request.
+    scope: ReplyScope,
 }
 
 impl PendingReply {
@@ -197,17 +202,38 @@ impl ReplyQueue {
         &self.awaited
     }
 
+    /// Whether a command other than a script is unanswered, apart from single requests for this partition.
+    pub(super) fn awaits_commands_outside(&self, partition: Partition) -> bool {
+        self.queue.iter().any(|entry| match &entry.state {
+            ReplyState::Single(request) => !request.is_script && request.partition != partition,
+            ReplyState::Parts(_) => true,
+            ReplyState::Ready(_) | ReplyState::Long(_) => false,
+        })
+    }
+
+    /// Sets the scope of the requests that are added from now on.
+    pub(super) fn set_scope(&mut self, scope: ReplyScope) {
+        self.scope = scope;
+    }
+
     /// Adds a request that is already answered, and writes its reply unless earlier replies are pending.
     pub(super) fn push_ready(&mut self, reply: Reply, protocol: Protocol, out: &mut OutputBuffer) {
         if self.queue.is_empty() {
             // The usual case. `Reply::Written` is already in the output.
             if !matches!(reply, Reply::Written) {
-                reply.encode(protocol, out);
+                self.scope.restrict(reply).encode(protocol, out);
             }
             self.first += 1;
         } else {
+            let reply = self.scope.restrict(reply);
             self.waiting_bytes += reply.size_hint();
-            self.push(PendingReply { protocol, request_bytes: 0, partial_bytes: 0, state: ReplyState::Ready(reply) });
+            self.push(PendingReply {
+                protocol,
+                scope: self.scope,
+                request_bytes: 0,
+                partial_bytes: 0,
+                state: ReplyState::Ready(reply),
+            });
         }
     }
 
@@ -233,7 +259,7 @@ impl ReplyQueue {
                 stats.count_reply(&reply);
                 self.push_ready(reply, protocol, out);
             }
-            state => self.push(PendingReply { protocol, request_bytes: 0, partial_bytes: 0, state }),
+            state => self.push(PendingReply { protocol, scope: self.scope, request_bytes: 0, partial_bytes: 0, state }),
         }
     }
 
@@ -247,6 +273,7 @@ impl ReplyQueue {
         self.unanswered += parts.weight();
         self.push(PendingReply {
             protocol,
+            scope: self.scope,
             request_bytes: parts.request_bytes,
             partial_bytes: parts.replies.iter().flatten().map(PartReply::local_bytes).sum(),
             state: ReplyState::Parts(Box::new(parts)),
@@ -257,6 +284,7 @@ impl ReplyQueue {
     pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
         self.push(PendingReply {
             protocol,
+            scope: self.scope,
             request_bytes: request.bytes,
             partial_bytes: 0,
             state: ReplyState::Single(request),
@@ -369,8 +397,11 @@ impl ReplyQueue {
     }
 
     /// Stores the state of a fully answered request, and writes the replies that no longer wait for earlier ones.
-    fn complete(&mut self, index: usize, state: ReplyState, out: &mut OutputBuffer, stats: &CommandStats) {
-        if let ReplyState::Ready(reply) = &state {
+    fn complete(&mut self, index: usize, mut state: ReplyState, out: &mut OutputBuffer, stats: &CommandStats) {
+        if let ReplyState::Ready(reply) = &mut state {
+            if reply.is_error() {
+                *reply = self.queue[index].scope.restrict(std::mem::replace(reply, Reply::Nil));
+            }
             stats.count_reply(reply);
             self.partial_bytes -= std::mem::take(&mut self.queue[index].partial_bytes);
             self.waiting_bytes += reply.size_hint();
@@ -397,14 +428,29 @@ impl ReplyQueue {
     /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. Returns
     /// `None` if the front is not a long reply, or is unanswered.
     pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<WriteProgress> {
-        let PendingReply { protocol, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else { return None };
-        let progress = long.write(*protocol, out, window);
+        let PendingReply { protocol, scope, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else {
+            return None;
+        };
+        let progress = long.write(*protocol, *scope, out, window);
         if progress == WriteProgress::Done {
-            self.pop();
-            self.count_remote_bytes();
-            self.flush(out);
+            self.end_long(out);
         }
         Some(progress)
+    }
+
+    /// Drops the long reply at the front of the queue, if there is one. Returns the ids of its parts that other members
+    /// buffer.
+    pub(super) fn discard_long(&mut self, out: &mut OutputBuffer) -> Option<Vec<u64>> {
+        let ReplyState::Long(long) = &self.queue.front()?.state else { return None };
+        let remote = long.remote_ids().collect();
+        self.end_long(out);
+        Some(remote)
+    }
+
+    fn end_long(&mut self, out: &mut OutputBuffer) {
+        self.pop();
+        self.count_remote_bytes();
+        self.flush(out);
     }
 
     /// Writes the replies at the front of the queue.
@@ -446,7 +492,7 @@ mod tests {
     }
 
     fn one(partition: u16) -> SingleRequest {
-        SingleRequest { partition: Partition(partition), weight: 1, bytes: 100 }
+        SingleRequest { partition: Partition(partition), weight: 1, bytes: 100, is_script: false }
     }
 
     fn written(out: &mut OutputBuffer) -> String {

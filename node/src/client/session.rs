@@ -124,10 +124,39 @@ impl Session {
         !self.outbox.is_open()
     }
 
-    /// Whether the connection must be closed immediately, which is the only way to tell the client that a reply is
+    /// Whether the socket must be closed immediately, which is the only way to tell the client that a reply is
     /// incomplete or a push was lost.
     pub(super) fn is_broken(&self) -> bool {
         self.outbox.close_state() == CloseState::Broken
+    }
+
+    /// Starts no further command, and sends no further reply.
+    pub(super) fn break_off(&mut self) {
+        self.outbox.close(CloseState::Broken);
+    }
+
+    /// Starts no further command, and closes the connection after the replies to the others.
+    pub(super) fn refuse_further_commands(&mut self) {
+        if self.outbox.is_open() {
+            self.outbox.close(CloseState::AfterReplies);
+        }
+    }
+
+    /// Whether [`Session::discard_replies`] was called.
+    #[inline]
+    pub(super) fn discards_replies(&self) -> bool {
+        self.outbox.discards()
+    }
+
+    /// Drops the replies so far, because the socket is closed. Call it again after each [`Session::process`].
+    pub(super) fn discard_replies(&mut self) {
+        self.outbox.discard();
+        self.report_unread_bytes();
+    }
+
+    /// Whether a command continues only when the client has read more.
+    pub(super) fn is_held_up_by_client(&self) -> bool {
+        self.has_output() && (self.waits_for_reader() || !self.outbox.is_within_limits(&self.port.memory, &self.login))
     }
 
     /// Whether the connection is closing because of a protocol error, such as an oversized request.
@@ -290,9 +319,7 @@ impl Session {
         self.yields = false;
         self.loads.release_if_answered(self.outbox.queue());
         self.outbox.charge_memory(&self.port.memory);
-        if !self.login.refresh(&self.port.access) {
-            self.outbox.close(CloseState::AfterReplies);
-        }
+        self.refresh_login();
         if self.gets_pushes() {
             self.receive_pushes();
         }
@@ -367,6 +394,14 @@ impl Session {
         taken
     }
 
+    /// Picks up changed users, and ends the connection if its user was removed.
+    #[inline]
+    fn refresh_login(&mut self) {
+        if !self.login.refresh(&self.port.access) {
+            self.break_off();
+        }
+    }
+
     /// Returns how many commands to parse: no more than can be accepted, or the rest would have to be parsed again.
     fn max_commands_to_parse(&self) -> usize {
         let max = MAX_IN_FLIGHT - self.outbox.queue().in_flight();
@@ -431,7 +466,7 @@ impl Session {
     /// Whether pushes may be added to the output now. They may not while a multi-step command could be in the middle of
     /// its reply (rule E7, order of pushes), or while `max_unread` bytes are unread.
     fn can_buffer_pushes(&self, max_unread: usize) -> bool {
-        self.accepts_commands() && self.outbox.unread_bytes() < max_unread
+        self.accepts_commands() && self.outbox.unread_bytes() < max_unread && !self.outbox.discards()
     }
 
     /// Whether [`Session::receive_pushes`] would move a push to the output.

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IoSlice},
+    net::Shutdown,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -9,7 +10,6 @@ use std::{
 
 use mizuya_store::resp::OutputBuffer;
 use parking_lot::Mutex;
-#[cfg(target_os = "linux")]
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
@@ -129,6 +129,18 @@ impl Writer {
     #[inline]
     pub(super) fn is_unflushed(&self) -> bool {
         matches!(self, Self::Tls { is_unflushed: true, .. })
+    }
+
+    /// Ends the stream without sending what TLS has buffered. Nothing may be written afterwards.
+    pub(super) fn abort(&mut self) {
+        // Fails if the connection is already reset.
+        let _ = match self {
+            Self::Plain(writer) => SockRef::from(writer.as_ref()).shutdown(Shutdown::Write),
+            Self::Tls { writer, is_unflushed } => {
+                *is_unflushed = false;
+                SockRef::from(writer.lock().get_ref().0).shutdown(Shutdown::Write)
+            }
+        };
     }
 
     /// Whether the connection is plaintext. TLS must send `close_notify` before closing.

@@ -266,6 +266,8 @@ fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
     counter(registry, "closed_slow_subscribers", help, traffic.closed_slow_subscribers);
     let help = "Gaps in the event stream, each of which disconnects the affected subscribers";
     counter(registry, "event_gaps", help, traffic.event_gaps);
+    let help = "Plain transactions that wrote to several partitions, and were atomic only within each";
+    counter(registry, "split_transactions", help, traffic.split_transactions);
 }
 
 fn loads(registry: &mut Registry, values: &Values) {

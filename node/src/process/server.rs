@@ -254,6 +254,7 @@ impl Server {
         let on_load = move |settings: &Settings| {
             loads.configure(settings);
             engine.set_rules(settings);
+            engine.node().executor().set_isolation(settings.isolation);
             engine.node().admin().set_sizing(settings.sizing);
             engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
             if let Some(log_filter) = &log_filter {
@@ -277,7 +278,8 @@ impl Server {
                 is_new
             });
         };
-        self.spawn(access::reload::run(access, settings, file, on_load));
+        let port = self.client_port.clone();
+        self.spawn(access::reload::run(access, settings, file, on_load, move || port.disconnect_removed_users()));
     }
 
     fn serve_peers(

@@ -2,7 +2,7 @@
 //!
 //! 1. hands its primaries over to in-sync replicas, as long as that makes progress, and keeps serving;
 //! 2. in a pod, waits until 5 s after the signal, because new connections still arrive until then;
-//! 3. closes client connections between two commands (see `client/draining.rs`);
+//! 3. closes client connections between two commands (see `client/draining.rs`), and waits for long commands;
 //! 4. announces that it has left, writes a snapshot if it has a volume, and exits.
 //!
 //! A second signal makes it exit immediately.
@@ -21,8 +21,11 @@ use crate::engine::Engine;
 
 /// How long a pod may get new connections after it was removed from the endpoints (rule L2, shutdown).
 const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
-/// How long the shutdown waits for client connections to end. The rest stay open until `Server::stop` aborts them.
+/// How long the shutdown waits for client connections to end once their commands have. The rest stay open until
+/// `Server::stop` aborts them.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit of a script, with a margin.
+const LONGEST_COMMAND: Duration = Duration::from_secs(65);
 /// How long each announcement may take: first over the streams, then by gossip.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval for the shutdown's progress.
@@ -88,14 +91,23 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     let engine = server.engine().clone();
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
     let Settings { leave_timeout, grace_period, .. } = *engine.settings();
-    let limits =
+    let mut limits =
         LeaveLimits { began: engine.clock().now, leave_timeout, grace_period, has_volume: engine.volume().is_some() };
+    let commands_end = began + Duration::from_millis(limits.deadline_of_commands().since(limits.began));
+    if limits.has_volume {
+        // If all members leave, writes stop (rule V6, closed clusters), and the snapshots would have half a script.
+        until(commands_end.min(began + LONGEST_COMMAND), server.client_port().watch_running_commands()).await;
+        limits.grace_period = grace_period.saturating_sub(began.elapsed());
+        limits.began = engine.clock().now;
+    }
     engine.node().admin().begin_leave(Intent::Restart, engine.clock());
     // The handover runs meanwhile. Check it afterwards, because a node that was still starting may have joined by then.
     sleep_until(began + settle).await;
     let left_behind = wait_for_handover(&engine, limits).await;
     engine.node().requests().unblock_fetches();
     server.client_port().close();
+    until(commands_end.min(Instant::now() + 2 * LONGEST_COMMAND), || server.client_port().has_finished_commands())
+        .await;
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     // The node may also have joined while its clients were draining.
     until_drained(&engine, limits).await;

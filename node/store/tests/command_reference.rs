@@ -22,7 +22,9 @@ fn note(command: &Command) -> &'static str {
     match command.name {
         "delex" => "As in Redis 8, without the conditions on digests.",
         "randomkey" => "Asks every partition.",
-        "wait" => "Returns at once: an acknowledged write is on its replicas already.",
+        "wait" => {
+            "Waits for the connection's earlier commands, so it is a [barrier](#pipelines). An acknowledged write is on its replicas already."
+        }
         "acl" => "Users are changed in the CacheCluster: see [security](security.md).",
         _ if command.names_map() => "For [Olric's clients](olric.md).",
         "cluster.members" | "cluster.routingtable" | "stats" => "For [Olric's clients](olric.md).",

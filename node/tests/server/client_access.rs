@@ -345,7 +345,6 @@ fn passwords_and_users_change_while_clients_are_connected() {
     fs::write(dir.path().join("default"), "new").unwrap();
     client.ask_until("AUTH one", |reply| reply == "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
     // The user is gone, and so is its connection.
-    app.write(b"PING\r\n");
     app.rest();
 }
 

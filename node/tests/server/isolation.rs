@@ -264,8 +264,9 @@ fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {
 }
 
 #[test]
-fn strict_isolation_covers_a_plain_multi_and_refuses_what_is_too_large() {
-    let cluster = Cluster::new(3).with(|settings| Settings { isolation: Isolation::Strict, ..settings }).started();
+fn the_level_transactions_covers_a_plain_multi_and_refuses_what_is_too_large() {
+    let cluster =
+        Cluster::new(3).with(|settings| Settings { isolation: Isolation::Transactions, ..settings }).started();
     let connect = through(&cluster);
     together(4, &connect, |_, client| {
         for _ in 0..200 {

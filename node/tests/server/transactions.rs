@@ -92,16 +92,16 @@ fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_stops()
     }
     // A key is not deleted if its value could not be returned.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1", "DEL {t}0 {t}1"]);
-    assert!(reply.contains("-ERR not executed: earlier commands in this transaction read"));
+    assert!(reply.contains("-ERR this command was skipped, because earlier commands in its transaction read"));
     // A read-only transaction streams its replies as fast as the client reads them.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1"]);
     assert_eq!(reply.len(), "*2\r\n".len() + 2 * (format!("${}\r\n\r\n", value.len()).len() + value.len()));
     let names = " {t}0".repeat(1000);
     let reply = transaction(&mut client, &["INCR {t}n", &format!("MGET{names}")]);
-    assert!(reply.starts_with("*2\r\n:1\r\n-ERR not executed:"), "{} bytes", reply.len());
+    assert!(reply.starts_with("*2\r\n:1\r\n-ERR this command was skipped"), "{} bytes", reply.len());
     // The size of the request is limited already, but a short `COPY` can write much more.
     let reply = transaction(&mut client, &["COPY {t}0 {t}1 REPLACE"; 10]);
-    assert_eq!(reply.matches(':').count(), 2 + reply.matches("-ERR not executed:").count(), "{reply}");
+    assert_eq!([":1", "was skipped"].map(|part| reply.matches(part).count()), [2, 8], "{reply}");
     assert_eq!(client.ask("MULTI"), "+OK\r\n");
     assert_eq!(client.ask("RESET"), "+RESET\r\n");
     assert_eq!(client.ask("EXEC"), "-ERR EXEC without MULTI\r\n");

@@ -70,6 +70,7 @@ impl CacheActivity {
             sum.pushed_messages += traffic.pushed_messages;
             sum.closed_slow_subscribers += traffic.closed_slow_subscribers;
             sum.event_gaps += traffic.event_gaps;
+            sum.split_transactions += traffic.split_transactions;
             sum.commands.extend_from_slice(&traffic.commands);
             for (code, count) in &traffic.errors {
                 *sum.errors.entry(code.clone()).or_default() += count;

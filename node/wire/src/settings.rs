@@ -77,7 +77,7 @@ pub enum Restore {
     Lossy,
 }
 
-/// Selects which cross-partition commands are atomic (rule X10, limits of isolation).
+/// Selects which cross-partition commands are atomic, and whether pipelines keep their order (rule X11, levels).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {
@@ -86,6 +86,8 @@ pub enum Isolation {
     #[default]
     Auto,
     /// Also every other `MULTI`. A command that is too large is refused.
+    Transactions,
+    /// Also `MGET`, `MSET`, `DEL` and their relatives. A connection's commands run in the order in which it sent them.
     Strict,
 }
 
@@ -222,7 +224,7 @@ pub struct Settings {
     pub near_cache_ttl: Duration,
     /// The miss-ratio curve. A change takes effect without a restart.
     pub sizing: Sizing,
-    /// Selects which cross-partition commands are atomic.
+    /// Selects which cross-partition commands are atomic. A change takes effect without a restart.
     pub isolation: Isolation,
     /// Certificates and keys for the connections between members.
     pub security: Security,

@@ -99,6 +99,18 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "broken_stream_makes_no_gap",
         "scenarios::pubsub::a_subscriber_is_closed_as_soon_as_a_stream_to_its_node_ends",
     ),
+    mutant(
+        "events_are_not_relayed",
+        "scenarios::pubsub::subscribers_on_both_sides_of_a_cut_link_get_every_message_through_a_relay",
+    ),
+    mutant(
+        "silent_relay_makes_no_gap",
+        "scenarios::pubsub::a_subscriber_is_closed_when_its_relay_stops_passing_events_on",
+    ),
+    mutant(
+        "refused_message_keeps_earlier_writes",
+        "scenarios::pubsub::a_script_whose_message_is_refused_has_written_nothing",
+    ),
     mutant("lost_lease_makes_no_gap", "scenarios::pubsub::a_subscriber_is_closed_when_its_node_is_cut_off"),
     mutant(
         "primary_without_interests_makes_no_gap",

@@ -26,6 +26,18 @@ impl Cluster {
         cluster
     }
 
+    /// Cuts the link between the two nodes that don't coordinate. Returns them, and the third node.
+    fn cut_link(&mut self) -> [usize; 3] {
+        let third = self.nodes.coordinator().unwrap();
+        let [one, other] = [1, 2].map(|offset| (third + offset) % 3);
+        for (from, to) in [(one, other), (other, one)] {
+            self.world.network.block(from, to, Cut::Everything);
+            self.break_stream(from, to);
+        }
+        self.run_for(3000);
+        [one, other, third]
+    }
+
     fn pubsub(&self) -> &PubSub {
         self.pubsub.as_ref().expect("pub/sub has started")
     }
@@ -127,6 +139,71 @@ fn a_subscriber_is_closed_as_soon_as_a_stream_to_its_node_ends() {
     cluster.run_for(100);
     cluster.assert_closed(0);
     assert!(!cluster.first_subscriber(2).is_closed);
+}
+
+#[test]
+fn subscribers_on_both_sides_of_a_cut_link_get_every_message_through_a_relay() {
+    for seed in 0..4 {
+        let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
+        let [one, other, _] = cluster.cut_link();
+        cluster.start_pubsub();
+        cluster.run_for(4000);
+        cluster.check_subscribers();
+        for host in [one, other] {
+            let subscriber = cluster.first_subscriber(host);
+            let is_served = subscriber.confirmed.is_some() && !subscriber.is_closed;
+            assert!(is_served && !subscriber.received.is_empty(), "seed {seed}: {}", cluster.trace());
+        }
+    }
+}
+
+#[test]
+fn a_subscriber_is_closed_when_its_relay_stops_passing_events_on() {
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 8);
+    let [one, other, relay] = cluster.cut_link();
+    cluster.start_pubsub();
+    cluster.run_for(4000);
+    assert!(cluster.first_subscriber(one).confirmed.is_some() && !cluster.first_subscriber(one).is_closed);
+    // Only data is held up, so every member keeps its lease, and no stream ends.
+    cluster.world.network.bytes_per_ms[other][relay] = 1;
+    let channels = cluster.pubsub().channels.clone();
+    for channel in channels {
+        cluster.execute(other, &["SET".into(), channel, vec![b'x'; 20_000].into()]);
+    }
+    cluster.run_for(1000);
+    cluster.assert_closed(one);
+}
+
+#[test]
+fn a_script_whose_message_is_refused_has_written_nothing() {
+    let mut cluster = Cluster::subscribed(9);
+    cluster.pubsub.as_mut().unwrap().is_publishing = false;
+    cluster.run_for(200);
+    let topology = cluster.nodes.topology().unwrap();
+    let primary = topology.assignment(Partition(0)).primary().unwrap();
+    let host = host_of(&topology.member(primary).unwrap().name);
+    let key = cluster.pubsub().channels[0].clone();
+    let is_local = |partition: &u16| topology.assignment(Partition(*partition)).primary() == Some(primary);
+    let other_key = cluster.pubsub().channels[usize::from((1..6).find(is_local).unwrap())].clone();
+    let script = "redis.call('INCR', KEYS[1]) redis.call('EXISTS', ARGV[1]) \
+        redis.call('PUBLISH', KEYS[1], ('x'):rep(2^20))";
+    cluster.begin(host, &[Bytes::from("EVAL"), script.into(), "1".into(), "warm".into(), "warm".into()]);
+    cluster.run_for(200);
+    // The other members report too late that they have delivered these messages.
+    for other in (0..3).filter(|other| *other != host) {
+        cluster.world.network.extra_delay[other][host] = 50;
+    }
+    for second_key in [key.clone(), other_key] {
+        for _ in 0..6 {
+            cluster.execute(host, &["PUBLISH".into(), key.clone(), vec![b'x'; 1 << 20].into()]);
+        }
+        cluster.answers.clear();
+        cluster.begin(host, &[Bytes::from("EVAL"), script.into(), "1".into(), key.clone(), second_key]);
+        cluster.wait_until("the script has failed", |c| c.answers.iter().any(Reply::is_error));
+        assert!(cluster.answers.drain(..).filter(Reply::is_error).all(|error| error.promises_no_effect()));
+        cluster.run_for(1500);
+        assert_eq!(cluster.execute(host, &["GET".into(), key.clone()]), Some(Reply::Nil));
+    }
 }
 
 #[test]

@@ -109,6 +109,7 @@ impl RequestsApi<'_> {
             id,
             random,
             permissions: None,
+            isolation: self.node.shared.executor.isolation(),
             has_keyspace_events: self.node.events().keyspace_flags() != 0,
         }
     }

@@ -65,8 +65,17 @@ impl LeaveLimits {
     pub fn deadline(&self, progress: LeaveProgress) -> Millis {
         // A snapshot saves everything, and may need all of a grace period that is shorter than announced.
         let advanced = progress.advanced.filter(|_| !self.has_volume && !mutant!("handover_ends_despite_progress"));
-        let latest = self.began + self.grace_period.saturating_sub(Self::FAREWELL).max(self.grace_period / 2);
-        (advanced.unwrap_or(self.began) + self.leave_timeout).min(latest)
+        (advanced.unwrap_or(self.began) + self.leave_timeout).min(self.began + self.time_to_serve())
+    }
+
+    /// Returns when the member stops waiting for its clients' running commands. Half of the time is left for a
+    /// snapshot.
+    pub fn deadline_of_commands(&self) -> Millis {
+        self.began + if self.has_volume { self.grace_period / 2 } else { self.time_to_serve() }
+    }
+
+    fn time_to_serve(&self) -> Duration {
+        self.grace_period.saturating_sub(Self::FAREWELL).max(self.grace_period / 2)
     }
 }
 

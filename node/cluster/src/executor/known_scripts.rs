@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 const MAX_BYTES: usize = 8 << 20;
 /// Accounted bytes per script, in addition to its source.
 const OVERHEAD: usize = 200;
+const PUBLISH: &[u8] = b"publish";
 
 /// The partitions that one run of a script needed.
 #[derive(Clone, Copy)]
@@ -32,6 +33,8 @@ pub(crate) enum Locality {
 pub(crate) struct KnownScript {
     pub(crate) sha: Bytes,
     pub(crate) source: Bytes,
+    /// The source contains the word `publish`, in any case.
+    pub(crate) names_publish: bool,
     ran_in_one_partition: AtomicBool,
     needed_other_partitions: AtomicBool,
 }
@@ -74,6 +77,7 @@ impl KnownScripts {
             let source = Bytes::copy_from_slice(source);
             Arc::new(KnownScript {
                 sha: sha.clone(),
+                names_publish: source.windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH)),
                 source,
                 ran_in_one_partition: false.into(),
                 needed_other_partitions: false.into(),

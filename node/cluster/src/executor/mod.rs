@@ -10,7 +10,7 @@ pub(crate) mod running_scripts;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use mizuya_script::Interrupt;
 use mizuya_store::{
     clock::Clock,
-    commands::{max_value_bytes, request::AttemptId, script::Authorize},
+    commands::{Args, command_table::Command, max_value_bytes, request::AttemptId, script::Authorize},
 };
 use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
@@ -46,7 +46,8 @@ pub struct Executor {
     pub(crate) partitions: u16,
     max_value: AtomicUsize,
     pub(crate) default_map: Bytes,
-    pub(crate) isolation: Isolation,
+    /// The discriminant of an [`Isolation`].
+    isolation: AtomicU8,
     /// The cache runs in mode `disabled`, and stores nothing.
     pub(crate) is_disabled: bool,
     /// Misses in mode `disabled`, in which no partition counts them.
@@ -72,7 +73,7 @@ impl Executor {
             partitions: config.partitions,
             max_value: AtomicUsize::new(max_value),
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
-            isolation: config.isolation,
+            isolation: AtomicU8::new(config.isolation as u8),
             is_disabled: config.is_disabled,
             misses_without_store: AtomicU64::new(0),
             known_scripts: KnownScripts::default(),
@@ -90,6 +91,28 @@ impl Executor {
 
     pub(crate) fn max_value(&self) -> usize {
         self.max_value.load(Ordering::Relaxed)
+    }
+
+    /// Returns the level for commands that start now (rule X11, levels).
+    #[inline]
+    pub fn isolation(&self) -> Isolation {
+        match self.isolation.load(Ordering::Relaxed) {
+            level if level == Isolation::Strict as u8 => Isolation::Strict,
+            level if level == Isolation::Transactions as u8 => Isolation::Transactions,
+            _ => Isolation::Auto,
+        }
+    }
+
+    /// Changes the level. Running tasks keep the one that they started with.
+    pub fn set_isolation(&self, level: Isolation) {
+        self.isolation.store(level as u8, Ordering::Relaxed);
+    }
+
+    /// Whether a call of `EVAL` or a variant names `PUBLISH` or `SPUBLISH`, in its source or as an argument, as
+    /// Redisson's scripts do. An unknown script may.
+    pub fn may_publish(&self, command: &Command, args: &Args<'_>) -> bool {
+        let is_name = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"publish") || arg.eq_ignore_ascii_case(b"spublish");
+        args.iter().any(is_name) || self.known_scripts.called_by(command, args).is_none_or(|known| known.names_publish)
     }
 
     /// Counts the misses of a command that ran in mode `disabled`.

@@ -53,6 +53,7 @@ pub struct Report {
     retries: AtomicU64,
     waited_millis: AtomicU64,
     expired_leases: AtomicU64,
+    split_transactions: AtomicU64,
     problems: Mutex<RecentProblems>,
 }
 
@@ -86,6 +87,15 @@ impl Report {
         self.expired_leases.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of plain transactions that wrote to several partitions, and were atomic only within each.
+    pub fn split_transactions(&self) -> u64 {
+        self.split_transactions.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_split_transaction(&self) {
+        self.split_transactions.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn count(&self, kind: Kind, ending: Ending) {
         self.endings[kind as usize][ending as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -103,7 +113,7 @@ impl Report {
     pub(crate) fn not_isolated(&self, command: &str, limit: &str, now: Millis) {
         let message = format!(
             "{command} ran without isolation, because it {limit}: other clients may have seen partial writes; split \
-             it, or set isolation to strict to refuse such commands"
+             it, or set isolation to transactions to refuse such commands"
         );
         self.add_problem(Reason::NotIsolated, command, message, now);
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Args, Database, ReplyMerge,
+        Args, Database, MAX_VALUE_BYTES, ReplyMerge, borrow_args,
         command_table::{Command, CrossSlot},
         partition,
-        request::{Request, WatchedKey},
+        request::{Request, Step, Transaction, WatchedKey, size_of_args, unexpected_reply},
         script::{Arguments, declared_access},
         transaction::{CommandQueue, only_partition},
     },
@@ -17,6 +17,7 @@ use mizuya_store::{
 };
 
 use super::{
+    attempt::Limit,
     isolation::{Body, Fallback, isolated},
     keys,
     mailbox::{Outgoing, Output},
@@ -44,7 +45,34 @@ async fn isolate_if_possible(router: &mut Router, body: Body<'_>, fallback: Fall
     };
     body.allow_unisolated(router, limit, fallback)?;
     router.start_over();
-    body.run(router).await.map_err(|error| if router.has_written { error.after_writes() } else { error })
+    body.run(router).await
+}
+
+/// Runs `MGET`, `MSET`, `DEL` or a relative atomically, as `isolation: strict` requires (rule X11, levels). `args` is
+/// `None` if the command has too many keys for any attempt.
+pub(super) async fn several_keys(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    args: Option<&[Bytes]>,
+) -> CommandResult {
+    let body = Body::Command(database, command, args.unwrap_or_default());
+    let Some(args) = args else { return refuse(router, body, Limit::Keys) };
+    let partition = only_partition(command, &borrow_args(args), router.executor.partitions);
+    let Some(partition) = partition.filter(|_| size_of_args(args) <= MAX_VALUE_BYTES) else {
+        return isolate_if_possible(router, body, Fallback::Refuse).await;
+    };
+    let transaction = Transaction { steps: vec![Step::Command(database, args.to_vec())], ..Transaction::default() };
+    match router.request(partition, database, Request::Transaction(Box::new(transaction))).await {
+        Reply::Array(mut replies) => replies.pop().ok_or_else(unexpected_reply),
+        Reply::Declined(Declined::TooLarge) => refuse(router, body, Limit::Bytes),
+        error => Err(error),
+    }
+}
+
+/// Counts a command that is too large for isolation, and returns its error.
+pub(super) fn refuse(router: &Router, body: Body<'_>, limit: Limit) -> CommandResult {
+    body.allow_unisolated(router, limit, Fallback::Refuse).map(|()| unexpected_reply())
 }
 
 /// Runs `EVAL`, `EVALSHA` and their `_RO` variants. A script runs in the partition of its `KEYS` if it needs no other,

@@ -78,7 +78,7 @@ impl Body<'_> {
     pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.executor.report;
         report.count(self.kind(), Ending::TooLarge);
-        if fallback == Fallback::Refuse || router.executor.isolation == Isolation::Strict {
+        if fallback == Fallback::Refuse || router.isolation != Isolation::Auto {
             return Err(Reply::error(format!(
                 "CROSSSLOT not executed: {} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
                 self.name(),

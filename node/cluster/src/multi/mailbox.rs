@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        Database,
+        Access, Database,
         request::{AttemptId, Call, CallAction, Request, WatchedKey},
     },
     partition::Partition,
@@ -26,6 +26,8 @@ pub(super) const WAKE_UP: u32 = u32::MAX;
 pub enum Output {
     /// A part of the command's reply.
     Reply(Reply),
+    /// Begins the reply to `EXEC`. Each of the next `count` outputs is one of its items.
+    Transaction { count: usize, access: Access },
     /// A command to be executed and answered as if the client had sent it now: a command of a transaction, or a
     /// pipelined command that had to wait for earlier ones (rule F2, order of commands).
     Command(Vec<Bytes>),

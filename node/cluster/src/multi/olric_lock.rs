@@ -21,6 +21,7 @@ pub(super) async fn acquire(router: &mut Router, args: &Args<'_>, timeout: Durat
             Err(reply) if is_lock_busy(&reply) && router.clock().now < deadline => {}
             result => return result,
         }
+        router.start_over();
         router.sleep_until(deadline.min(router.clock() + pause)).await;
         pause = MAX_PAUSE.min(2 * pause);
         // A disconnected client would never release the lock. A client whose node is shutting down retries on another

@@ -20,6 +20,7 @@ use mizuya_store::{
     resp::{Declined, Reply, count_replies},
     rules::Rules,
 };
+use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
 use super::{
@@ -55,6 +56,7 @@ pub struct TaskContext {
     pub(crate) random: u64,
     /// The user's ACL rules. `None` if everything is allowed.
     pub(crate) permissions: Option<Bytes>,
+    pub(crate) isolation: Isolation,
     pub(crate) has_keyspace_events: bool,
 }
 
@@ -69,7 +71,9 @@ pub(super) struct Router {
     pub(super) executor: Arc<Executor>,
     pub(super) mailbox: Arc<Mutex<Mailbox>>,
     pub(super) attempt: Option<Attempt>,
-    /// A write outside of an attempt may have taken effect.
+    /// The level when the task was created. A change in the middle could refuse a command that has written.
+    pub(super) isolation: Isolation,
+    /// A write or a commit may have taken effect.
     pub(super) has_written: bool,
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
@@ -81,12 +85,13 @@ pub(super) struct Router {
 
 impl Router {
     pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
-        let TaskContext { executor, rules, random, permissions, has_keyspace_events, id } = context;
+        let TaskContext { executor, rules, random, permissions, isolation, has_keyspace_events, id } = context;
         let memory = Reservation::new(executor.memory.clone());
         Self {
             executor,
             mailbox,
             attempt: None,
+            isolation,
             has_written: false,
             has_keyspace_events,
             rules,
@@ -269,6 +274,8 @@ impl Router {
             return Vec::new();
         }
         let accesses: Vec<_> = requests.iter().map(|outgoing| outgoing.request.access()).collect();
+        // Storing a script is no effect of the command that calls it.
+        let has_effects = requests.iter().any(|outgoing| outgoing.database != Database::SCRIPTS);
         self.mailbox.lock().send(requests);
         let max_bytes = 2 * self.executor.max_value() + MAX_ROUND_BYTES;
         loop {
@@ -288,7 +295,7 @@ impl Router {
         let has_written = |(reply, access): (&Reply, &Access)| {
             *access == Access::Write && !reply.promises_no_effect() && !matches!(reply, Reply::Declined(_))
         };
-        self.has_written |= replies.iter().zip(&accesses).any(has_written);
+        self.has_written |= has_effects && replies.iter().zip(&accesses).any(has_written);
         replies
     }
 
@@ -393,7 +400,7 @@ impl Router {
         self.suspend(Intent::Emit(output)).await;
     }
 
-    /// Resets `has_written` and releases the reserved memory, before a command runs again without isolation.
+    /// Resets `has_written` and releases the reserved memory, before a command that had no effect runs again.
     pub(super) fn start_over(&mut self) {
         self.has_written = false;
         self.memory.release();

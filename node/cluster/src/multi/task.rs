@@ -14,20 +14,22 @@ use mizuya_store::{
         copy_args,
         olric::lock_timeout,
         request::{Request, size_of_args},
-        transaction::{CommandQueue, only_partition},
+        transaction::{CommandQueue, MAX_ATOMIC_ARGS, only_partition},
     },
     entries::mix,
     partition::Partition,
     resp::Reply,
 };
+use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
 use super::{
     commands,
+    final_reply::FinalReply,
     keys::{self, Scatter},
     mailbox::{Intent, Job, Mailbox, Outgoing, Output, WAKE_UP},
     olric_lock,
-    router::{CommandResult, Router, TaskContext},
+    router::{Router, TaskContext},
     script::Caller,
     transaction::{self, Watched},
 };
@@ -54,7 +56,7 @@ pub enum TaskProgress {
 /// A command with several steps. Give it to [`RequestsApi::advance`](crate::api::RequestsApi::advance) until it is
 /// done, or else to [`RequestsApi::abandon`](crate::api::RequestsApi::abandon).
 pub struct Task {
-    future: Pin<Box<dyn Future<Output = CommandResult> + Send>>,
+    future: Pin<Box<dyn Future<Output = FinalReply> + Send>>,
     mailbox: Arc<Mutex<Mailbox>>,
     waker: Waker,
     id: RequestId,
@@ -66,6 +68,8 @@ pub struct Task {
     pub request_bytes: usize,
     /// The task may wait for other clients, until its own timeout or [`Task::interrupt`].
     pub is_interruptible: bool,
+    /// The task runs `EVAL` or a variant.
+    pub is_script: bool,
 }
 
 /// Wakes a task through a dummy reply, which is delivered when any task is next advanced or abandoned.
@@ -80,13 +84,23 @@ impl Wake for WakeByReply {
 impl Task {
     fn new<F>(context: TaskContext, request_bytes: usize, command: impl FnOnce(Router) -> F) -> Self
     where
-        F: Future<Output = CommandResult> + Send + 'static,
+        F: Future<Output = FinalReply> + Send + 'static,
     {
         let TaskContext { id, random, .. } = context;
         let waker = Arc::new(WakeByReply(context.executor.clone(), RequestId { part: WAKE_UP, ..id })).into();
         let mailbox = Arc::new(Mutex::new(Mailbox::default()));
         let future = Box::pin(command(Router::new(context, mailbox.clone())));
-        Self { future, mailbox, waker, id, random, pipelined_to: None, request_bytes, is_interruptible: false }
+        Self {
+            future,
+            mailbox,
+            waker,
+            id,
+            random,
+            pipelined_to: None,
+            request_bytes,
+            is_interruptible: false,
+            is_script: false,
+        }
     }
 
     /// Creates the task for any command that its connection doesn't answer itself. `route` must be the route of `args`.
@@ -103,38 +117,56 @@ impl Task {
         let route = match route {
             Route::Split(parts, merge) if !command.is_watch() => {
                 let scatter = Scatter::split(parts, merge, database);
-                return Self::new(context, bytes, async move |mut router| Ok(scatter.execute(&mut router).await));
+                return Self::new(context, bytes, async move |mut router| {
+                    FinalReply::new(Ok(scatter.execute(&mut router).await), &router)
+                });
             }
             route => route,
         };
         let owned = copy_args(args);
         if let Some(timeout) = lock_timeout(args).filter(|_| command.is_olric_lock()) {
-            let acquire = async move |mut router| olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await;
+            let acquire = async move |mut router| {
+                FinalReply::new(olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await, &router)
+            };
             return Self { is_interruptible: true, ..Self::new(context, bytes, acquire) };
         }
         match route {
             Route::Script => {
                 let known = context.executor.known_scripts.called_by(command, args);
-                let stays = known.as_ref().is_some_and(|known| known.stays_in_its_partition());
+                // Any script may need another partition after all, and later commands would then overtake it.
+                let stays = context.isolation != Isolation::Strict
+                    && known.as_ref().is_some_and(|known| known.stays_in_its_partition());
                 let pipelined_to = only_partition(command, args, context.executor.partitions).filter(|_| stays);
                 let eval = async move |mut router| {
-                    commands::eval(&mut router, &caller, command, &borrow_args(&owned), known).await
+                    FinalReply::new(
+                        commands::eval(&mut router, &caller, command, &borrow_args(&owned), known).await,
+                        &router,
+                    )
                 };
-                Self { pipelined_to, ..Self::new(context, bytes, eval) }
+                Self { pipelined_to, is_script: true, ..Self::new(context, bytes, eval) }
             }
             Route::Connection => Self::new(context, bytes, async move |mut router| {
-                commands::control_scripts(&mut router, &borrow_args(&owned)).await
+                FinalReply::new(commands::control_scripts(&mut router, &borrow_args(&owned)).await, &router)
             }),
             Route::CrossSlot(kind) => Self::new(context, bytes, async move |mut router| {
-                commands::cross_slot(&mut router, database, command, kind, &owned).await
+                FinalReply::new(commands::cross_slot(&mut router, database, command, kind, &owned).await, &router)
             }),
             _ if command.is_watch() => Self::new(context, bytes, async move |mut router| {
-                commands::watch(&mut router, database, command, &owned).await
+                FinalReply::new(commands::watch(&mut router, database, command, &owned).await, &router)
             }),
             _ => Self::new(context, bytes, async move |mut router| {
-                keys::execute(&mut router, database, command, &owned).await
+                FinalReply::new(keys::execute(&mut router, database, command, &owned).await, &router)
             }),
         }
+    }
+
+    /// Creates the task that runs `MGET`, `MSET`, `DEL` or a relative atomically.
+    pub fn several_keys(context: TaskContext, caller: &Caller, command: &'static Command, args: &Args<'_>) -> Self {
+        let database = caller.database;
+        let owned = (command.keys_in(args).count() <= MAX_ATOMIC_ARGS).then(|| copy_args(args));
+        Self::new(context, size_of_args(args), async move |mut router| {
+            FinalReply::new(commands::several_keys(&mut router, database, command, owned.as_deref()).await, &router)
+        })
     }
 
     /// Creates the task for an `MGET` whose values are streamed to the client in parts.
@@ -146,14 +178,18 @@ impl Task {
             steps.push(&[&args[..1], keys].concat());
         }
         let length = args.len() - 1;
-        Self::new(context, steps.bytes(), async move |mut router| commands::long_list(&mut router, steps, length).await)
+        Self::new(context, steps.bytes(), async move |mut router| {
+            FinalReply::new(commands::long_list(&mut router, steps, length).await, &router)
+        })
     }
 
     /// Creates the task for `EXEC`.
     pub fn transaction(context: TaskContext, caller: Caller, queue: CommandQueue, watched: Watched) -> Self {
         let context = TaskContext { permissions: caller.permissions.clone(), ..context };
         let bytes = queue.bytes() + watched.iter().map(|watched| watched.key.len()).sum::<usize>();
-        Self::new(context, bytes, async move |mut router| transaction::exec(&mut router, &caller, queue, watched).await)
+        Self::new(context, bytes, async move |mut router| {
+            FinalReply::new(transaction::exec(&mut router, &caller, queue, watched).await, &router)
+        })
     }
 
     /// Creates the task for an `EXEC` without `WATCH` that has only [short
@@ -161,9 +197,9 @@ impl Task {
     pub fn short_transaction(context: TaskContext, caller: &Caller, queue: CommandQueue, partition: Partition) -> Self {
         let bytes = queue.bytes();
         let database = caller.database;
-        let request = Request::Transaction(Box::new(queue.into_transaction(database)));
-        let task =
-            Self::new(context, bytes, async move |mut router| Ok(router.request(partition, database, request).await));
+        let task = Self::new(context, bytes, async move |mut router| {
+            FinalReply::new(transaction::exec_short(&mut router, database, queue, partition).await, &router)
+        });
         Self { pipelined_to: Some(partition), ..task }
     }
 
@@ -207,7 +243,7 @@ impl Task {
             let mut mailbox = self.mailbox.lock();
             cx.effects.work += std::mem::take(&mut mailbox.work);
             break match (poll, mailbox.intent.take()) {
-                (Poll::Ready(result), _) => TaskProgress::Done(result.unwrap_or_else(|error| error)),
+                (Poll::Ready(reply), _) => TaskProgress::Done(reply.into_reply()),
                 (_, Some(Intent::Emit(output))) => TaskProgress::Emit(output),
                 (_, Some(Intent::Compute { part, job })) => TaskProgress::Compute(RequestId { part, ..self.id }, job),
                 (_, Some(Intent::Sleep(until))) => TaskProgress::Wait(Some(until)),

@@ -1,18 +1,18 @@
-//! `EXEC`: chooses how the commands of a transaction run (rule C3, several keys; rule X10, limits of isolation).
+//! `EXEC`: chooses how the commands of a transaction run (rule C3, several keys; rule X11, levels).
 //!
 //! | transaction | how it runs |
 //! |---|---|
 //! | all keys in one partition | as one request, under that partition's lock |
 //! | no `WATCH`, and each command stays in one partition | as one batch per partition, concurrently and without locks |
-//! | any other; with `isolation: strict` also the previous row | isolated |
-//! | too large for isolation | command by command; refused with `WATCH` or `strict` |
+//! | any other; above `isolation: auto` also the previous row | isolated |
+//! | too large for isolation | command by command; refused with `WATCH`, and above `auto` |
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Database,
+        Access, Database,
         request::{self, AtLimit, Request, Transaction, WatchedKey, unexpected_reply},
         transaction::CommandQueue,
     },
@@ -23,6 +23,7 @@ use mizuya_wire::settings::Isolation;
 
 use super::{
     attempt::Limit,
+    commands::refuse,
     isolation::{Body, Fallback, isolated},
     mailbox::{Outgoing, Output},
     router::{CommandResult, Router},
@@ -45,7 +46,8 @@ pub(super) async fn exec(
     let fallback = if watched.is_empty() { Fallback::StepByStep } else { Fallback::Refuse };
     if queue.is_too_long() {
         Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Keys, fallback)?;
-        return one_by_one(router, queue.len(), std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
+        router.emit(header(queue.iter().map(|(command, _)| command.access))).await;
+        return one_by_one(router, std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
     }
     let steps = steps::plan(router, queue, caller).await?;
     match atomically(router, &steps, &watched).await {
@@ -53,8 +55,25 @@ pub(super) async fn exec(
         Ok(reply) => Ok(reply),
         Err(limit) => {
             Body::Transaction(&[], &[]).allow_unisolated(router, limit, fallback)?;
-            one_by_one(router, steps.len(), steps.into_iter().map(|step| step.args)).await
+            router.emit(header(steps.iter().map(|step| step.command.access))).await;
+            one_by_one(router, steps.into_iter().map(|step| step.args)).await
         }
+    }
+}
+
+/// Runs an `EXEC` without `WATCH` that has only short writes to this partition. Later commands of the pipeline don't
+/// wait for it, so it can't continue step by step at a limit.
+pub(super) async fn exec_short(
+    router: &mut Router,
+    database: Database,
+    queue: CommandQueue,
+    partition: Partition,
+) -> CommandResult {
+    let at_limit = if router.isolation == Isolation::Auto { AtLimit::Stop } else { AtLimit::Undo };
+    let transaction = Transaction { at_limit, ..queue.into_transaction(database) };
+    match router.request(partition, database, Request::Transaction(Box::new(transaction))).await {
+        Reply::Declined(Declined::TooLarge) => refuse(router, Body::Transaction(&[], &[]), Limit::Bytes),
+        reply => Ok(reply),
     }
 }
 
@@ -62,7 +81,7 @@ pub(super) async fn exec(
 async fn atomically(router: &mut Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> Result<Reply, Limit> {
     let keyed = || steps.iter().filter(|step| step.uses_keys());
     let has_scripts = keyed().any(|step| matches!(step.work, Work::Script(_)));
-    let is_batch = watched.is_empty() && !has_scripts && router.executor.isolation == Isolation::Auto;
+    let is_batch = watched.is_empty() && !has_scripts && router.isolation == Isolation::Auto;
     if is_batch && keyed().all(|step| step.partition.is_some()) {
         return Ok(batches(router, steps).await);
     }
@@ -94,6 +113,10 @@ async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
     let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
     keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
     let partitions: Vec<_> = batches.keys().copied().collect();
+    let mut written = keyed().filter(|(_, step)| step.command.access == Access::Write).map(|(partition, _)| partition);
+    if written.next().is_some_and(|first| written.any(|other| other != first)) {
+        router.executor.report.count_split_transaction();
+    }
     let request = |(partition, steps)| {
         let transaction = Transaction { watched: Vec::new(), steps, at_limit: AtLimit::Stop };
         Outgoing { partition, database: Database::default(), request: Request::Transaction(Box::new(transaction)) }
@@ -105,7 +128,12 @@ async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
         return error.clone();
     }
     let of_commands = |reply| -> Box<dyn Iterator<Item = Reply>> {
-        if let Reply::Array(items) = reply { Box::new(items.into_iter()) } else { Box::new(std::iter::repeat(reply)) }
+        match reply {
+            Reply::Array(items) => Box::new(items.into_iter()),
+            // Client libraries raise an item's error as the error of the whole transaction (rule C8, not executed).
+            error if router.has_written => Box::new(std::iter::repeat(error.after_writes())),
+            error => Box::new(std::iter::repeat(error)),
+        }
     };
     let mut replies: BTreeMap<_, _> = partitions.into_iter().zip(replies.into_iter().map(of_commands)).collect();
     let reply = |(partition, _)| replies.get_mut(&partition).and_then(Iterator::next).unwrap_or_else(unexpected_reply);
@@ -123,7 +151,7 @@ async fn answer(router: &mut Router, steps: Vec<TransactionCommand>, replies: Ve
         Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, Fallback::StepByStep)?;
     }
     router.mailbox.lock().reply_bytes = replies.iter().map(Reply::size_hint).sum();
-    router.emit(Output::Reply(Reply::ArrayHeader(steps.len()))).await;
+    router.emit(header(steps.iter().map(|step| step.command.access))).await;
     let mut replies = replies.into_iter();
     for TransactionCommand { args, work, .. } in steps {
         let reply = match work {
@@ -136,8 +164,18 @@ async fn answer(router: &mut Router, steps: Vec<TransactionCommand>, replies: Ve
     Ok(Reply::Written)
 }
 
-async fn one_by_one(router: &mut Router, count: usize, commands: impl Iterator<Item = Vec<Bytes>>) -> CommandResult {
-    router.emit(Output::Reply(Reply::ArrayHeader(count))).await;
+/// Begins a reply that is emitted in parts, for commands with these accesses.
+fn header(accesses: impl Iterator<Item = Access>) -> Output {
+    let mut count = 0;
+    let mut writes = false;
+    for access in accesses {
+        count += 1;
+        writes |= access == Access::Write;
+    }
+    Output::Transaction { count, access: if writes { Access::Write } else { Access::Read } }
+}
+
+async fn one_by_one(router: &mut Router, commands: impl Iterator<Item = Vec<Bytes>>) -> CommandResult {
     for args in commands {
         router.emit(Output::Command(args)).await;
     }

@@ -107,7 +107,14 @@ impl ExecutionBudget {
         }
         if command.is_publish() {
             self.written_bytes += size_of_args(args);
-            return Ok(publish(replica, routed, cx).map_or_else(|error| error, |published| published.reply));
+            return match publish(replica, routed, cx) {
+                Ok(published) => Ok(published.reply),
+                // The error is true only if the earlier commands are undone (rule C8, not executed).
+                Err(error) if error.promises_no_effect() && !mutant!("refused_message_keeps_earlier_writes") => {
+                    Err(Halt::Failed(error))
+                }
+                Err(error) => Ok(error),
+            };
         }
         // Each command needs its own random number.
         cx.random = mix(cx.random);

@@ -89,8 +89,10 @@ impl Invocation<'_> {
             }
             let database = calls.database;
             let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_near_cache: false };
-            let too_much = |_| Reply::error("ERR the script read or rewrote too much data and was aborted");
-            budget.execute_step(replica, runner, routed, cx).map_err(too_much)
+            budget.execute_step(replica, runner, routed, cx).map_err(|halt| match halt {
+                Halt::Failed(refusal) if refusal.promises_no_effect() => refusal,
+                _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
+            })
         });
         cx.effects.work += ran.work;
         ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))

@@ -194,7 +194,8 @@ impl Login {
         Self { version, user: access.users().anonymous.clone(), is_anonymous: true }
     }
 
-    /// Picks up changed users. Returns false if the connection's user no longer exists.
+    /// Picks up changed users. Returns false, once, if the connection's user no longer exists. The login then keeps the
+    /// user's last permissions, for the rest of a transaction that has begun.
     #[inline]
     pub(super) fn refresh(&mut self, access: &Access) -> bool {
         self.version == access.version.load(Ordering::Acquire) || self.refresh_slow(access)
@@ -208,8 +209,14 @@ impl Login {
         }
         self.version = access.version.load(Ordering::Acquire);
         let name = self.user.as_ref().map(|user| user.name.clone()).unwrap_or_default();
-        self.user = access.users().find(name.as_bytes()).cloned();
-        self.user.is_some()
+        let Some(user) = access.users().find(name.as_bytes()).cloned() else { return false };
+        self.user = Some(user);
+        true
+    }
+
+    /// Returns the name under which the client has authenticated.
+    pub(super) fn authenticated_as(&self) -> Option<&str> {
+        (!self.is_anonymous).then(|| self.user_name())
     }
 
     /// Whether every command is allowed.

@@ -181,8 +181,15 @@ impl Access {
     }
 }
 
-/// Watches the directories and the settings file, and passes reloaded settings to `on_load`. Never returns.
-pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<PathBuf>, on_load: impl Fn(&Settings)) {
+/// Watches the directories and the settings file, and passes reloaded settings to `on_load`. Calls `on_users` after
+/// the users may have changed. Never returns.
+pub(crate) async fn run(
+    access: Arc<Access>,
+    settings: Settings,
+    file: Option<PathBuf>,
+    on_load: impl Fn(&Settings),
+    on_users: impl Fn(),
+) {
     let mut auth = settings.auth;
     let mut tls = settings.tls;
     let mut limits = settings.clients;
@@ -207,6 +214,7 @@ pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<Pa
         let result = Sources::read(&auth, &tls, &limits).and_then(|sources| {
             if used.as_ref() != Some(&sources) {
                 access.apply(&sources)?;
+                on_users();
                 tracing::info!("reloaded the client port's users, passwords, certificates and limits");
                 used = Some(sources);
             }

@@ -24,8 +24,7 @@ impl CommandContext<'_> {
 
     /// Updates the user that `CLIENT LIST` shows.
     pub(super) fn show_user(&self) {
-        let name = self.login.user_name();
-        self.client.labels.lock().user = (name != DEFAULT_USER).then(|| name.into());
+        self.client.labels.lock().user = self.login.authenticated_as().map(Box::from);
     }
 }
 

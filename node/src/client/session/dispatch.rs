@@ -20,6 +20,7 @@ use mizuya_store::{
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
+use mizuya_wire::settings::Isolation;
 use smallvec::{SmallVec, smallvec};
 
 use super::{
@@ -30,6 +31,7 @@ use super::{
     outbox::CloseState,
     parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
     subscriptions::{publish_weight, reply_for_subscriber},
+    tasks::slow_request,
     tracking::{self, is_tracked, is_tracking_command},
     transactions::{TransactionAction, TransactionState, is_control},
     waits::Wait,
@@ -173,7 +175,16 @@ impl Session {
 
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
-        if is_long_list(command, args.len()) {
+        let is_long_list = is_long_list(command, args.len());
+        if command.is_mget() && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
+            return Dispatch::Accepted;
+        }
+        if self.is_strict() && self.needs_isolation(command, args) {
+            let (context, caller) = self.task_context();
+            self.start(batch, Task::several_keys(context, &caller, command, args));
+            return Dispatch::Accepted;
+        }
+        if is_long_list {
             self.start(batch, Task::long_list(self.task_context().0, args));
             return Dispatch::Accepted;
         }
@@ -181,9 +192,6 @@ impl Session {
             && let Err(error) = self.transaction.check_watch(args, &self.port.memory)
         {
             self.answer(error);
-            return Dispatch::Accepted;
-        }
-        if command.is_mget() && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
         }
         if command.is_mget() && batch.has_loads {
@@ -251,6 +259,7 @@ impl Session {
                 let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
                 return self.execute_in_parts(batch, command, &all, merge, |_| args);
             }
+            Ok(Route::Script) if self.would_script_overtake(command, args) => return Dispatch::MustWait,
             Ok(Route::Script) if self.try_local_script(batch, command, args) => {}
             Ok(route) => {
                 let (context, caller) = self.task_context();
@@ -258,6 +267,33 @@ impl Session {
             }
         }
         Dispatch::Accepted
+    }
+
+    #[inline]
+    fn is_strict(&self) -> bool {
+        self.port.engine.node().executor().isolation() == Isolation::Strict
+    }
+
+    /// Whether `isolation: strict` has to isolate a command that other levels split into parts (rule X11, levels). Only
+    /// the loader writes loaded keys, and an isolated read could not load them.
+    fn needs_isolation(&self, command: &Command, args: &Args<'_>) -> bool {
+        let engine = &self.port.engine;
+        command.is_isolated_when_strict()
+            && !(command.is_mget() && args[1..].iter().all(|key| loads::is_loaded(engine, self.database, key)))
+            && (is_long_list(command, args.len())
+                || matches!(commands::route(command, args, engine.partitions()), Ok(Route::Split(..))))
+    }
+
+    /// Whether a script of one partition has to wait for the connection's earlier commands in other partitions (rule
+    /// F2, order of commands). Other scripts run as tasks, which wait anyway.
+    fn would_script_overtake(&self, command: &Command, args: &Args<'_>) -> bool {
+        let queue = self.outbox.queue();
+        !queue.awaited().is_empty()
+            && only_partition(command, args, self.port.engine.partitions()).is_some_and(|partition| {
+                !queue.awaited().has_only(partition)
+                    && (queue.awaits_commands_outside(partition)
+                        || self.port.engine.node().executor().may_publish(command, args))
+            })
     }
 
     /// Executes `MULTI`, `EXEC` and `DISCARD`.
@@ -337,6 +373,8 @@ impl Session {
             self.label_bytes = (labels.name.len() + labels.library.0.len() + labels.library.1.len()) as u16;
         }
         if command.is_for_login() {
+            // The user may have been removed meanwhile, when `CLIENT LIST` didn't show it for this connection yet.
+            self.refresh_login();
             self.parser.set_limits(limits(&self.login, &self.port));
         }
         reply
@@ -379,18 +417,23 @@ impl Session {
             &mut batch.effects,
         ) {
             LocalScript::Answered(reply) => self.answer(reply),
-            LocalScript::AwaitsReplicas => self.await_slow_reply(batch, partition, size_of_args(args)),
+            LocalScript::AwaitsReplicas => {
+                self.outbox.push_single(slow_request(partition, size_of_args(args), true), batch.context.epoch())
+            }
             LocalScript::NeedsTask => return false,
         }
         true
     }
 
-    /// Whether a command for these partitions may be sent now (rule F2, order of commands).
+    /// Whether a command for these partitions may be sent now (rule F2, order of commands; rule X11, levels).
     #[inline]
     pub(super) fn may_send(&self, partitions: &[Partition]) -> bool {
         let awaited = self.outbox.queue().awaited();
         if awaited.is_empty() {
             return true;
+        }
+        if self.is_strict() && !matches!(partitions, [partition] if awaited.has_only(*partition)) {
+            return false;
         }
         let epoch = self.port.engine.node().epoch();
         partitions.iter().all(|partition| awaited.may_send(*partition, epoch))
@@ -444,7 +487,7 @@ impl Session {
         };
         let bytes = size_of_args(args) as u32;
         let Some(values) = values else {
-            return self.outbox.push_single(SingleRequest { partition, weight, bytes }, epoch);
+            return self.outbox.push_single(SingleRequest { partition, weight, bytes, is_script: false }, epoch);
         };
         // Another member may buffer the reply, so the queue must know that it is a list.
         let parts = Parts {

@@ -16,6 +16,7 @@ use crate::{
         port::PortContext,
         pushes::Push,
         reply_queue::{Parts, Received, ReplyQueue, SingleRequest},
+        reply_scope::ReplyScope,
     },
     engine::reply_router::LateReply,
     memory::client_memory::ClientMemory,
@@ -40,7 +41,8 @@ pub(super) enum CloseState {
     AfterReplies,
     /// Close after those replies because of a protocol error. The client may keep sending for a while.
     Refused,
-    /// Close immediately: part of a reply or a push is lost, or the connection pins memory that is short.
+    /// Close the socket immediately: part of a reply or a push is lost, the connection pins memory that is short, or it
+    /// was killed. Commands that have begun still finish.
     Broken,
 }
 
@@ -70,6 +72,8 @@ pub(super) struct Outbox {
     /// A long reply is paused until the client has read the output.
     waits_for_reader: bool,
     close_state: CloseState,
+    /// The socket is closed, so replies are dropped (rule C9, closed sockets).
+    discards: bool,
     charged: Charged,
 }
 
@@ -109,7 +113,26 @@ impl Outbox {
     }
 
     pub(super) fn close(&mut self, how: CloseState) {
-        self.close_state = how;
+        if self.close_state != CloseState::Broken {
+            self.close_state = how;
+        }
+    }
+
+    #[inline]
+    pub(super) fn discards(&self) -> bool {
+        self.discards
+    }
+
+    /// Drops the output. From now on, long replies are not fetched from other members.
+    #[cold]
+    pub(super) fn discard(&mut self) {
+        self.discards = true;
+        self.output = OutputBuffer::default();
+    }
+
+    /// Sets the scope of the replies to the next commands.
+    pub(super) fn set_scope(&mut self, scope: ReplyScope) {
+        self.queue.set_scope(scope);
     }
 
     /// Returns a writer that bypasses the queue, which must be empty.
@@ -169,6 +192,9 @@ impl Outbox {
     #[inline]
     pub(super) fn continue_long_reply(&mut self, port: &PortContext) {
         self.waits_for_reader = false;
+        if self.discards {
+            return self.discard_long_replies(port);
+        }
         while let Some(progress) = self.queue.write_long(&mut self.output, port.memory.window()) {
             match progress {
                 WriteProgress::Done => {}
@@ -182,6 +208,15 @@ impl Outbox {
                     self.close_state = CloseState::Broken;
                     return;
                 }
+            }
+        }
+    }
+
+    #[cold]
+    fn discard_long_replies(&mut self, port: &PortContext) {
+        while let Some(remote) = self.queue.discard_long(&mut self.output) {
+            for id in remote {
+                port.engine.fetch_reply(id, 0);
             }
         }
     }

@@ -11,7 +11,7 @@ use mizuya_cluster::{
     origin::RequestId,
 };
 use mizuya_store::{
-    commands::{Args, ReplyMerge, borrow_args, command_table, transaction::CommandQueue},
+    commands::{Access, Args, ReplyMerge, borrow_args, command_table, transaction::CommandQueue},
     partition::Partition,
     resp::Reply,
 };
@@ -23,12 +23,20 @@ use super::{
     waits::{OF_TASK, Wait, advance},
 };
 use crate::{
-    client::reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
+    client::{
+        reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
+        reply_scope::ReplyScope,
+    },
     engine::{Batch, reply_router::LateReply},
 };
 
 /// Estimated nanoseconds per output of a task.
 const OUTPUT_WORK: usize = 1000;
+
+/// Describes a script or a transaction on one partition for the reply queue.
+pub(super) fn slow_request(partition: Partition, bytes: usize, is_script: bool) -> SingleRequest {
+    SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: bytes as u32, is_script }
+}
 
 impl Session {
     /// Builds the context for the newest command's task.
@@ -44,11 +52,11 @@ impl Session {
         let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
             return self.waits.push(Wait::Begin(task));
         };
-        let request_bytes = task.request_bytes;
+        let request = slow_request(partition, task.request_bytes, task.is_script);
         match advance(&self.port.engine, batch, task) {
             Ok(reply) => self.answer(reply),
             Err((wait, _)) => {
-                self.await_slow_reply(batch, partition, request_bytes);
+                self.outbox.push_single(request, batch.context.epoch());
                 self.waits.push_pipelined(wait);
             }
         }
@@ -69,12 +77,6 @@ impl Session {
             None => Task::transaction(context, caller, queue, watched),
         };
         self.start(batch, task);
-    }
-
-    /// Reserves a slot in the reply queue for the newest command, a script or transaction on one partition.
-    pub(super) fn await_slow_reply(&mut self, batch: &Batch, partition: Partition, request_bytes: usize) {
-        let request = SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: request_bytes as u32 };
-        self.outbox.push_single(request, batch.context.epoch());
     }
 
     /// Closes the connection after the reply to the present command, or to the transaction that contains it.
@@ -114,14 +116,22 @@ impl Session {
         if self.waits.ends_connection_now() {
             self.end_after_reply();
         }
+        self.client.set_running_task(self.waits.running_task().filter(|_| !self.waits_for_reader()));
         self.waits.release_if_done();
     }
 
     /// Resumes `wait`, which was popped from the stack. Returns whether the next wait can be resumed immediately.
     fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
+        // Without a task below it, this is a client's command that has not begun.
+        if self.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
+            return true;
+        }
         let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {
             Ok(task) => match advance(&self.port.engine, batch, task) {
                 Ok(reply) => {
+                    if !self.waits.is_blocked() {
+                        self.outbox.set_scope(ReplyScope::Request);
+                    }
                     if reply != Reply::Written {
                         self.answer(reply);
                     }
@@ -130,11 +140,11 @@ impl Session {
                 Err(stopped) => stopped,
             },
             Err(Wait::Output(output)) => match self.take_output(batch, output) {
-                Ok(()) => return self.outbox.close_state() != CloseState::Broken,
+                Ok(()) => return true,
                 Err(output) => (Wait::Output(output), None),
             },
             Err(Wait::Nodes { .. }) if self.outbox.queue().is_empty() => return true,
-            Err(Wait::Interests(confirmation)) if confirmation.is_done() => return true,
+            Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards() => return true,
             Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {
                 self.outbox.close(CloseState::Broken);
                 (Wait::Interests(confirmation), None)
@@ -149,12 +159,7 @@ impl Session {
 
     /// Handles a task's output or a deferred command. Returns it as `Err` if it still has to wait.
     fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
-        if !self.outbox.is_open() && self.waits.is_blocked() {
-            // The connection's user was removed, and the client may already have part of the reply.
-            self.outbox.close(CloseState::Broken);
-            return Ok(());
-        }
-        if self.outbox.is_open() && !self.outbox.is_within_limits(&self.port.memory, &self.login) {
+        if !self.outbox.is_within_limits(&self.port.memory, &self.login) {
             self.outbox.wait_for_reader();
             return Err(output);
         }
@@ -162,6 +167,13 @@ impl Session {
         match output {
             Output::Reply(reply) => self.answer(reply),
             Output::Watched(keys) => self.transaction.add_watched(keys),
+            Output::Transaction { count, access } => {
+                self.answer(Reply::ArrayHeader(count));
+                if access == Access::Write {
+                    self.outbox.set_scope(ReplyScope::Transaction);
+                }
+            }
+            Output::Items { .. } if self.outbox.discards() => self.waits.abandon_top(&self.port.engine),
             Output::Items { args, length } => {
                 if self.read_items(batch, &borrow_args(&args), length) == Dispatch::MustWait {
                     return Err(Output::Items { args, length });
@@ -208,7 +220,7 @@ impl Session {
             if self.execute_list(batch, args, ReplyMerge::NextItems).is_err() {
                 self.outbox.close(CloseState::Broken);
             }
-            // If a part has already failed, no late reply will arrive, so continue here. That closes the connection.
+            // If a part has already failed, no late reply will arrive, so continue here.
             self.outbox.continue_long_reply(&self.port);
         }
         Dispatch::Accepted

@@ -216,6 +216,13 @@ impl Command {
         matches!(self.request_policy, RequestPolicy::OnePartition(..)) && self.keys != SECOND_IS_KEY
     }
 
+    /// Whether `isolation: strict` makes the command atomic, although it could be split by key, as `MGET` and `DEL`
+    /// can. `WATCH` is checked at `EXEC`, and `INVALIDATE` and `PREFETCH` must not be refused for their size.
+    pub fn is_isolated_when_strict(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::EachKey(..))
+            && !matches!(self.name, "watch" | "invalidate" | "prefetch")
+    }
+
     /// Whether this is `PUBLISH` or `SPUBLISH`.
     #[inline]
     pub fn is_publish(&self) -> bool {

@@ -80,8 +80,8 @@ impl Declined {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::TooLarge => {
-                "ERR not executed: earlier commands in this transaction read or rewrote too much data; send this \
-                 command separately"
+                "ERR this command was skipped, because earlier commands in its transaction read or rewrote too much \
+                 data; send it separately"
             }
             _ => "UNAVAILABLE not executed: the keys are in use or moving to another node; try again",
         }
@@ -129,12 +129,19 @@ impl Reply {
         PREFIXES.iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// Adapts an error of a command whose other parts have written: an error that guarantees no effect becomes
-    /// `OUTCOMEUNKNOWN`. Otherwise clients would retry the command.
+    /// Whether this is an error with the words "not executed" after its prefix, whatever that is.
+    pub fn says_not_executed(&self) -> bool {
+        self.error_text()
+            .and_then(|text| text.split_once(' '))
+            .is_some_and(|(_, rest)| rest.starts_with("not executed:"))
+    }
+
+    /// Adapts an error of a request whose other parts may write: an error that guarantees no effect becomes
+    /// `OUTCOMEUNKNOWN`. Otherwise clients would retry the request.
     #[must_use]
     pub fn after_writes(self) -> Self {
-        match &self {
-            Self::Error(text) if self.promises_no_effect() => {
+        match self.error_text() {
+            Some(text) if self.promises_no_effect() || self.says_not_executed() => {
                 let cause = text.replacen(" not executed:", "", 1);
                 Self::Error(format!("OUTCOMEUNKNOWN the command was executed in part; read before you retry ({cause})"))
             }

@@ -1,0 +1,24 @@
+//! What a reply stands for, which decides whether it may say "not executed" (rule C8, not executed).
+
+use mizuya_store::resp::Reply;
+
+/// Whether a reply answers a whole request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ReplyScope {
+    #[default]
+    Request,
+    /// An item of the reply to an `EXEC` with writes. Client libraries raise an item's error as the error of the whole
+    /// transaction, whose other commands may have been executed.
+    Transaction,
+}
+
+impl ReplyScope {
+    /// Returns the reply that the client may see in this scope.
+    #[inline]
+    pub(super) fn restrict(self, reply: Reply) -> Reply {
+        match self {
+            Self::Request => reply,
+            Self::Transaction => reply.after_writes(),
+        }
+    }
+}
