@@ -59,7 +59,10 @@ const PROGRAMS: [(Language, &[&str]); 6] = [
 fn frameworks_work_unchanged_also_while_pods_are_replaced() {
     scenario("frameworks", LIMIT, async |scenario| {
         let cache = scenario.cache("frameworks");
-        cache.apply(&json!({ "replicas": 3, "memory": { "eviction": "volatile-lru" } })).await?;
+        let isolation = std::env::var("ISOLATION").unwrap_or_else(|_| "auto".to_owned());
+        cache
+            .apply(&json!({ "replicas": 3, "isolation": isolation, "memory": { "eviction": "volatile-lru" } }))
+            .await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let pod = IdlePod::start(&scenario.kubernetes, &scenario.namespace).await?;

@@ -30,8 +30,13 @@ fn clients_redis_cli_redis_benchmark_redis_py_and_django_work() {
 fn clients_get_an_error_instead_of_an_unisolated_script_with_strict_isolation() {
     scenario("strict", Duration::from_secs(400), async |scenario| {
         let cache = scenario.cache("strict");
+        cache.apply(&json!({ "replicas": 1 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let pods = cache.pod_names().await?;
+        let before = cache.pod_uid(&pods[0]).await?;
         cache.apply(&json!({ "replicas": 1, "isolation": "strict" })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.pod_uid(&pods[0]).await? == before, "the change of the level has replaced the pod");
         let script = "for i = 1, 3000 do redis.call('SET', i, i) end";
         let service = cache.service_address().await?;
         let reply = client("redis-cli", service, &["EVAL", script, "0"]).await?;

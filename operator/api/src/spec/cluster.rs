@@ -107,6 +107,8 @@ pub enum Isolation {
     #[default]
     Auto,
     /// `MULTI` without `WATCH` is atomic too. Commands above the size limits are rejected.
+    Transactions,
+    /// `MGET`, `MSET` and `DEL` are atomic too, and pipelines run in the order in which they were sent.
     Strict,
 }
 
@@ -114,6 +116,7 @@ impl From<Isolation> for settings::Isolation {
     fn from(isolation: Isolation) -> Self {
         match isolation {
             Isolation::Auto => Self::Auto,
+            Isolation::Transactions => Self::Transactions,
             Isolation::Strict => Self::Strict,
         }
     }

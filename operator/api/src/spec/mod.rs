@@ -151,9 +151,9 @@ pub struct CacheClusterSpec {
     pub hot_keys: HotKeys,
     /// Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`,
     /// and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation
-    /// and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a
-    /// command above the limits is rejected. In both modes, a standalone `MGET`, `MSET` or `DEL` is atomic only per
-    /// partition. A change causes a rolling restart.
+    /// and is reported in `status.problems`. `transactions`: also every other `MULTI`, which is much slower on hot
+    /// keys; a command above the limits is rejected. `strict`: also `MGET`, `MSET` and `DEL`, and a pipeline runs in
+    /// the order in which it was sent, which is several times slower. A change takes effect without a restart.
     pub isolation: Isolation,
     /// Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing
     /// it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a

@@ -3,7 +3,7 @@
 //! Counters never fall, so they would still show a fault after its repair. A counter is therefore a warning only if it
 //! rose between two snapshots, and a note otherwise.
 
-use mizuya_api::SizingReason;
+use mizuya_api::{Isolation, SizingReason};
 use mizuya_wire::{
     stats::{Stats, hit_ratio},
     wording::counted,
@@ -73,6 +73,7 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
         oversized_values(&readings),
         rejected_connections(&readings),
         evictions(&readings),
+        split_transactions(&readings),
         sizing(now),
         low_hit_ratio(now),
         no_clients(now),
@@ -116,6 +117,20 @@ fn evictions(readings: &Readings<'_>) -> Option<Finding> {
     let fix =
         format!("if too many reads miss, raise spec.replicas or spec.resources.limits.memory, or shorten TTLs{advice}");
     Some(Finding::new(severity, "Evictions", cause).fix(fix))
+}
+
+/// Only a note, because client libraries also use `MULTI` for pipelines that need no atomicity.
+fn split_transactions(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.traffic.split_transactions)?;
+    let cause = format!(
+        "a plain MULTI is atomic only within each hash slot, and {} wrote to several slots {}",
+        counted(count.total, "transaction"),
+        count.period
+    );
+    let fix = "if the application relies on them, for example to write a value and release its lock, set \
+               spec.isolation to transactions, or give the keys a common {hash tag}";
+    let is_split = readings.now.cache.spec.isolation == Isolation::Auto;
+    is_split.then(|| Finding::new(Severity::Note, "SplitTransactions", cause).fix(fix))
 }
 
 fn sizing(snapshot: &Snapshot) -> Option<Finding> {

@@ -139,6 +139,15 @@ fn faults_on_kubernetes_are_named_with_their_fix() {
 }
 
 #[test]
+fn plain_transactions_on_several_slots_are_a_note_until_they_are_isolated() {
+    let healthy = snapshot(&json!({}));
+    let mut changes = json!({ "/stats/traffic/splitTransactions": 7 });
+    assert_one(&diagnose(&snapshot(&changes), Some(&healthy)), ["Note SplitTransactions", "spec.isolation"]);
+    changes["/cache/spec/isolation"] = json!("transactions");
+    assert_eq!(diagnose(&snapshot(&changes), Some(&healthy)), []);
+}
+
+#[test]
 fn a_counter_is_a_warning_only_while_it_rises() {
     let healthy = snapshot(&json!({}));
     for (counter, code, text) in [

@@ -3,9 +3,10 @@
 //! | setting | how a change reaches a running node |
 //! |---|---|
 //! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
-//! | `peers`, `former_size` | not at all: members find each other by gossip, and the file is only read when a node starts |
+//! | `peers`, `former_size` | not at all: only a starting node needs them |
 //! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
-//! | `repair_after`, `restore_timeout`, `allow_eviction`, `watched_tables` | nodes reload the mounted file |
+//! | `repair_after`, `restore_timeout`, `allow_eviction` | nodes reload the mounted file |
+//! | `watched_tables`, `isolation` | nodes reload the mounted file |
 //! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
 //! | `settings_generation`, `revision`, `generated_by` | not at all |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
@@ -139,7 +140,8 @@ fn revision(settings: &Settings) -> Result<String, RenderError> {
     let Settings { auth, tls, clients, maps, origins, loads, watched_tables, log, sizing, memory_limit, .. } = settings;
     let repair = (settings.repair_after, settings.restore_timeout, settings.allow_eviction);
     let postgres = (loads, watched_tables);
-    let json = serde_json::to_value((auth, tls, clients, maps, origins, postgres, log, sizing, memory_limit, repair));
+    let reloaded = (auth, tls, clients, maps, origins, postgres, log, sizing, memory_limit, repair, settings.isolation);
+    let json = serde_json::to_value(reloaded);
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
@@ -306,6 +308,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         watched_tables: BTreeSet::new(),
         log: constant.log.clone(),
         sizing: constant.sizing,
+        isolation: constant.isolation,
         repair_after: constant.repair_after,
         restore_timeout: constant.restore_timeout,
         allow_eviction: constant.allow_eviction,

@@ -1,7 +1,7 @@
 //! What the status reports.
 
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Mode, Tls},
+    crd::{CacheClusterSpec, Isolation, Mode, Tls},
     logic::{
         names::Child,
         observed::{Credentials, PodState, credentials::NamedSecret, diagnosis},
@@ -74,6 +74,22 @@ fn a_cache_is_ready_when_its_nodes_use_the_newest_settings_and_their_files_are_u
         world.nodes.settings_revision = revision(&world);
         world.run_until_rest(30);
         assert_eq!(ready(&world).0, "True", "{mode:?}");
+    }
+}
+
+#[test]
+fn a_new_level_of_isolation_is_reloaded_without_a_restart() {
+    let mut world = World::new(CacheClusterSpec { replicas: 3, ..CacheClusterSpec::default() });
+    world.run_until_rest(120);
+    for level in [Isolation::Transactions, Isolation::Strict, Isolation::Auto] {
+        world.nodes.settings_revision = revision(&world);
+        world.run_until_rest(30);
+        world.story.clear();
+        world.edit(|spec| spec.isolation = level);
+        world.run(60);
+        assert_ne!(revision(&world), world.nodes.settings_revision, "{level:?}");
+        let is_reload = |step: &String| step == "apply Settings" || step.starts_with("refresh ");
+        assert!(world.story.iter().all(is_reload), "{level:?}: {:?}", world.story);
     }
 }
 
