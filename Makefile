@@ -52,7 +52,7 @@ lint: ## Check formatting, clippy and the API documentation.
 	@cargo fmt --all --check
 	@scripts/cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
 	@# `--all-targets` leaves these out, because they need a cluster.
-	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings
+	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update --test linearizability -- --deny warnings
 	@scripts/check-api-docs
 
 generate: build ## Regenerate the CRD, the manifests, the Helm chart and the reference pages from the code.
@@ -106,7 +106,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
-.PHONY: sim sim-operator sim-porcupine sim-mutants fuzz sanitize miri http-cache-tests newest-postgresql
+.PHONY: sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
 	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
@@ -119,6 +119,10 @@ sim-porcupine: ## Check simulated histories for linearizability with Porcupine. 
 	@rm -f target/histories.jsonl
 	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
 	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
+
+linearizability: build ## Check histories of real nodes and of Redis with Porcupine, at each level of isolation, under pauses, restarts and closed sockets. ONLY=part of a name.
+	@.ci/tools go redis-server
+	@scripts/cargo test $(CI_PROFILE) --workspace --test linearizability -- --nocapture --test-threads=1 $(ONLY)
 
 sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ONLY=part,part selects bugs by name.
 	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own
@@ -160,7 +164,7 @@ clients: install ## Test clients of several languages: failed commands in a roll
 	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
 	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
-frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas.
+frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto).
 	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
 	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 
@@ -193,7 +197,7 @@ kind-check: build ## Test the demo on kind without Docker: builds kind and its n
 	@$(BIN)/local-kubernetes kind-check
 
 ##@ Benchmarks
-.PHONY: bench bench-instructions bench-pods bench-transfer bench-size scale
+.PHONY: bench bench-instructions bench-pods bench-transfer bench-isolation bench-size scale
 
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
 scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
@@ -221,6 +225,9 @@ bench-pods: install ## Compare the latencies of three pods with Valkey and Redis
 
 bench-transfer: ## Measure how fast data moves between nodes, beside the full sync of a Valkey replica. FLAGS=--help lists the options.
 	@REDIS_SERVER=$$(scripts/conda-program valkey-server) scripts/cargo bench --package mizuya-node --bench moves -- $(FLAGS)
+
+bench-isolation: build ## Measure how much slower each level of isolation is than the default, with the test build.
+	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --bench isolation
 
 bench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
 	@.ci/tools redis-benchmark=redis-tools

@@ -22,6 +22,7 @@ jobs:
           - sim-operator
           - sim-porcupine
           - sim-mutants
+          - linearizability
           - fuzz
           - sanitize
           - miri

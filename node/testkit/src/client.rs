@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    io::{self, BufReader, ErrorKind, Read, Write},
+    io::{self, BufRead, BufReader, ErrorKind, Read, Write},
     net::{TcpStream, ToSocketAddrs},
 };
 
@@ -90,6 +90,16 @@ impl Client {
     #[track_caller]
     pub fn receive(&mut self) -> Reply {
         Reply::read(&mut self.socket)
+    }
+
+    /// Waits for the next reply or push. Returns `None` if the connection ends first.
+    #[track_caller]
+    pub fn receive_unless_closed(&mut self) -> Option<Reply> {
+        match self.socket.fill_buf().map_err(|error| error.kind()) {
+            Ok([]) | Err(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => None,
+            Ok(_) => Some(self.receive()),
+            Err(error) => panic!("no reply: {error}"),
+        }
     }
 
     /// Sends all commands before it reads their replies.

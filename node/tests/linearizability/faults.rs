@@ -1,0 +1,63 @@
+//! Records rounds while the servers are paused and restarted.
+
+use std::{
+    env,
+    sync::{
+        RwLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use mizuya_testkit::{Cluster, Redis, wait_until};
+use mizuya_wire::settings::{Environment, Isolation, Settings};
+
+use crate::round::{self, History, Server};
+
+/// Longer than the lease of a lock (rule X8, leases). `PAUSE_MS` replaces it.
+const PAUSE: Duration = Duration::from_millis(1200);
+const ROUNDS_BETWEEN_FAULTS: usize = 20;
+const ROUNDS_OF_REDIS: usize = 100;
+
+pub fn record_redis() -> Vec<History> {
+    let redis = Redis::start();
+    let servers = [Server { address: redis.address(), running: RwLock::default() }];
+    (0..ROUNDS_OF_REDIS).map(|number| round::record(number, &servers)).collect()
+}
+
+/// Records rounds until each of three nodes has been paused and restarted.
+pub fn record_cluster(isolation: Isolation) -> Vec<History> {
+    let pause = env::var("PAUSE_MS").map_or(PAUSE, |millis| Duration::from_millis(millis.parse().unwrap()));
+    // With the timeouts of `wan`, a paused node is not declared down, which would end the guarantees.
+    let mut cluster = Cluster::new(3)
+        .with(move |settings| Settings { isolation, environment: Environment::Wan, ..settings })
+        .started();
+    let servers =
+        [1, 2, 3].map(|member| Server { address: cluster.client_address(member), running: RwLock::default() });
+    let rounds = AtomicUsize::new(0);
+    let await_rounds = || {
+        let wanted = rounds.load(Ordering::Relaxed) + ROUNDS_BETWEEN_FAULTS;
+        wait_until("more rounds have ended", || rounds.load(Ordering::Relaxed), |rounds| *rounds >= wanted);
+    };
+    thread::scope(|threads| {
+        let faults = threads.spawn(|| {
+            for (member, server) in (1..).zip(&servers) {
+                await_rounds();
+                cluster.pause(member);
+                thread::sleep(pause);
+                cluster.resume(member);
+                await_rounds();
+                let _restarting = server.running.write().unwrap();
+                cluster.restart(member);
+            }
+            await_rounds();
+        });
+        let mut histories = Vec::new();
+        while !faults.is_finished() {
+            histories.push(round::record(histories.len(), &servers));
+            rounds.store(histories.len(), Ordering::Relaxed);
+        }
+        histories
+    })
+}
