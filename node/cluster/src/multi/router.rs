@@ -205,7 +205,9 @@ impl Router {
     /// Decides to commit the attempt, and waits for the outcome (rule X4, commits).
     pub(super) async fn commit(&mut self) -> CommitOutcome {
         let Some(attempt) = &self.attempt else { return CommitOutcome::NotApplied };
-        let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, attempt.commit_parts()));
+        let parts = attempt.commit_parts();
+        let writes = !parts.is_empty();
+        let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, parts));
         if !self.executor.attempts.decide(&commit) {
             return CommitOutcome::NotApplied;
         }
@@ -220,7 +222,9 @@ impl Router {
         let outcome = self.until(self.clock() + MAX_COMMIT_WAIT, has_ended).await;
         self.mailbox.lock().commit = None;
         commit.failed_partitions().into_iter().for_each(|partition| self.may_lock(partition));
-        outcome.unwrap_or(CommitOutcome::Unknown)
+        let outcome = outcome.unwrap_or(CommitOutcome::Unknown);
+        self.has_written |= writes && outcome != CommitOutcome::NotApplied;
+        outcome
     }
 
     /// Remembers that this partition needs a `Release` or a `Commit`.

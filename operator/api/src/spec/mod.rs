@@ -150,10 +150,11 @@ pub struct CacheClusterSpec {
     /// Near caching of keys that are read far more often than others. A change causes a rolling restart.
     pub hot_keys: HotKeys,
     /// Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`,
-    /// and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation
-    /// and is reported in `status.problems`. `transactions`: also every other `MULTI`, which is much slower on hot
-    /// keys; a command above the limits is rejected. `strict`: also `MGET`, `MSET` and `DEL`, and a pipeline runs in
-    /// the order in which it was sent, which is several times slower. A change takes effect without a restart.
+    /// and commands such as `RENAME`; a command above 1,024 keys (a script: 10,240), 7 MiB or 100 ms of CPU time runs
+    /// without isolation and is reported in `status.problems`. `transactions`: also every other `MULTI`, which is much
+    /// slower on hot keys; a command above the limits is rejected. `strict`: also `MGET`, `MSET` and `DEL`, and a
+    /// pipeline runs in the order in which it was sent, which is several times slower. A change takes effect without a
+    /// restart.
     pub isolation: Isolation,
     /// Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing
     /// it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a
