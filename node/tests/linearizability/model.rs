@@ -90,7 +90,7 @@ fn operations_of(client: usize, calls: &[Call], level: Isolation) -> Vec<Value> 
 fn verdicts(histories: &[History], level: Isolation) -> (Vec<String>, PathBuf) {
     let line = |history: &History| {
         let operations = history.iter().enumerate().flat_map(|(client, calls)| operations_of(client, calls, level));
-        Value::from_iter(operations).to_string() + "\n"
+        operations.collect::<Value>().to_string() + "\n"
     };
     let name = format!("{}.{level:?}.jsonl", thread::current().name().unwrap());
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);

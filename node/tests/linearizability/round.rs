@@ -83,8 +83,8 @@ pub fn record(number: usize, servers: &[Server]) -> History {
 impl Round<'_> {
     /// Connects to the first server from this one on that accepts connections.
     fn connect(&self, first: usize) -> Client {
-        let servers = self.servers.iter().cycle().skip(first % self.servers.len()).take(self.servers.len());
-        servers.filter_map(|server| Client::try_connect(server.address).ok()).next().expect("no server is running")
+        let mut servers = self.servers.iter().cycle().skip(first % self.servers.len()).take(self.servers.len());
+        servers.find_map(|server| Client::try_connect(server.address).ok()).expect("no server is running")
     }
 
     fn subscribe(&self) -> Client {
