@@ -45,7 +45,7 @@ groups:
       description: '{{ $labels.namespace }}/{{ $labels.cache }} has lost the keys of about {{ $value | printf "%.0f" }} partitions in the last hour.'
       runbook: docs/alerts.md#mizuyadatalost
       summary: All copies of some partitions were lost
-    expr: max by (namespace, cache) (increase(mizuya_lost_partitions_total[1h])) > 0
+    expr: max by (namespace, cache) (increase(mizuya_lost_partitions_total[1h]) or mizuya_cache_lost_partitions) > 0
     for: 1m
     labels:
       severity: warning

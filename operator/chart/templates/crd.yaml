@@ -228,7 +228,7 @@ spec:
                 type: array
               isolation:
                 default: auto
-                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `transactions`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. `strict`: also `MGET`, `MSET` and `DEL`, and a pipeline runs in the order in which it was sent, which is several times slower. A change takes effect without a restart. Default: `auto`.'
+                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys (a script: 10,240), 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `transactions`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. `strict`: also `MGET`, `MSET` and `DEL`, and a pipeline runs in the order in which it was sent, which is several times slower. A change takes effect without a restart. Default: `auto`.'
                 enum:
                 - auto
                 - transactions
@@ -2509,6 +2509,10 @@ spec:
                     format: date-time
                     type: string
                 type: object
+              startedEmptyAt:
+                description: When the cache lost its keys because all nodes were down. Removed after an hour.
+                format: date-time
+                type: string
               statistics:
                 description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
                 properties:
