@@ -11,6 +11,9 @@ const MOUNT: &str = "/sys/fs/cgroup";
 pub(crate) const ROOT: &str = "mizuya";
 /// Containers may fork while their processes are being killed, so the kill is repeated up to this many times.
 const KILL_ROUNDS: usize = 20;
+/// Four times the default CPU weight, in cgroup v1 and v2. With the default, all containers together get only as much
+/// as each kubelet or program of the control plane, and on a busy machine cache nodes miss their heartbeats.
+const CPU_WEIGHTS: [(&str, &str); 2] = [("cpu.shares", "4096"), ("cpu.weight", "400")];
 
 /// The cgroup of a node's containers.
 pub(crate) fn of_node(node: Node) -> String {
@@ -26,6 +29,16 @@ pub(crate) fn prepare(node: Node) -> Result<()> {
             folder.push(&name);
             fs::create_dir_all(&folder).with_context(|| format!("can't create {}", folder.display()))?;
             copy_processors(folder)?;
+        }
+    }
+    raise_cpu_weight()
+}
+
+fn raise_cpu_weight() -> Result<()> {
+    for folder in existing() {
+        for (file, weight) in CPU_WEIGHTS.into_iter().filter(|(file, _)| folder.join(file).exists()) {
+            fs::write(folder.join(file), weight)
+                .with_context(|| format!("can't set {file} of {}", folder.display()))?;
         }
     }
     Ok(())
