@@ -42,6 +42,8 @@ const CREDENTIAL_WORDS: [&str; 12] = [
     "token",
     "user",
 ];
+/// With one of these headers, many frameworks treat a request as if it had another method.
+const METHOD_OVERRIDES: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
 
 /// The built-in list of ignored headers and an origin's `ignore_headers`.
 pub(crate) struct HeaderRules {
@@ -67,9 +69,13 @@ impl HeaderRules {
             || self.prefixes.iter().any(|prefix| name.starts_with(prefix)) && !is_credential(name)
     }
 
-    /// Whether the request has a credential that is not ignored.
+    /// Whether the request has a credential that is not ignored, or another header that `Vary` would not name.
     pub(crate) fn is_personal(&self, headers: &HeaderMap) -> bool {
-        headers.keys().map(HeaderName::as_str).any(|name| is_credential(name) && !self.is_ignored(name))
+        // CGI and WSGI give `X_Plan` and `X-Plan` to the application under one name.
+        let is_disguised = |name: &str| name.contains('_') && !self.names.iter().any(|ignored| ignored == name);
+        headers.keys().map(HeaderName::as_str).any(|name| {
+            is_credential(name) && !self.is_ignored(name) || is_disguised(name) || METHOD_OVERRIDES.contains(&name)
+        })
     }
 }
 
