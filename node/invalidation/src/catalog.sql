@@ -83,6 +83,10 @@ CROSS JOIN LATERAL (
                     ELSE 'does not stream all columns of its keys when a row is deleted; ' END
                 || format(CASE WHEN relkind = 'p'
                     THEN 'use only columns of the primary key; to add one: ALTER TABLE %s ADD PRIMARY KEY (...)'
+                WHEN EXISTS (SELECT FROM pg_publication_rel listing
+                        WHERE listing.prrelid IN (id, c.oid) AND to_jsonb(listing) ->> 'prattrs' IS NOT NULL)
+                    THEN 'a publication lists the columns of %s, so a wider replica identity would make updates fail; '
+                        'use only columns of its replica identity, or first remove that column list'
                 WHEN EXISTS (TABLE unpublishable)
                     THEN 'choose a unique index that has the columns of the keys and no generated column: '
                         'ALTER TABLE %s REPLICA IDENTITY USING INDEX ...'

@@ -49,6 +49,24 @@ async fn no_table_is_published_or_advised_whose_updates_would_then_fail() -> Res
     shop.sql(&updates).await
 }
 
+/// A publication's column list must cover the replica identity.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn no_wider_replica_identity_is_advised_while_another_publication_lists_columns() -> Result<()> {
+    let mut shop = Shop::without_reader().await?;
+    shop.sql(
+        "CREATE TABLE listed (id int PRIMARY KEY, owner int, note text);
+         CREATE PUBLICATION warehouse FOR TABLE listed (id, owner)",
+    )
+    .await?;
+    shop.tables.push(json!({ "name": "listed", "keys": ["listed-of:{owner}"] }));
+    shop.start_reader()?;
+    shop.wait_for_problem("listed", "first remove that column list");
+    shop.sql("DROP PUBLICATION warehouse").await?;
+    shop.wait_for_problem("listed", "ALTER TABLE listed REPLICA IDENTITY FULL");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs PostgreSQL"]
 async fn a_publication_is_dropped_with_its_slot_only_if_the_cache_has_created_it() -> Result<()> {
