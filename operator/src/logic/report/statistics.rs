@@ -13,7 +13,10 @@ use crate::{
     crd::{Accuracy, Statistics},
     logic::{
         observed::{Observed, nodes::is_stopped},
-        plan::progress::ClusterProgress,
+        plan::{
+            progress::ClusterProgress,
+            step::{KubernetesWrite, Step},
+        },
         quantity::human_readable,
     },
 };
@@ -35,6 +38,12 @@ pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let kubernetes = &reconciled.observed.kubernetes;
     if kubernetes.current_replicas() == 0 {
         return previous.filter(|_| kubernetes.cluster.spec.storage.is_some()).cloned();
+    }
+    // The only pod is replaced without a surge pod if it is empty. Its successor has then lost nothing.
+    let is_empty = || totals(reconciled.observed).is_some_and(|all| all.values().all(|totals| totals.keys == 0));
+    let is_eviction = |step: &Step| matches!(step, Step::Kubernetes(KubernetesWrite::EvictPod { .. }));
+    if kubernetes.current_replicas() == 1 && reconciled.outcome.done.iter().any(is_eviction) && is_empty() {
+        return None;
     }
     let is_complete = reconciled.plan.progress == ClusterProgress::Complete;
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);

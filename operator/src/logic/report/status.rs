@@ -98,7 +98,7 @@ fn cluster_id(reconciled: &Reconciled<'_>) -> Option<String> {
 /// Returns when the nodes started a new cluster, which none of them can know to be a loss (rule U8, reported losses).
 fn started_empty_at(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> Option<Time> {
     let Reconciled { observed, previous, .. } = *reconciled;
-    // A cache that the user stopped without volumes has no statistics.
+    // A cache has no statistics if it was stopped without volumes, or its only pod was replaced while empty.
     if previous.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster_id) && previous.statistics.is_some() {
         return Some(Time(observed.now));
     }

@@ -117,6 +117,16 @@ fn a_cache_that_the_user_stopped_without_volumes_reports_no_loss() {
 }
 
 #[test]
+fn replacing_the_only_pod_while_it_is_empty_reports_no_loss() {
+    let mut world = World::filled(1, "256Mi", 0);
+    world.edit(|spec| spec.image = Some("node:next".into()));
+    world.run_until("evict 0");
+    world.cluster.status.as_mut().unwrap().cluster_id = Some("former".into());
+    world.run_until_rest(600);
+    assert_eq!(world.cluster.status.unwrap().started_empty_at, None);
+}
+
+#[test]
 fn added_pods_are_told_the_former_size_until_they_have_joined() {
     for (before, after) in [(1, 2), (1, 3), (2, 5), (3, 7)] {
         let mut world = World::settled(before);
