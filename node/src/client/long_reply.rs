@@ -221,6 +221,7 @@ impl LongReply {
                 Source::Failed(error) => {
                     scope.restrict(error.clone()).encode(protocol, out);
                     if !self.is_begun {
+                        self.order.clear();
                         return WriteProgress::Done;
                     }
                 }
