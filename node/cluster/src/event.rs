@@ -159,7 +159,7 @@ pub struct EventBatch {
     pub serving_from: Option<u64>,
 }
 
-/// What members send each other about events.
+/// A peer message about events: an update of interests, or a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventMessage {
     Interests(InterestUpdate),

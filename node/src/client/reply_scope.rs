@@ -1,4 +1,4 @@
-//! What a reply stands for, which decides whether it may say "not executed" (rule C8, not executed).
+//! The scope of a reply, which decides whether the reply may say "not executed" (rule C8, not executed).
 
 use mizuya_store::resp::Reply;
 

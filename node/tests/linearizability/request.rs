@@ -61,7 +61,7 @@ pub struct Request {
     pub kind: Kind,
     /// Different keys, of which the request uses the first few.
     pub keys: [usize; 3],
-    /// What the request writes or publishes. Unique within the round.
+    /// Written or published by the request. Unique within the round.
     pub value: i64,
 }
 
@@ -75,7 +75,7 @@ pub struct Step {
     pub answer: Option<i64>,
 }
 
-/// What a client knows about a request.
+/// The outcome of a request, as its client sees it.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// The reply to the request's last command, and for `WATCH` also the value that was read.

@@ -1,4 +1,4 @@
-//! What each level of `isolation` orders and makes atomic, and the anomalies that it allows (rule X11, levels).
+//! The ordering, atomicity and allowed anomalies of each level of `isolation` (rule X11, levels).
 
 use std::thread;
 
