@@ -98,6 +98,7 @@ fn a_cache_that_has_started_empty_says_so_for_an_hour() {
         observed.now += Duration::from_secs(seconds);
         let report = report(&observed, &plan(&observed), &ApplyOutcome::default());
         assert_eq!(report.events.iter().filter(|event| event.reason == "PartitionsLost").count(), events);
+        assert!(report.events.iter().all(|event| event.reason != "PartitionsLost" || event.is_warning));
         assert_eq!(report.status.problems.len(), problems);
         assert!(report.status.problems.iter().all(|problem| problem.message.contains("about 1234 keys")));
         observed.kubernetes.cluster.status = Some(report.status);
