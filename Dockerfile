@@ -16,7 +16,8 @@ COPY . .
 # cargo compares modification times, and would link stale code when it is given another checkout.
 RUN binaries=$(scripts/build-for "$TARGETARCH" --release --package mizuya-node --package mizuya-operator)/release \
     && mv "$binaries/mizuya-node" "$binaries/mizuya-operator" / \
-    && rm -rf target
+    && rm -rf target \
+    && mkdir /empty
 
 # `make images` and `make release` also use the two stages below, through scripts/image-stage.
 
@@ -27,8 +28,9 @@ ENTRYPOINT ["/mizuya-operator"]
 
 FROM scratch AS node
 COPY --from=builder /mizuya-node /mizuya-node
+# A new volume inherits its folder's owner. WORKDIR would not do: Podman 4 leaves its folder out of the image.
+COPY --from=builder --chown=65532:65532 /empty /secrets
+COPY --from=builder --chown=65532:65532 /empty /data
 USER 65532:65532
-# Folders that this user may write to, for volumes.
-WORKDIR /secrets
 WORKDIR /data
 ENTRYPOINT ["/mizuya-node"]

@@ -70,7 +70,7 @@ pub(crate) fn of_mizuya(builder: Builder, binaries: Option<&Path>, tag: &str) ->
     MIZUYA.into_iter().map(archive).collect()
 }
 
-/// Builds an image archive unless it is cached. The context of `containerfile` contains nothing but `binary`.
+/// Builds an image archive unless it is cached. The context of `containerfile` has `binary` and the folder `empty`.
 pub(crate) fn build(containerfile: &Path, binary: &Path, reference: &str) -> Result<PathBuf> {
     let recipe =
         fs::read_to_string(containerfile).with_context(|| format!("can't read {}", containerfile.display()))?;
@@ -92,7 +92,7 @@ fn build_with(builder: Builder, recipe: &str, binary: &Path, reference: &str) ->
     if !archive.exists() {
         let unfinished = tempfile::Builder::new().prefix(".building-").tempdir_in(&folder)?;
         let context = unfinished.path().join("context");
-        fs::create_dir(&context)?;
+        fs::create_dir_all(context.join("empty"))?;
         fs::copy(binary, context.join(binary.file_name().context("a binary has a name")?))?;
         let containerfile = unfinished.path().join("Containerfile");
         fs::write(&containerfile, recipe)?;
