@@ -32,7 +32,8 @@ fn drain_of_a_node_during_a_roll_causes_no_client_errors() {
 /// Drains the Kubernetes node of one pod of a full cache under load. `also` is called just before the drain.
 async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<()> {
     let cache = scenario.cache("drained");
-    let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
+    let ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
+    let count = ballast.count().await?;
     let load = RecordedLoad::start(&cache, Retries::Off).await?;
     let pod = cache.pod(1);
     let node = node_of(&cache, &pod).await?;
@@ -52,6 +53,7 @@ async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<(
     let outcome = load.finish(&cache).await?;
     scenario.log(&outcome);
     outcome.require_no_errors()?;
+    count.require_no_needless_loss()?;
     outcome.require_at_most_one_down(3)?;
     outcome.require_service_addresses(2)
 }

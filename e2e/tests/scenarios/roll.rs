@@ -187,7 +187,8 @@ async fn take_images_from_elsewhere(scenario: &Scenario) -> Result<()> {
 /// Starts a rolling restart of a full cache under load, and checks the recordings when every pod was replaced.
 async fn rolled(scenario: &Scenario, start: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<Cache> {
     let cache = scenario.cache("rolled");
-    let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
+    let ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
+    let count = ballast.count().await?;
     let pods = cache.pod_names().await?;
     let mut before = Vec::new();
     for pod in &pods {
@@ -203,6 +204,7 @@ async fn rolled(scenario: &Scenario, start: impl AsyncFnOnce(&Cache) -> Result<(
     let outcome = load.finish(&cache).await?;
     scenario.log(&outcome);
     outcome.require_no_errors()?;
+    count.require_no_needless_loss()?;
     outcome.require_at_most_one_down(3)?;
     outcome.require_service_addresses(2)?;
     outcome.require_handover(&pods)?;

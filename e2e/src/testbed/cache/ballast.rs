@@ -1,11 +1,13 @@
 //! Evictable entries that keep a cache full and evicting, as a real one always is.
 
 use super::{Cache, READY_LIMIT};
-use crate::load::connection::{Command, Connection};
+use crate::load::connection::{Command, Connection, Reply};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -15,11 +17,34 @@ const VALUE_BYTES: usize = 20_000;
 /// The batch size, and the pause between batches once the cache is full: 1 MB/s.
 const BATCH: usize = 5;
 const PAUSE: Duration = Duration::from_millis(100);
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// The checked load's keys displace some ballast.
+const KEPT_PERCENT: usize = 85;
 
 /// Writes new evictable keys until it is dropped.
 #[derive(Debug)]
 pub struct Ballast {
     _writer: AbortOnDropHandle<()>,
+    address: SocketAddr,
+}
+
+/// Counts the ballast's keys while it lives. Eviction for a write frees only the memory that the write needs, so the
+/// count stays level unless the cache discards keys that it could have kept.
+#[derive(Debug)]
+pub struct BallastCount {
+    _counter: AbortOnDropHandle<()>,
+    at_start: usize,
+    fewest: Arc<AtomicUsize>,
+}
+
+impl BallastCount {
+    pub fn require_no_needless_loss(self) -> Result<()> {
+        let (at_start, fewest) = (self.at_start, self.fewest.load(Ordering::Relaxed));
+        println!("evictable keys: {at_start} at the start, and never fewer than {fewest}");
+        ensure!(fewest != usize::MAX, "the evictable keys were never counted");
+        ensure!(fewest * 100 >= at_start * KEPT_PERCENT, "only {fewest} of {at_start} evictable keys were left");
+        Ok(())
+    }
 }
 
 impl Ballast {
@@ -55,7 +80,32 @@ impl Ballast {
         }
         let statuses = cache.node_statuses().await?;
         ensure!(statuses.iter().any(|status| status.totals.unwrap_or_default().evictions > 0), "the cache is not full");
-        Ok(Self { _writer: AbortOnDropHandle::new(tokio::spawn(keep_writing(address, values))) })
+        Ok(Self { _writer: AbortOnDropHandle::new(tokio::spawn(keep_writing(address, values))), address })
+    }
+
+    /// For changes that keep the cache's size, with the default `writeQuorum`.
+    pub async fn count(&self) -> Result<BallastCount> {
+        let address = self.address;
+        let fewest = Arc::new(AtomicUsize::new(usize::MAX));
+        let shared = fewest.clone();
+        let counter = async move {
+            loop {
+                sleep(COUNT_INTERVAL).await;
+                // The checked load detects errors.
+                if let Ok(count) = count_keys(address).await {
+                    shared.fetch_min(count, Ordering::Relaxed);
+                }
+            }
+        };
+        let at_start = count_keys(address).await?;
+        Ok(BallastCount { _counter: AbortOnDropHandle::new(tokio::spawn(counter)), at_start, fewest })
+    }
+}
+
+async fn count_keys(address: SocketAddr) -> Result<usize> {
+    match Connection::open(address).await?.call(&["KEYS", &format!("{PREFIX}*")]).await? {
+        Reply::Array(keys) => Ok(keys.len()),
+        other => bail!("KEYS returned {other:?}"),
     }
 }
 

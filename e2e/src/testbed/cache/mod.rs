@@ -6,7 +6,7 @@ mod crash;
 mod memory;
 pub mod secrets;
 
-pub use ballast::Ballast;
+pub use ballast::{Ballast, BallastCount};
 
 use super::kubernetes::Kubernetes;
 use super::pods::is_up;
