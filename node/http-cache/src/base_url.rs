@@ -84,20 +84,31 @@ impl BaseUrl {
     ///
     /// Accepts both schemes, because frameworks combine their own host with the forwarded scheme.
     pub(crate) fn client_path(&self, location: &str) -> Option<String> {
-        let path = match ["http://", "https://", "//"].iter().find_map(|start| location.strip_prefix(start)) {
-            Some(rest) => {
-                let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-                let own = without_default_port(self.authority.as_str());
-                without_default_port(authority).eq_ignore_ascii_case(own).then_some(path)?
-            }
-            None => location.starts_with('/').then_some(location)?,
-        };
-        let rest = path.strip_prefix(&self.path)?;
-        match rest.chars().next() {
-            Some('/') => Some(rest.to_owned()),
-            None | Some('?' | '#') => Some(format!("/{rest}")),
-            Some(_) => None,
-        }
+        let (authority, path) = split_url(location)?;
+        below(path, &self.path).filter(|_| authority.is_none_or(|it| self.has_authority(it)))
+    }
+
+    pub(crate) fn has_authority(&self, authority: &str) -> bool {
+        without_default_port(authority).eq_ignore_ascii_case(without_default_port(self.authority.as_str()))
+    }
+}
+
+/// Splits a URL or an absolute path into its authority and the rest. Returns `None` for other references.
+pub(crate) fn split_url(location: &str) -> Option<(Option<&str>, &str)> {
+    let Some(rest) = ["http://", "https://", "//"].iter().find_map(|start| location.strip_prefix(start)) else {
+        return location.starts_with('/').then_some((None, location));
+    };
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    Some((Some(authority), path))
+}
+
+/// Removes a prefix of whole segments from a path with an optional query. The result begins with a slash.
+pub(crate) fn below(path: &str, prefix: &str) -> Option<String> {
+    let rest = path.strip_prefix(prefix)?;
+    match rest.chars().next() {
+        Some('/') => Some(rest.to_owned()),
+        None | Some('?' | '#') => Some(format!("/{rest}")),
+        Some(_) => None,
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) const SHORT_BODY: usize = SOCKET_BUFFER / 2;
 const COPIES: usize = 3;
 /// The minimum budget in KiB: enough for one body of the maximum size.
 pub const MIN_MEMORY: usize = ((MAX_BODY * COPIES) >> 10) + 1;
+/// The KiB that uploads leave free, because a slow client holds its memory for long.
+const KEPT_FROM_UPLOADS: usize = MIN_MEMORY / 2;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The memory budget, with one permit per KiB.
@@ -63,6 +65,21 @@ impl BodyMemory {
         };
         let body = collect_while(rest, |length| length <= limit && reservation.try_grow(length), idle_timeout).await?;
         Ok((body, reservation))
+    }
+
+    /// Reads an upload with a `Content-Length`, unless that would take memory that responses need. Never waits.
+    pub(crate) async fn read_upload(
+        &self,
+        body: Incoming,
+        idle_timeout: Duration,
+    ) -> Result<(Collected, Reservation), Error> {
+        let length = body.size_hint().lower() as usize;
+        let kib = length.div_ceil(1 << 10);
+        let may_reserve =
+            (SHORT_BODY + 1..=MAX_BODY).contains(&length) && self.0.available_permits() >= kib + KEPT_FROM_UPLOADS;
+        let permit = if may_reserve { self.0.clone().try_acquire_many_owned(kib as u32).ok() } else { None };
+        let limit = if permit.is_some() { MAX_BODY } else { SHORT_BODY };
+        Ok((collect(body, limit, idle_timeout).await?, Reservation(permit)))
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     body_memory::Reservation,
-    origin::{Error, SOCKET_BUFFER},
+    origin::{Error, MAX_HEADERS, SOCKET_BUFFER},
     proxy::{CLIENT_TIMEOUT, Proxy},
     request::Permits,
     response::too_many_connections,
@@ -63,7 +63,8 @@ pub async fn refuse_connection(stream: impl AsyncRead + AsyncWrite + Unpin) {
 
 fn server() -> http1::Builder {
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT).max_buf_size(SOCKET_BUFFER);
+    server.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT);
+    server.max_buf_size(SOCKET_BUFFER).max_headers(MAX_HEADERS);
     server
 }
 

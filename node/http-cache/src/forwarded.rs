@@ -7,7 +7,10 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
 };
 
-use super::{base_url::BaseUrl, cache_control::members};
+use super::{
+    base_url::{BaseUrl, below, split_url},
+    cache_control::members,
+};
 
 /// Origins build links and redirects from these headers, so they are part of the key.
 pub(crate) const PUBLIC_ADDRESS: [&str; 10] = [
@@ -78,10 +81,15 @@ fn first<'a>(headers: &'a HeaderMap, name: &'static str) -> Option<&'a str> {
     str::from_utf8(members(headers, HeaderName::from_static(name)).next()?).ok()
 }
 
-/// Returns a parameter of `Forwarded` (RFC 7239), with its quotes.
+/// Returns the first value of a parameter of `Forwarded` (RFC 7239), with its quotes.
 fn forwarded_parameter<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
-    let mut pairs = first(headers, "forwarded")?.split(';').filter_map(|pair| pair.trim().split_once('='));
+    let elements = members(headers, header::FORWARDED).filter_map(|element| str::from_utf8(element).ok());
+    let mut pairs = elements.flat_map(|element| element.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+}
+
+fn without_port(host: &str) -> &str {
+    host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name)
 }
 
 /// The address at which one client reaches the origin.
@@ -96,11 +104,31 @@ impl PublicAddress {
         let parameter = |name| forwarded_parameter(request, name).map(|value| value.trim_matches('"'));
         let host = first(request, "x-forwarded-host").or_else(|| parameter("host")).or_else(|| first(request, "host"));
         let prefix = first(request, "x-forwarded-prefix").filter(|prefix| prefix.starts_with('/'));
+        // Behind a load balancer that ends TLS, an ingress reports port 80 with the scheme `https`.
+        let port = first(request, "x-forwarded-port").and_then(|port| port.parse::<u16>().ok());
+        let with_port = |host: &str| match port.filter(|port| ![80, 443].contains(port)) {
+            Some(port) if without_port(host) == host => format!("{host}:{port}"),
+            _ => host.to_owned(),
+        };
         Self {
             scheme: first(request, "x-forwarded-proto").or_else(|| parameter("proto")).map(str::to_owned),
-            host: host.map(str::to_owned),
+            host: host.map(with_port),
             prefix: prefix.unwrap_or_default().trim_end_matches('/').to_owned(),
         }
+    }
+
+    /// Returns every path by which clients may request a URL from a response. The origin may have written its own
+    /// address or the public one, with or without the base path and the prefix.
+    pub(crate) fn paths_of(&self, location: &str, base: &BaseUrl) -> Vec<String> {
+        let Some((authority, path)) = split_url(location) else { return Vec::new() };
+        let is_public = |it: &str| {
+            self.host.as_deref().is_some_and(|host| without_port(it).eq_ignore_ascii_case(without_port(host)))
+        };
+        if authority.is_some_and(|it| !base.has_authority(it) && !is_public(it)) {
+            return Vec::new();
+        }
+        let paths = [Some(path), path.strip_prefix(&self.prefix)].into_iter().flatten();
+        paths.flat_map(|path| [below(path, ""), base.client_path(path)]).flatten().collect()
     }
 
     /// Replaces the origin's own address in a response. Never store the result: `Host` is not in the key.
@@ -118,7 +146,7 @@ impl PublicAddress {
     fn rewrite(&self, location: &str, base: &BaseUrl) -> Option<String> {
         let mut path = base.client_path(location).filter(|path| path != location)?;
         // An origin that evaluates `X-Forwarded-Prefix` has added the prefix already.
-        if !path.strip_prefix(&self.prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?'])) {
+        if below(&path, &self.prefix).is_none() {
             path.insert_str(0, &self.prefix);
         }
         // Without its scheme, a redirect to HTTPS would loop.

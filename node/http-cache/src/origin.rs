@@ -17,11 +17,12 @@ use hyper::{
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{self, Client, connect::HttpConnector},
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioIo},
 };
 use mizuya_pki::tls;
 use mizuya_wire::settings::Origin as Settings;
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
+use tower::util::MapResponse;
 
 use super::{base_url::BaseUrl, forwarded::PUBLIC_ADDRESS, freshness::date, hop_by_hop};
 
@@ -31,14 +32,19 @@ pub(crate) type Body = BoxBody<Bytes, Error>;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of socket buffers. Kept small, because kernel buffers count toward the container's memory.
 pub const SOCKET_BUFFER: usize = 64 << 10;
+/// Maximum number of headers in a request or response.
+pub(crate) const MAX_HEADERS: usize = 256;
+
+type Socket = TokioIo<TcpStream>;
+type Connector = HttpsConnector<MapResponse<HttpConnector, fn(Socket) -> Socket>>;
 
 pub(crate) struct Origin {
     pub(crate) url: BaseUrl,
     /// Timeout until a response begins.
     timeout: Duration,
-    pooled: Client<HttpsConnector<HttpConnector>, Body>,
+    pooled: Client<Connector, Body>,
     /// Opens a new connection for each request.
-    unpooled: Client<HttpsConnector<HttpConnector>, Body>,
+    unpooled: Client<Connector, Body>,
 }
 
 impl Origin {
@@ -50,16 +56,19 @@ impl Origin {
         connector.set_nodelay(true);
         connector.enforce_http(false);
         connector.set_recv_buffer_size(Some(SOCKET_BUFFER));
-        let builder = HttpsConnectorBuilder::new();
-        let builder = match &settings.ca_certificate {
-            Some(authorities) => builder.with_tls_config(tls::client(authorities.as_bytes())?),
-            None => builder.with_provider_and_webpki_roots(tls::provider())?,
+        let connector = |prepare: fn(Socket) -> Socket| -> Result<Connector, Error> {
+            let builder = HttpsConnectorBuilder::new();
+            let builder = match &settings.ca_certificate {
+                Some(authorities) => builder.with_tls_config(tls::client(authorities.as_bytes())?),
+                None => builder.with_provider_and_webpki_roots(tls::provider())?,
+            };
+            Ok(builder.https_or_http().enable_http1().wrap_connector(MapResponse::new(connector.clone(), prepare)))
         };
-        let connector = builder.https_or_http().enable_http1().wrap_connector(connector);
         let mut client = Client::builder(TokioExecutor::new());
-        client.http1_max_buf_size(SOCKET_BUFFER);
-        let pooled = client.build(connector.clone());
-        Ok(Self { url, timeout: settings.timeout, pooled, unpooled: client.pool_max_idle_per_host(0).build(connector) })
+        client.http1_max_buf_size(SOCKET_BUFFER).http1_max_headers(MAX_HEADERS);
+        let pooled = client.build(connector(|socket| socket)?);
+        let unpooled = client.pool_max_idle_per_host(0).build(connector(reset_on_drop)?);
+        Ok(Self { url, timeout: settings.timeout, pooled, unpooled })
     }
 
     /// Forwards a request with the given headers, which must describe the body's length.
@@ -107,6 +116,14 @@ impl Origin {
             result => result,
         }
     }
+}
+
+/// Makes an aborted upload an error for the origin. After an orderly close, WSGI applications take what has arrived for
+/// the whole body.
+fn reset_on_drop(socket: Socket) -> Socket {
+    // This fails only if the connection has ended already.
+    let _ = socket.inner().set_zero_linger();
+    socket
 }
 
 fn is_connection_lost(error: &legacy::Error) -> bool {

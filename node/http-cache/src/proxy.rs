@@ -19,7 +19,7 @@ use mizuya_wire::settings::Origin as Settings;
 use tokio::time::error::Elapsed;
 
 use super::{
-    body_memory::{MAX_BODY, SHORT_BODY},
+    body_memory::MAX_BODY,
     cache_control::members,
     exchange::Exchange,
     forwarded::{self, PublicAddress},
@@ -104,7 +104,7 @@ impl Proxy {
         response
     }
 
-    /// Buffers a request's body where that is of use, and sets the header that frames the body.
+    /// Buffers a request's body, so that a slow client doesn't occupy the origin, and sets the header that frames it.
     async fn read_body(
         &self,
         parts: &mut request::Parts,
@@ -115,16 +115,19 @@ impl Proxy {
             return Ok(Collected::Whole(Bytes::new()));
         }
         let length = body.size_hint().exact();
-        let limit = match length {
-            // WSGI and CGI applications take a body without `Content-Length` for an empty one.
-            None => MAX_BODY,
-            Some(_) if self.upstream.settings.request_bodies.is_some() && is_json_post(parts) => MAX_REQUEST_BODY,
-            Some(_) => SHORT_BODY,
+        let Upstream { settings, memory, .. } = &*self.upstream;
+        let may_be_cached = settings.request_bodies.is_some() && is_json_post(parts);
+        // WSGI and CGI applications take a body without `Content-Length` for an empty one.
+        let must_buffer = length.is_none_or(|length| may_be_cached && length <= MAX_REQUEST_BODY as u64);
+        let (body, reservation) = if must_buffer {
+            let (body, mut reservation) = memory.read(body, MAX_BODY, CLIENT_TIMEOUT, &permits.body_memory).await?;
+            // A request's body is not passed between nodes.
+            reservation.shrink_to_one_copy();
+            (body, reservation)
+        } else {
+            memory.read_upload(body, CLIENT_TIMEOUT).await?
         };
-        let (body, reservation) = self.upstream.memory.read(body, limit, CLIENT_TIMEOUT, &permits.body_memory).await?;
         permits.body_memory = reservation;
-        // A request's body is not passed between nodes.
-        permits.body_memory.shrink_to_one_copy();
         set_framing(
             &mut parts.headers,
             if let Collected::Whole(body) = &body { Some(body.len() as u64) } else { length },

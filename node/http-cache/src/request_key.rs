@@ -6,6 +6,7 @@
 //! | `…#ID:HASH` | one variant, by `Vary` and the public address |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |
+//! | `…#fill#rejected` | empty: the origin has just answered a fill with status 4xx |
 //! | `http-tag:NAME:TAG` | the current version of a tag |
 
 use bytes::Bytes;
@@ -74,6 +75,10 @@ pub(crate) fn of_tag(origin: &str, tag: &str) -> Bytes {
 
 pub(crate) fn of_fill(key: &Bytes) -> Bytes {
     with_suffix(key, "fill")
+}
+
+pub(crate) fn of_rejection(fill: &Bytes) -> Bytes {
+    with_suffix(fill, "rejected")
 }
 
 pub(crate) fn of_body(key: &Bytes, id: u64) -> Bytes {

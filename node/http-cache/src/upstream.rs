@@ -1,6 +1,7 @@
 //! One origin with its settings and limits, which all requests for it share.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -16,7 +17,7 @@ use super::{
     base_url::BaseUrl,
     body_memory::BodyMemory,
     fallback::FallbackCache,
-    forwarded::LOCATIONS,
+    forwarded::{LOCATIONS, PublicAddress},
     freshness::has_directive,
     invalidations::{Invalidations, delete_response},
     load::{Load, MAX_QUEUE_WAIT},
@@ -102,12 +103,13 @@ impl Upstream {
         drop(place);
         if !parts.method.is_safe() && (status.is_success() || status.is_redirection()) {
             let name = &self.settings.name;
-            let mut keys = vec![request_key::of_path(name, parts)];
-            for header in LOCATIONS {
-                let path = response.headers().get(header).and_then(|url| self.url().client_path(url.to_str().ok()?));
-                keys.extend(path.map(|path| request_key::of_target(name, &path)));
-            }
-            keys.dedup();
+            let public = PublicAddress::of(&parts.headers);
+            let urls = LOCATIONS
+                .into_iter()
+                .filter_map(|header| str::from_utf8(response.headers().get(header)?.as_bytes()).ok());
+            let paths = urls.flat_map(|url| public.paths_of(url, self.url()));
+            let mut keys: BTreeSet<_> = paths.map(|path| request_key::of_target(name, &path)).collect();
+            keys.insert(request_key::of_path(name, parts));
             for key in keys {
                 let _ = delete_response(&*self.fallback, key.clone()).await;
                 self.invalidations.invalidate(key).await;

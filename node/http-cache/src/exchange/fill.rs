@@ -137,7 +137,8 @@ impl Exchange {
         if is_bad_request(response.status()) {
             // A forced revalidation of a fresh entry has no waiters, and its error must not affect the next fill.
             let is_forced = demands_revalidation(&self.request.from_client.headers);
-            self.end_fill(lease, Bytes::new(), if is_forced { Duration::ZERO } else { UNSHARED_ERROR_TTL }).await;
+            let is_about_url = !is_forced && self.record_rejection(lease, sent.elapsed()).await;
+            self.end_fill(lease, Bytes::new(), if is_about_url { UNSHARED_ERROR_TTL } else { Duration::ZERO }).await;
             return Ok(with_status(response.map(passed_on), "fwd=miss"));
         }
         let (parts, body) = response.into_parts();
@@ -162,6 +163,16 @@ impl Exchange {
         }
         let response = buffered(&self.request.from_client, parts, body, reservation);
         Ok(with_status(response, if is_stored { "fwd=miss; stored" } else { "fwd=miss" }))
+    }
+
+    /// Returns whether the previous fill was rejected too. One rejection may be the fault of one client, so the next
+    /// request takes the lease. After two, the waiting requests would be rejected one by one.
+    async fn record_rejection(&self, lease: Option<&Lease>, latency: Duration) -> bool {
+        let Some(lease) = lease else { return false };
+        let key = request_key::of_rejection(&lease.key);
+        let is_repeated = self.storage.get(key.clone()).await.is_ok_and(|marker| marker.is_some());
+        let _ = self.storage.set(key, Bytes::new(), 2 * (latency + UNSHARED_ERROR_TTL)).await;
+        is_repeated
     }
 
     /// Streams an uncacheable response. With a lease, also stores a hit-for-pass marker and releases the lease.

@@ -2,7 +2,7 @@
 
 use std::{env, fs, net::SocketAddr, process::Command};
 
-use mizuya_testkit::{Network, Process};
+use mizuya_testkit::{Network, Process, wait_until};
 use mizuya_wire::settings::Origin;
 use serde_json::{Value, json};
 
@@ -175,6 +175,9 @@ fn redirects_lead_to_the_public_address() {
         ("/public/b", &ingress[..1], "https://web/b"),
         ("/public/b", &ingress, "https://a.example/shop/b"),
         ("/public/b", &["Forwarded: proto=https;host=\"a.example:8443\""], "https://a.example:8443/b"),
+        ("/public/b", &["Forwarded: for=a, for=b;proto=https;host=a.example"], "https://a.example/b"),
+        ("/public/b", &["X-Forwarded-Proto: https", "X-Forwarded-Port: 8443"], "https://web:8443/b"),
+        ("/public/b", &["X-Forwarded-Proto: https", "X-Forwarded-Port: 80"], "https://web/b"),
         (&django.url("/public/b").replace("http", "https"), &["X-Forwarded-Proto: http"], "https://web/b"),
         ("https://other.example/public/b", &ingress, "https://other.example/public/b"),
     ] {
@@ -184,6 +187,46 @@ fn redirects_lead_to_the_public_address() {
             assert_eq!(response.header("location"), Some(expected), "{method} {to} {headers:?}");
         }
     }
+}
+
+#[test]
+#[ignore = "needs gunicorn and Django"]
+fn a_write_invalidates_its_location_at_the_public_address() {
+    let django = Django::start();
+    let (_cluster, proxy) = proxy_for(django.url("/public"), Origin::default());
+    let ingress = ["X-Forwarded-Proto: https", "X-Forwarded-Host: a.example", "X-Forwarded-Prefix: /shop"];
+    let is_hit = || ask(proxy, "GET /b?shared", &ingress, "").header("cache-status") == Some("mizuya; hit");
+    is_hit();
+    for to in ["/public/b", "/shop/b", "https://a.example/shop/b", "https://a.example:443/public/b"] {
+        assert!(is_hit());
+        ask(proxy, &format!("POST /a?to={to}%3Fshared"), &ingress, "");
+        assert!(!is_hit(), "{to}");
+    }
+}
+
+#[test]
+#[ignore = "needs gunicorn and Django"]
+fn an_unfinished_upload_neither_occupies_the_application_nor_is_executed() {
+    let django = Django::start();
+    let (_cluster, proxy) = proxy_for(django.url(""), Origin::default());
+    let upload = |length: usize| {
+        let mut client = Socket::connect(proxy);
+        client.send("POST /upload", &[&format!("Content-Length: {length}"), "Expect: 100-continue"], "");
+        client.read("HTTP/1.1 100 Continue\r\n\r\n".len());
+        client.write("price=12");
+        client
+    };
+    // gunicorn has one worker, which would wait for the rest until it is replaced.
+    let slow = upload(1 << 20);
+    assert_eq!(ask(proxy, "GET /a", &[], "").status(), 200);
+    drop(slow);
+    // This one is streamed.
+    let long = upload(100 << 20);
+    wait_until("Django reads the upload", || django.gunicorn.log(), |log| log.contains("began /upload"));
+    drop(long);
+    assert_eq!(ask(proxy, "GET /a", &[], "").status(), 200);
+    let log = django.gunicorn.log();
+    assert_eq!([log.matches("began /upload").count(), log.matches("executed /upload").count()], [1, 0], "{log}");
 }
 
 #[test]

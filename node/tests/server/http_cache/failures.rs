@@ -95,6 +95,22 @@ async fn a_bad_request_leaves_the_cached_response_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_clients_after_a_bad_request_still_share_one_fill() {
+    let setup = Setup::start(1, Origin::default()).await;
+    let Setup { service, ports, .. } = &setup;
+    let path = "/held?cache-control=max-age=600";
+    service.release();
+    service.fail_with(Some(400));
+    assert_eq!(ports[0].get(path, &[]).await.status, 400);
+    service.fail_with(None);
+    service.hold();
+    let crowd = setup.crowd(path, 10).await;
+    service.release();
+    assert!(crowd.join_all().await.iter().all(|response| response.status == 200));
+    assert_eq!(service.requests("/held"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_timeout_of_the_origin_is_a_504_for_all_waiting_clients() {
     let setup = Setup::start(1, Origin { timeout: Duration::from_secs(2), ..caching_errors() }).await;
     for error in setup.crowd("/held", 10).await.join_all().await {

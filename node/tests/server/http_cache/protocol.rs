@@ -195,6 +195,20 @@ fn a_write_invalidates_the_locations_in_its_response() {
 }
 
 #[test]
+fn a_request_and_its_response_may_have_hundreds_of_headers() {
+    let setup = Scripted::start(Origin::default());
+    let headers = ["x-many: 1"; 200];
+    let mut client = Socket::connect(setup.proxy);
+    client.send("GET /a", &headers, "");
+    let mut origin = Socket::accept(&setup.origin);
+    let request = origin.receive();
+    origin.write(&format!("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n{}\r\n\r\n", headers.join("\r\n")));
+    for message in [request, client.receive()] {
+        assert_eq!(message.headers.iter().filter(|(name, _)| name == "x-many").count(), headers.len());
+    }
+}
+
+#[test]
 fn the_password_in_a_url_is_not_logged() {
     let warm_caches = ["http://a:hunter2@127.0.0.1:1", "http://a:hunter2@not valid", "http://localhost:1/hunter2@b"];
     let setup = Scripted::start(Origin { warm_caches: warm_caches.map(str::to_owned).into(), ..Origin::default() });

@@ -1,6 +1,7 @@
 """A Django application that describes each request as it sees it."""
 
 import hashlib
+import sys
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -17,6 +18,7 @@ settings.configure(
 
 
 def describe(request):
+    print("began", request.path, file=sys.stderr, flush=True)
     if "to" in request.GET:
         response = HttpResponseRedirect(request.build_absolute_uri(request.GET["to"]))
     else:
@@ -29,6 +31,7 @@ def describe(request):
             "hash": hashlib.sha256(request.body).hexdigest(),
         }
         response = JsonResponse(seen, json_dumps_params={"sort_keys": True})
+    print("executed", request.path, file=sys.stderr, flush=True)
     response["Content-Length"] = len(response.content)
     if "shared" in request.GET:
         response["Cache-Control"] = "max-age=600"
