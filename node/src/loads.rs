@@ -10,7 +10,7 @@ use mizuya_loader::{Failure, Loader, Storage};
 use mizuya_store::{clock::Millis, resp::Reply};
 use mizuya_wire::{
     Reason,
-    admin::{ClockReading, ConfirmChangesRequest, LoadsStatus, Problem},
+    admin::{ClockReading, ConfirmChangesRequest, LoadsStatus, Problem, StreamPosition},
     settings::Settings,
 };
 use parking_lot::Mutex;
@@ -32,6 +32,8 @@ pub(crate) struct Loads {
     /// Templates that the change stream can't invalidate, by its last report.
     refused: Mutex<Vec<Problem>>,
     watched: Mutex<WatchedTables>,
+    /// Kept for the next invalidation pod, which has no state of its own.
+    stream_position: Mutex<Option<StreamPosition>>,
 }
 
 impl Loads {
@@ -42,7 +44,13 @@ impl Loads {
         let loader = Loader::new(Arc::new(storage), engine.settings().loads.clone());
         let mut watched = WatchedTables::default();
         watched.configure(&engine.settings().watched_tables, engine.clock().now);
-        Self { loader, engine, refused: Mutex::default(), watched: Mutex::new(watched) }
+        Self {
+            loader,
+            engine,
+            refused: Mutex::default(),
+            watched: Mutex::new(watched),
+            stream_position: Mutex::default(),
+        }
     }
 
     pub(crate) fn configure(&self, settings: &Settings) {
@@ -74,7 +82,10 @@ impl Loads {
     /// Applies a progress report of the change stream. Returns a new reading of this node's clock, which the stream
     /// confirms in a later report (rule G11, maximum age).
     pub(crate) fn confirm_changes(&self, request: ConfirmChangesRequest) -> ClockReading {
-        let ConfirmChangesRequest { confirmed, covered, refused, database } = request;
+        let ConfirmChangesRequest { confirmed, covered, refused, database, position } = request;
+        if position.is_some() {
+            *self.stream_position.lock() = position;
+        }
         self.loader.expect_database(database);
         let now = ClockReading { generation: self.engine.identity().generation.0, millis: self.engine.clock().now.0 };
         let own = confirmed.filter(|reading| reading.generation == now.generation && reading.millis <= now.millis);
@@ -82,6 +93,10 @@ impl Loads {
         rules.loads().confirm(own.map(|reading| Millis(reading.millis)), &covered, &refused);
         *self.refused.lock() = refused;
         now
+    }
+
+    pub(crate) fn stream_position(&self) -> Option<StreamPosition> {
+        self.stream_position.lock().clone()
     }
 
     /// `None` without `loads`.

@@ -246,14 +246,29 @@ impl Postgres {
         Ok(kill(receiver, Signal::SIGCONT)?)
     }
 
+    /// Copies the data folder, for which the server is restarted.
+    pub async fn back_up(&self) -> Result<Self> {
+        let backup = Self::without_data()?;
+        self.stop();
+        ensure!(command("cp")?.arg("-a").arg(self.data()).arg(backup.data()).status()?.success(), "cp failed");
+        self.restart().await?;
+        Ok(backup)
+    }
+
+    /// Restarts this server with the data of another, which is left without any.
+    pub async fn restore(&self, other: &Self) -> Result<()> {
+        self.stop();
+        other.stop();
+        fs::remove_dir_all(self.data())?;
+        fs::rename(other.data(), self.data())?;
+        self.restart().await
+    }
+
     /// Crashes this server, promotes the replica, and starts it at this server's address.
     pub async fn fail_over(&self, replica: &Self) -> Result<()> {
         self.end_with(Signal::SIGQUIT);
         replica.connect().await?.batch_execute("SELECT pg_promote()").await?;
-        replica.stop();
-        fs::remove_dir_all(self.data())?;
-        fs::rename(replica.data(), self.data())?;
-        self.restart().await
+        self.restore(replica).await
     }
 
     /// Starts a standby. Commits wait for it if `synchronous_standby_names` has its name.

@@ -167,6 +167,16 @@ impl Shop {
         Ok(try_wait_until("the changes are read", senders, |rows| !rows.is_empty()).await?[0].get(0))
     }
 
+    /// Waits until the reader has acknowledged a new write, and so everything before it.
+    async fn wait_until_acknowledged(&self) -> Result<()> {
+        let mark = "SELECT pg_logical_emit_message(true, 'test', '')::text";
+        let mark: String = self.client.query_one(mark, &[]).await?.get(0);
+        let slots =
+            format!("SELECT count(*) FROM pg_replication_slots WHERE active AND confirmed_flush_lsn >= '{mark}'");
+        self.wait_until_reading(0).await?;
+        wait_for_count(&self.client, 1, &slots).await
+    }
+
     async fn set_standbys(&self, names: &str) -> Result<()> {
         self.client.batch_execute(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'")).await?;
         self.client.batch_execute("SELECT pg_reload_conf()").await?;
@@ -358,7 +368,7 @@ async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Res
 
 /// Each table's name, the SQL that creates it, and a substring of the error that rejects it. All are loaded by their
 /// column `id`, with the column `name`.
-const REFUSED_TABLES: [(&str, &str, &str); 12] = [
+const REFUSED_TABLES: [(&str, &str, &str); 13] = [
     ("a_view", "CREATE VIEW a_view AS SELECT id, 'a' AS name FROM products", "is a view"),
     ("fast", "CREATE UNLOGGED TABLE fast (id int PRIMARY KEY, name text)", "ALTER TABLE fast SET LOGGED"),
     (
@@ -382,6 +392,7 @@ const REFUSED_TABLES: [(&str, &str, &str); 12] = [
     ("keyless", "CREATE TABLE keyless (id int UNIQUE, name text)", "ALTER TABLE keyless REPLICA IDENTITY FULL"),
     ("deferred", "CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE, name text)", "REPLICA IDENTITY FULL"),
     ("nameless", "CREATE TABLE nameless (id int PRIMARY KEY)", "has no column name"),
+    ("objects", "CREATE TABLE objects (id int PRIMARY KEY, name regclass[])", "the type regclass[]"),
     ("users", "", "does not exist"),
 ];
 

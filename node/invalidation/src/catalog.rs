@@ -19,6 +19,11 @@ use super::{
     row_changes::Ended,
 };
 
+/// Changes with each start of the server, and with each crash recovery, which resets the statistics. Rows may have been
+/// lost then: to a restored backup, or with asynchronous commits.
+const SERVER_RUN: &str = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+    (SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver))";
+
 /// An entry of [`Settings::tables`] or [`Settings::loads`], as the catalog describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchedTable {
@@ -33,7 +38,7 @@ pub(crate) struct WatchedTable {
     pub(crate) is_unsafe: bool,
     /// The failed check and its fix, to follow the table's name.
     refusal: Option<String>,
-    /// Hash of the partitions, columns and types, and of the membership in the publication.
+    /// Hash of the partitions, columns and types, of the membership in the publication, and of [`SERVER_RUN`].
     definition: String,
     /// Hash of the file nodes, which `TRUNCATE` replaces.
     files: String,
@@ -69,11 +74,13 @@ fn sql_array<'a>(texts: impl Iterator<Item = &'a str>) -> String {
 impl Catalog {
     /// Prepares the query of [`Self::read`], so that PostgreSQL plans it only once.
     pub(crate) async fn prepare(session: &mut ReplicationClient, settings: &Settings) -> Result<()> {
+        // The session ends with the server's run, so one reading suffices.
+        let run = quoted(&text(session, SERVER_RUN).await?);
         let row = |(position, (table, load)): (usize, (Table, Option<LoadedTable>))| {
             let keys = sql_array(table.keys.iter().chain(&table.tags).flat_map(KeyTemplate::columns));
             let loaded = sql_array(load.iter().flat_map(|load| &load.columns).map(String::as_str));
             format!(
-                "({position}, '{}', {}, {keys}, {}, {loaded})",
+                "({position}, {run}, '{}', {}, {keys}, {}, {loaded})",
                 settings.publication,
                 quoted(&table.name),
                 load.is_some()
@@ -82,7 +89,7 @@ impl Catalog {
         let values = watched(settings).enumerate().map(row).collect::<Vec<_>>().join(", ");
         ensure!(!values.is_empty(), "the settings name no table; add one to spec.postgres");
         let statement = format!(
-            "PREPARE watched_tables AS WITH watched(position, publication, name, keys, is_loaded, loaded)
+            "PREPARE watched_tables AS WITH watched(position, server_run, publication, name, keys, is_loaded, loaded)
              AS MATERIALIZED (VALUES {values})\n{}",
             include_str!("catalog.sql")
         );

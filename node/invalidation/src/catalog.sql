@@ -40,10 +40,11 @@ CROSS JOIN LATERAL (
         SELECT attname::text FROM columns WHERE current_setting('server_version_num')::int >= 180000
         AND attgenerated <> '' AND attgenerated::text IS DISTINCT FROM to_jsonb(p) ->> 'pubgencols'
     ), types(id) AS (
-        -- The types within domains, arrays and composite types. Built-in types have IDs below 16384.
-        SELECT atttypid FROM cached WHERE atttypid >= 16384
+        -- The types within domains, arrays, ranges and composite types. Built-in types have IDs below 16384.
+        SELECT atttypid FROM cached
         UNION SELECT unnest((
             SELECT ARRAY[typbasetype, typelem] || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid)
+                || ARRAY(SELECT rngsubtype FROM pg_range WHERE id IN (rngtypid, rngmultitypid))
             FROM pg_type WHERE oid = id)) FROM types WHERE id >= 16384
     )
     SELECT
@@ -96,6 +97,9 @@ CROSS JOIN LATERAL (
             (SELECT 'has no column ' || string_agg(quote_ident(wanted), ', ')
                 || '; add it, or load other columns under a new key'
                 FROM unnest(w.loaded) AS wanted WHERE wanted NOT IN (SELECT attname FROM columns)),
+            (SELECT 'has a loaded column with the type ' || min(id::regtype::text)
+                || ', whose text changes when another object is renamed; load other columns'
+                FROM types JOIN pg_type ON oid = id WHERE w.is_loaded AND id < 16384 AND typname ~ '^_?(reg|aclitem)'),
             CASE WHEN NOT (p.pubinsert AND p.pubupdate AND p.pubdelete AND p.pubtruncate)
                 THEN format('is published only in part; once all tables of the publication have a replica identity, '
                     'run: ALTER PUBLICATION %I SET (publish = ''insert, update, delete, truncate'')', p.pubname)
@@ -104,14 +108,14 @@ CROSS JOIN LATERAL (
                     'ALTER PUBLICATION %I SET (publish_via_partition_root = true)', p.pubname) END),
         -- The definition. The `xmin` of a catalog row also reveals a change that was undone since the last check.
         -- A rename updates the table's row type, whereas GRANT and TRUNCATE would also update its row in `pg_class`.
-        sha256(textsend(concat_ws(' ', r.oid,
+        sha256(textsend(concat_ws(' ', w.server_run, r.oid,
             (SELECT xmin FROM pg_type WHERE oid = c.reltype),
             ARRAY(SELECT (id, link) FROM tree ORDER BY id),
             ARRAY(SELECT (attnum, version) FROM cached ORDER BY attnum),
             ARRAY(SELECT (
                 ARRAY(SELECT xmin FROM pg_enum WHERE enumtypid = id ORDER BY oid),
                 ARRAY(SELECT xmin FROM pg_attribute WHERE attrelid = (SELECT typrelid FROM pg_type WHERE oid = id)
-                    ORDER BY attnum)) FROM types ORDER BY id)))),
+                    ORDER BY attnum)) FROM types WHERE id >= 16384 ORDER BY id)))),
         -- The files. A table that is published by name can't become unlogged, and its TRUNCATE is streamed.
         sha256(textsend(ARRAY(SELECT relfilenode FROM tree WHERE id <> c.oid OR r.oid IS NULL ORDER BY id)::text))
 ) AS checked

@@ -1,6 +1,6 @@
-//! Reports to every node the problems, the refused loads, and a watermark: the reading of that node's clock up to which
-//! all changes have been invalidated (rule G11, maximum age). Nodes are called independently, so a hung node doesn't
-//! delay the others.
+//! Reports to every node the problems, the refused loads, the stream's position, and a watermark: the reading of that
+//! node's clock up to which all changes have been invalidated (rule G11, maximum age). Nodes are called independently,
+//! so a hung node doesn't delay the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{freshness::Freshness, nodes::Nodes};
+use super::{freshness::Freshness, nodes::Nodes, position::Position};
 
 /// Interval between DNS lookups of the nodes. A node whose call has failed is retried after the next lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,6 +54,7 @@ pub(crate) struct Confirmations {
     news: watch::Sender<Option<News>>,
     readings: Mutex<Readings>,
     freshness: Mutex<Freshness>,
+    position: Mutex<Position>,
     /// The identity of the stream's database, and when that has last answered.
     database: Mutex<(String, Instant)>,
 }
@@ -62,7 +63,13 @@ impl Confirmations {
     pub(crate) fn new(settings: &Settings) -> Self {
         let freshness = Mutex::new(Freshness::new(settings, Instant::now()));
         let database = Mutex::new((String::new(), Instant::now()));
-        Self { news: watch::Sender::default(), readings: Mutex::default(), freshness, database }
+        Self {
+            news: watch::Sender::default(),
+            readings: Mutex::default(),
+            freshness,
+            position: Mutex::default(),
+            database,
+        }
     }
 
     /// Announces the identity of the database that is streamed, or an empty text if the connection has ended.
@@ -87,6 +94,10 @@ impl Confirmations {
 
     pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
         self.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn position(&self) -> MutexGuard<'_, Position> {
+        self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Announces the result of the table checks. Clears the confirmed readings, which applied to the previous tables.
@@ -140,15 +151,20 @@ impl Confirmations {
         let mut news = self.news.subscribe();
         let mut next_report = Instant::now();
         loop {
+            let position = self.position().processed();
             let request = news.borrow_and_update().as_ref().map(|news| ConfirmChangesRequest {
                 confirmed: news.confirmed.get(&address).copied(),
                 covered: news.covered.clone(),
                 refused: news.refused.clone(),
                 database: self.current_database(),
+                position: position.clone(),
             });
             if let Some(request) = request {
                 let reading = client.confirm_changes(request).await?.into_inner();
                 self.lock_readings().insert(address, reading);
+                if let Some(position) = &position {
+                    self.position().record_saved(position);
+                }
             }
             let now = Instant::now();
             let problems = self.freshness().problems(now).filter(|_| next_report <= now);

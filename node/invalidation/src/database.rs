@@ -23,7 +23,10 @@ pub(crate) async fn connect(database: &Database, settings: &Settings, slot: &str
         .with_max_message_size(MAX_ROW)
         .with_buffer_size(BUFFERED_EVENTS)
         .with_status_interval(STATUS_INTERVAL);
-    Ok(ReplicationClient::connect_gated(config).await?)
+    let mut session = ReplicationClient::connect_gated(config).await?;
+    // Otherwise a backslash in a literal would begin an escape.
+    rows(&mut session, "SET standard_conforming_strings = on").await?;
+    Ok(session)
 }
 
 /// Connects to the server, and proxies that connection to the returned local port. The replication client has no TLS
@@ -66,6 +69,12 @@ pub(crate) async fn rows(client: &mut ReplicationClient, query: &str) -> Result<
     let found = client.simple_query(query).await.map_err(|error| explained(&error))?;
     let value = |value: Option<bytes::Bytes>| value.map(|value| String::from_utf8_lossy(&value).into_owned());
     Ok(found.into_iter().map(|row| row.into_iter().map(value).collect()).collect())
+}
+
+/// Whether a row is too large, or has bytes that PostgreSQL can't convert to UTF-8.
+pub(crate) fn is_unreadable_row(error: &PgWireError) -> bool {
+    const ENCODING_ERRORS: [&str; 2] = ["(SQLSTATE 22021)", "(SQLSTATE 22P05)"];
+    error.is_message_too_large() || ENCODING_ERRORS.iter().any(|code| error.to_string().contains(code))
 }
 
 /// Converts a server error, and appends the fix for known causes.

@@ -13,8 +13,8 @@ use super::visibility::CountsAsStandby;
 /// The stream may be this far behind without a problem, so that a database restart is not reported.
 const TOLERATED_LAG: Duration = Duration::from_secs(10);
 const GAP_REPORTED_FOR: Duration = Duration::from_mins(1);
-pub(crate) const GAP: &str = "changes were missed, because PostgreSQL has lost the replication slot or a row was too \
-                              long; all keys of the tables were invalidated, and no action is needed";
+pub(crate) const GAP: &str = "changes were missed, because the replication slot was lost or moved, or a row could not \
+                              be read; all keys of the tables were invalidated, and no action is needed";
 const LAG: &str = "the change stream is behind; look for a bulk update or a long transaction in PostgreSQL, and at the \
                    log of the invalidation pod";
 

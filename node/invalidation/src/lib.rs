@@ -3,8 +3,8 @@
 //! PostgreSQL streams committed changes in order from a logical replication slot ([`slots`], [`reader`]). Templates
 //! map the rows to keys ([`row_changes`]). The keys are held back ([`transactions`]) until their changes are visible to
 //! other sessions ([`visibility`]), and are then invalidated on the nodes ([`nodes`]). Only then is the position
-//! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, changes may have been missed, so all keys
-//! of the templates are invalidated.
+//! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, or one that is ahead of that [`position`],
+//! changes may have been missed, so all keys of the templates are invalidated.
 //!
 //! Only tables that pass the checks of the [`catalog`] enter the [`publication`]. For `loads.maxAge`, [`marks`] are
 //! watermarks that measure the stream's progress. [`confirmations`] reports that progress to the nodes, with the
@@ -18,6 +18,7 @@ mod freshness;
 mod http;
 mod marks;
 mod nodes;
+mod position;
 mod publication;
 mod reader;
 mod row_changes;
@@ -34,10 +35,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use mizuya_postgres::Database;
 use mizuya_wire::invalidation::{FORMAT_VERSION, Settings};
-use pgwire_replication::{PgWireError, ReplicationClient};
+use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep},
@@ -46,7 +47,7 @@ use tokio::{
 use self::{
     catalog::{Catalog, all_keys},
     confirmations::Confirmations,
-    database::{connect, explained},
+    database::{connect, explained, is_unreadable_row},
     http::ReaderProgress,
     nodes::Nodes,
     reader::{Pipeline, Reader, TablesChanged},
@@ -196,7 +197,7 @@ async fn back_off(pipeline: Pipeline<'_>, error: &anyhow::Error) {
 #[derive(Default)]
 struct History {
     checkpoint: Option<Checkpoint>,
-    /// A row is too large to read, and PostgreSQL would resend it forever. The slot must be dropped.
+    /// A row can't be read, and PostgreSQL would resend it forever. The slot must be dropped.
     is_stuck: bool,
 }
 
@@ -242,20 +243,24 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     let next = Checkpoint { slot: slots::name(settings, &catalog), catalog };
     let mut client = connect(database, settings, &next.slot).await?;
     confirmations.set_database(observer.require_same_server(&mut client).await?);
-    advance(pipeline, &mut client, &mut observer, history, &next).await?;
+    let start = advance(pipeline, &mut client, &mut observer, history, &next).await?;
+    confirmations.position().start(&next.slot, start);
     history.is_stuck = false;
-    let Checkpoint { catalog, .. } = history.checkpoint.insert(next);
+    let Checkpoint { slot, catalog } = history.checkpoint.insert(next);
     confirmations.set_tables(catalog.covered(), problems);
     // The standbys may have changed while the slot was created.
     observer.observe().await?;
     client.start().await.map_err(|error| explained(&error))?;
     client.wait_started().await.map_err(|error| explained(&error))?;
+    // Until its stream had started, anyone could move the slot.
+    let state = observer.slots(settings).state(slot, Some(start)).await?;
+    ensure!(state == SlotState::Usable(start), "the replication slot was moved");
     tracing::info!(slot = settings.slot, "reading changes");
     progress.set_problem(None);
     let mut reader = Reader::new(pipeline, client, observer, catalog);
     loop {
         let event = reader.next().await?;
-        history.is_stuck = event.as_ref().is_err_and(PgWireError::is_message_too_large);
+        history.is_stuck = event.as_ref().is_err_and(is_unreadable_row);
         let event = event.map_err(|error| explained(&error))?.context("PostgreSQL closed the replication stream")?;
         if reader.receive(event)? {
             reader.end_values().await?;
@@ -263,29 +268,36 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     }
 }
 
-/// Invalidates the keys whose changes the stream will lack, and then provides the slot of `next`.
+/// Invalidates the keys whose changes the stream will lack, and then provides the slot of `next`. Returns the LSN up to
+/// which no change is needed.
 async fn advance(
     pipeline: Pipeline<'_>,
     session: &mut ReplicationClient,
     observer: &mut Observer,
     history: &History,
     next: &Checkpoint,
-) -> Result<()> {
+) -> Result<Lsn> {
     let Pipeline { settings, nodes, confirmations, progress } = pipeline;
     let mut slots = Slots::new(session, settings);
     let former = history.checkpoint.as_ref().unwrap_or(next);
-    let state = if history.is_stuck { SlotState::Lost } else { slots.state(&former.slot).await? };
+    let saved = nodes.stream_positions().await;
+    let processed = confirmations.position().recover(&former.slot, &saved);
+    let state = if history.is_stuck { SlotState::Lost } else { slots.state(&former.slot, processed).await? };
     // PostgreSQL can't decode changes from a time at which the publication didn't exist.
-    if state == SlotState::Usable && former.catalog.publication == next.catalog.publication {
+    if let SlotState::Usable(start) = state
+        && former.catalog.publication == next.catalog.publication
+    {
         for table in next.catalog.added_since(&former.catalog) {
             observer.wait_for_writers(table.id).await?;
         }
         nodes.invalidate(all_keys(next.catalog.changed_since(&former.catalog))).await?;
-        return slots.rename(&former.slot, &next.slot).await;
+        slots.rename(&former.slot, &next.slot).await?;
+        return Ok(start);
     }
     let new = format!("{}_new", next.slot);
     slots.drop_except(None).await?;
     slots.create(&new).await?;
+    let start = slots.position(&new).await?;
     // The slot has all later commits. Earlier ones are unknown and may not be visible yet, so wait for them and
     // invalidate everything.
     observer.wait_for_commits(settings).await?;
@@ -295,5 +307,6 @@ async fn advance(
         progress.gaps.inc();
         confirmations.freshness().record_gap(Instant::now());
     }
-    slots.rename(&new, &next.slot).await
+    slots.rename(&new, &next.slot).await?;
+    Ok(start)
 }

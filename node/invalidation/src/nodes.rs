@@ -1,25 +1,26 @@
 //! Sends invalidations to the cache nodes, over their admin service.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, future::ready, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
 use mizuya_wire::{
-    admin::{InvalidateRequest, StatusRequest, admin_client::AdminClient},
+    admin::{InvalidateRequest, StatusReply, StatusRequest, StreamPosition, admin_client::AdminClient},
     invalidation::{EVERY_TAG, Settings},
 };
 use tokio::{
     net::lookup_host,
     sync::Mutex,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tonic::transport::{Channel, Endpoint};
 
 use super::row_changes::Ended;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Includes the TLS handshake, because the kernel accepts connections for a paused node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer than a node takes to answer when a replica is unresponsive.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call is retried before the change stream is restarted.
@@ -102,13 +103,21 @@ impl Nodes {
 
     /// Whether any node serves clients, and is not shutting down.
     pub(crate) async fn is_any_ready(&self) -> bool {
-        let is_ready = async |address| {
-            let status = self.connect(address).await?.status(StatusRequest::default()).await?;
-            anyhow::Ok(status.into_inner().ready)
+        self.statuses().await.any(|status| ready(status.ready)).await
+    }
+
+    /// Returns the positions that the reachable nodes have saved.
+    pub(crate) async fn stream_positions(&self) -> Vec<StreamPosition> {
+        self.statuses().await.filter_map(|status| ready(status.stream_position)).collect().await
+    }
+
+    /// Asks all nodes at once, and leaves out those that don't answer.
+    async fn statuses(&self) -> impl Stream<Item = StatusReply> {
+        let status = move |address| async move {
+            anyhow::Ok(self.connect(address).await?.status(StatusRequest::default()).await?.into_inner())
         };
-        let calls: FuturesUnordered<_> =
-            self.addresses().await.unwrap_or_default().into_iter().map(&is_ready).collect();
-        calls.any(|is_ready| std::future::ready(matches!(is_ready, Ok(true)))).await
+        let calls: FuturesUnordered<_> = self.addresses().await.unwrap_or_default().into_iter().map(status).collect();
+        calls.filter_map(|status| ready(status.ok()))
     }
 
     async fn connect_to_any(&self) -> Result<AdminClient<Channel>> {
@@ -131,8 +140,9 @@ impl Nodes {
         let files = mizuya_pki::read(&self.security_dir, &[CA_CERTIFICATE, CERTIFICATE, KEY])?;
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?
             .tls_config(tls::admin_client(&files, &self.name)?)?
-            .connect_timeout(CONNECT_TIMEOUT)
             .timeout(CALL_TIMEOUT);
-        Ok(AdminClient::new(endpoint.connect().await.with_context(|| format!("cannot connect to {address}"))?))
+        let failed = || format!("cannot connect to {address}");
+        let channel = timeout(CONNECT_TIMEOUT, endpoint.connect()).await.with_context(failed)?.with_context(failed)?;
+        Ok(AdminClient::new(channel))
     }
 }

@@ -184,9 +184,12 @@ impl<'a> Reader<'a> {
                 progress.committed(batch.committed_at);
                 self.retry_interval = RETRY_INTERVAL;
             }
-            // Acknowledge only here, where the observer has just found that the stream is no synchronous standby.
             if let Some(done) = self.waiting.first_untold().or(self.received) {
-                self.client.update_applied_lsn(done);
+                confirmations.position().advance(done);
+            }
+            // Acknowledge only here, where the observer has just found that the stream is no synchronous standby.
+            if let Some(saved) = confirmations.position().saved() {
+                self.client.update_applied_lsn(saved);
             }
         }
         if is_check_due {

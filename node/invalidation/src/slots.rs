@@ -1,14 +1,14 @@
 //! The cache's replication slots.
 //!
-//! A slot's name ends with the checksum of the [`Catalog`] for which the cached values are valid. The name is this
-//! program's only durable state: if a restarted process finds no slot of the expected name, the tables or templates
-//! have changed in the meantime. A slot therefore gets its name only after the affected keys were invalidated.
+//! A slot's name ends with the checksum of the [`Catalog`] for which the cached values are valid. If a restarted
+//! process finds no slot of the expected name, the tables or templates have changed in the meantime, or PostgreSQL has
+//! restarted. A slot therefore gets its name only after the affected keys were invalidated.
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mizuya_wire::invalidation::{Settings, slots_of_publication};
-use pgwire_replication::ReplicationClient;
+use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -26,9 +26,11 @@ pub(crate) fn name(settings: &Settings, catalog: &Catalog) -> String {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotState {
-    Usable,
+    /// The slot has all changes after this LSN, and the earlier ones have been processed.
+    Usable(Lsn),
+    /// There is no such slot, or it is unknown how far the slot was read.
     Missing,
-    /// PostgreSQL has discarded WAL that the slot needs.
+    /// PostgreSQL has discarded WAL that the slot needs, or somebody has advanced or recreated the slot.
     Lost,
 }
 
@@ -75,13 +77,22 @@ impl<'a> Slots<'a> {
         Ok(!rows(self.session, &format!("SELECT 1 FROM {} AND active", self.all)).await?.is_empty())
     }
 
-    pub(crate) async fn state(&mut self, slot: &str) -> Result<SlotState> {
+    /// `processed` is how far the slot's changes are known to have had their keys invalidated.
+    pub(crate) async fn state(&mut self, slot: &str, processed: Option<Lsn>) -> Result<SlotState> {
         let query = format!("SELECT wal_status FROM {} AND slot_name = '{slot}'", self.all);
-        Ok(match text(self.session, &query).await?.as_str() {
-            "" => SlotState::Missing,
-            "lost" => SlotState::Lost,
-            _ => SlotState::Usable,
+        Ok(match (text(self.session, &query).await?.as_str(), processed) {
+            ("lost", _) => SlotState::Lost,
+            ("", _) | (_, None) => SlotState::Missing,
+            (_, Some(processed)) if processed < self.position(slot).await? => SlotState::Lost,
+            (_, Some(processed)) => SlotState::Usable(processed),
         })
+    }
+
+    /// Returns the LSN at which a stream from this slot begins.
+    pub(crate) async fn position(&mut self, slot: &str) -> Result<Lsn> {
+        let query = format!("SELECT confirmed_flush_lsn - '0/0' FROM {} AND slot_name = '{slot}'", self.all);
+        let position = text(self.session, &query).await?;
+        Ok(Lsn::from_u64(position.parse().context("the replication slot has no position")?))
     }
 
     pub(crate) async fn create(&mut self, slot: &str) -> Result<()> {

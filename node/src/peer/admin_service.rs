@@ -128,6 +128,7 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let mut status = self.access.complete(self.engine.status());
         status.loads = self.clients.loads().status();
+        status.stream_position = self.clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();
         status.hash_seed = self.engine.node().config().hash_seed;
         status.secrets = self.security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();

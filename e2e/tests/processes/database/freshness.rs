@@ -1,6 +1,6 @@
 //! A table's cached values are current, or a problem names the table.
 
-use super::{SLOT, Shop, StreamAge, loaded_rows, wait_for_count};
+use super::{SLOT, Shop, StreamAge, key, loaded_rows, wait_for_count};
 use anyhow::Result;
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_testkit::wait_until_async;
@@ -108,6 +108,90 @@ async fn failing_loads_an_exceeded_max_age_and_a_lost_slot_are_in_every_view() -
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn changes_that_a_moved_slot_has_skipped_are_noticed_by_the_same_reader_and_by_the_next() -> Result<()> {
+    const ADVANCE: &str =
+        "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) FROM pg_replication_slots";
+    const RECREATE: &str = "SELECT pg_drop_replication_slot(slot_name), pg_create_logical_replication_slot(slot_name, \
+                            'pgoutput') FROM pg_replication_slots";
+    let mut shop = Shop::open().await?;
+    for (skip, survives) in [(ADVANCE, false), (RECREATE, false), (ADVANCE, true)] {
+        shop.wait_until_acknowledged().await?;
+        shop.cache.call(&["SET", "product:1", "old"]).await?;
+        shop.stream = shop.stream.take().filter(|_| survives);
+        shop.sql("ALTER ROLE mizuya NOLOGIN").await?;
+        shop.sql("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = 'mizuya'").await?;
+        shop.sql("UPDATE products SET version = version + 1 WHERE id = 1").await?;
+        shop.sql(skip).await?;
+        shop.sql("ALTER ROLE mizuya LOGIN").await?;
+        if !survives {
+            shop.start_reader()?;
+        }
+        shop.wait_until_gone("product:1").await?;
+        shop.wait_for_reason(Reason::InvalidationGap, SLOT, "changes were missed");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_reader_that_is_killed_amid_writes_invalidates_no_other_key() -> Result<()> {
+    let mut shop = Shop::open().await?;
+    shop.wait_until_acknowledged().await?;
+    shop.cache.call(&["SET", "product:2", "current"]).await?;
+    for _ in 0..3 {
+        for _ in 0..20 {
+            shop.cache.call(&["SET", "product:1", "old"]).await?;
+            shop.sql("UPDATE products SET version = version + 1 WHERE id = 1").await?;
+            shop.wait_until_gone("product:1").await?;
+        }
+        let sender = shop.wait_until_reading(0).await?;
+        shop.start_reader()?;
+        shop.wait_until_reading(sender).await?;
+    }
+    assert!(shop.cache.get("product:2").await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn rows_that_the_database_may_have_lost_do_not_stay_cached() -> Result<()> {
+    let mut shop = Shop::open().await?;
+    let backup = shop.database.back_up().await?;
+    shop.client = shop.database.connect().await?;
+    shop.sql("UPDATE products SET version = 2 WHERE id = 1").await?;
+    shop.wait_until_acknowledged().await?;
+    shop.cache.call(&["SET", "product:1", "2"]).await?;
+    shop.database.restore(&backup).await?;
+    shop.wait_until_gone("product:1").await?;
+
+    // After a backend's crash, the server recovers without a new start time. Asynchronous commits may be lost.
+    shop.client = shop.database.connect().await?;
+    shop.wait_until_acknowledged().await?;
+    shop.cache.call(&["SET", "product:1", "2"]).await?;
+    kill(Pid::from_raw(shop.wait_until_reading(0).await?), Signal::SIGKILL)?;
+    shop.wait_until_gone("product:1").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_row_that_is_not_utf8_does_not_stop_the_stream() -> Result<()> {
+    let mut shop = Shop::without_reader().await?;
+    shop.sql("UPDATE pg_database SET encoding = pg_char_to_encoding('SQL_ASCII'); ALTER TABLE products ADD name text")
+        .await?;
+    shop.client = shop.database.connect().await?;
+    shop.read_changes().await?;
+    for id in [1, 2] {
+        shop.cache.call(&["SET", &key(id), "old"]).await?;
+        let name = if id == 1 { r"E'caf\xe9'" } else { "'tea'" };
+        shop.sql(&format!("UPDATE products SET name = {name} WHERE id = {id}")).await?;
+        shop.wait_until_gone(&key(id)).await?;
+        shop.wait_for_reason(Reason::InvalidationGap, SLOT, "a row could not be read");
+    }
+    Ok(())
+}
+
 /// Resumes a process on drop, because PostgreSQL couldn't shut down otherwise.
 struct Paused(Pid);
 
@@ -131,14 +215,15 @@ async fn max_age_covers_changes_that_are_not_streamed() -> Result<()> {
     let rows = [loaded_rows("split", "name")];
     let mut shop = Shop::with_loads(json!({ "public": true, "max_age": "1s", "rows": rows })).await?;
     shop.sql(
-        "ALTER ROLE mizuya SUPERUSER; CREATE TYPE label AS ENUM ('a'); CREATE DOMAIN labels AS label[];
+        "ALTER ROLE mizuya SUPERUSER; CREATE TYPE label AS ENUM ('a'); CREATE TYPE span AS RANGE (subtype = label);
+         CREATE DOMAIN labels AS span_multirange[];
          CREATE TABLE split (id int PRIMARY KEY, name labels) PARTITION BY LIST (id);
-         CREATE TABLE part PARTITION OF split DEFAULT; INSERT INTO split VALUES (1, '{a}')",
+         CREATE TABLE part PARTITION OF split DEFAULT; INSERT INTO split VALUES (1, ARRAY['{[a,a]}'::span_multirange])",
     )
     .await?;
     shop.read_changes().await?;
     for (change, expected) in
-        [("ALTER TYPE label RENAME VALUE 'a' TO 'b'", Some(r#"{"name":["b"]}"#)), ("TRUNCATE part", None)]
+        [("ALTER TYPE label RENAME VALUE 'a' TO 'b'", Some(r#"{"name":["{[b,b]}"]}"#)), ("TRUNCATE part", None)]
     {
         let is_cached = async || {
             shop.cache.get("split:1").await?;

@@ -85,6 +85,20 @@ async fn a_publication_is_dropped_with_its_slot_only_if_the_cache_has_created_it
     wait_for_count(&shop.client, 1, "SELECT count(*) FROM pg_replication_slots").await
 }
 
+/// PostgreSQL can't shut down while a stream is neither read nor closed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn the_stream_is_closed_while_the_nodes_hang() -> Result<()> {
+    let mut shop = Shop::open().await?;
+    shop.cache.call(&["SET", "product:1", "old"]).await?;
+    let sender = shop.wait_until_reading(0).await?;
+    shop.cluster.pause(1);
+    shop.sql("DELETE FROM products WHERE id = 1").await?;
+    wait_for_count(&shop.client, 0, &format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {sender}")).await?;
+    shop.cluster.resume(1);
+    shop.wait_until_gone("product:1").await
+}
+
 const LEFTOVERS: &str = "SELECT (SELECT count(*) FROM pg_replication_slots) + (SELECT count(*) FROM pg_publication)";
 
 /// Opens a shop whose reader has created the publication.

@@ -44,6 +44,7 @@ async fn the_first_setup_works_at_the_first_try_and_the_cleanup_leaves_nothing()
          INSERT INTO private.\"Users\" VALUES (1, 'old'); CREATE TABLE {odd} (id int PRIMARY KEY)"
     );
     as_owner(&shop, &tables).await?;
+    shop.sql("ALTER DATABASE postgres SET standard_conforming_strings = off").await?;
     shop.tables.push(json!({ "name": odd, "keys": ["odd:{id}"] }));
     shop.loader_role = "mizuya_reader";
     let postgres = json!({
@@ -72,7 +73,9 @@ async fn the_first_setup_works_at_the_first_try_and_the_cleanup_leaves_nothing()
     wait_for_count(&shop.client, 1, PUBLICATIONS).await?;
     shop.stream = None;
     wait_for_count(&shop.client, 0, "SELECT count(*) FROM pg_replication_slots WHERE active").await?;
-    shop.sql(&cleanup).await?;
+    assert!(format!("{:?}", as_owner(&shop, &cleanup).await).contains("as the replication role first"));
+    shop.sql(&format!("SET ROLE mizuya; {cleanup} RESET ROLE")).await?;
+    as_owner(&shop, &cleanup).await?;
     wait_for_count(&shop.client, 0, PUBLICATIONS).await?;
     let slot = shop.client.query_one("SELECT slot_name::text FROM pg_replication_slots", &[]).await?;
     assert!(slot.get::<_, &str>(0).starts_with("mizuya_shop_eu_"), "the slot of another cache stays");
