@@ -5,6 +5,7 @@ use std::{fs, path::Path, process::Command};
 use serde_json::Value;
 
 #[test]
+#[ignore = "needs GNU tar and gzip"]
 fn the_krew_manifest_describes_each_archive_of_the_release() {
     let release = Path::new(env!("CARGO_TARGET_TMPDIR")).join("krew");
     fs::create_dir_all(&release).unwrap();
