@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Body as _, Incoming};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 
-use super::origin::{Body, Collected, Error, SOCKET_BUFFER, collect, collect_while};
+use super::origin::{Body, Collected, Error, SOCKET_BUFFER, collect, collect_while, passed_on};
 
 /// Longer bodies are not cached.
 pub(crate) const MAX_BODY: usize = 8 << 20;
@@ -21,7 +21,7 @@ const COPIES: usize = 3;
 /// The minimum budget in KiB: enough for one body of the maximum size.
 pub const MIN_MEMORY: usize = ((MAX_BODY * COPIES) >> 10) + 1;
 /// The KiB that uploads leave free, because a slow client holds its memory for long.
-const KEPT_FROM_UPLOADS: usize = MIN_MEMORY / 2;
+const KEPT_FROM_UPLOADS: usize = MIN_MEMORY / 3;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The memory budget, with one permit per KiB.
@@ -67,19 +67,35 @@ impl BodyMemory {
         Ok((body, reservation))
     }
 
-    /// Reads an upload with a `Content-Length`, unless that would take memory that responses need. Never waits.
+    /// Reads a request's body, unless it is too long or would take memory that responses need. Reserves only what has
+    /// arrived, and never waits.
     pub(crate) async fn read_upload(
         &self,
         body: Incoming,
         idle_timeout: Duration,
     ) -> Result<(Collected, Reservation), Error> {
-        let length = body.size_hint().lower() as usize;
-        let kib = length.div_ceil(1 << 10);
-        let may_reserve =
-            (SHORT_BODY + 1..=MAX_BODY).contains(&length) && self.0.available_permits() >= kib + KEPT_FROM_UPLOADS;
-        let permit = if may_reserve { self.0.clone().try_acquire_many_owned(kib as u32).ok() } else { None };
-        let limit = if permit.is_some() { MAX_BODY } else { SHORT_BODY };
-        Ok((collect(body, limit, idle_timeout).await?, Reservation(permit)))
+        if body.size_hint().lower() > MAX_BODY as u64 {
+            return Ok((Collected::Long(passed_on(body)), Reservation::default()));
+        }
+        let mut reservation = Reservation::default();
+        let fits = |length| length <= SHORT_BODY || length <= MAX_BODY && self.try_spare(&mut reservation, length);
+        // The stream hides the announced length, which would be allocated at once.
+        let body = collect_while(StreamBody::new(BodyStream::new(body)), fits, idle_timeout).await?;
+        Ok((body, reservation))
+    }
+
+    /// Grows a reservation to one copy of `bytes`, if enough memory stays free.
+    fn try_spare(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let missing = bytes.div_ceil(1 << 10) - reservation.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if self.0.available_permits() < missing + KEPT_FROM_UPLOADS {
+            return false;
+        }
+        let Ok(more) = self.0.clone().try_acquire_many_owned(missing as u32) else { return false };
+        match &mut reservation.0 {
+            Some(permit) => permit.merge(more),
+            none => *none = Some(more),
+        }
+        true
     }
 }
 

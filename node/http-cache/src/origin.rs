@@ -7,7 +7,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyDataStream, BodyExt, Full, StreamBody, combinators::BoxBody};
+use http_body_util::{BodyDataStream, BodyExt, BodyStream, Full, StreamBody, combinators::BoxBody};
 use hyper::{
     HeaderMap, Request, Response, StatusCode, Version,
     body::{Frame, Incoming},
@@ -30,6 +30,7 @@ pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Body = BoxBody<Bytes, Error>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of socket buffers. Kept small, because kernel buffers count toward the container's memory.
 pub const SOCKET_BUFFER: usize = 64 << 10;
 /// Maximum number of headers in a request or response.
@@ -87,7 +88,10 @@ impl Origin {
         for name in [header::HOST, header::EXPECT] {
             request.headers_mut().remove(name);
         }
-        let mut answer = timeout(self.timeout, self.send(request, body)).await??;
+        let mut answer = match body {
+            Collected::Whole(body) => timeout(self.timeout, self.send(request, body)).await??,
+            Collected::Long(body) => self.stream(request, body).await?,
+        };
         match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS if may_upgrade => hop_by_hop::remove_except_upgrade(answer.headers_mut()),
             StatusCode::SWITCHING_PROTOCOLS => return Err("status 101 for a request without Upgrade".into()),
@@ -103,18 +107,26 @@ impl Origin {
 
     /// Retries an idempotent request once if its connection is lost: the origin may close an idle connection just as
     /// the request is sent (RFC 9112, 9.3.1).
-    async fn send(&self, request: Request<()>, body: Collected) -> Result<Response<Incoming>, legacy::Error> {
-        let body = match body {
-            Collected::Whole(body) => body,
-            // A streamed body can't be sent again.
-            Collected::Long(body) => return self.unpooled.request(request.map(|()| body)).await,
-        };
+    async fn send(&self, request: Request<()>, body: Bytes) -> Result<Response<Incoming>, legacy::Error> {
         match self.pooled.request(request.clone().map(|()| full(body.clone()))).await {
             Err(error) if request.method().is_idempotent() && is_connection_lost(&error) => {
                 self.unpooled.request(request.map(|()| full(body))).await
             }
             result => result,
         }
+    }
+
+    /// Uses a new connection, because a streamed body can't be sent again.
+    async fn stream(&self, request: Request<()>, body: Body) -> Result<Response<Incoming>, Error> {
+        let (body, upload) = stream::abortable(BodyStream::new(body));
+        let mut answer = self.unpooled.request(request.map(|()| BodyExt::boxed(StreamBody::new(body))));
+        let result = timeout(self.timeout, &mut answer).await;
+        if result.is_err() {
+            // A body that ends early resets the connection, whereas dropping `answer` would close it in order.
+            upload.abort();
+            let _ = timeout(ABORT_TIMEOUT, answer).await;
+        }
+        Ok(result??)
     }
 }
 

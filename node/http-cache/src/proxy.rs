@@ -10,16 +10,15 @@ use std::{
 
 use bytes::Bytes;
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode,
     body::{Body as _, Incoming},
-    header::{self, HeaderValue},
+    header,
     http::request,
 };
 use mizuya_wire::settings::Origin as Settings;
 use tokio::time::error::Elapsed;
 
 use super::{
-    body_memory::MAX_BODY,
     cache_control::members,
     exchange::Exchange,
     forwarded::{self, PublicAddress},
@@ -89,8 +88,7 @@ impl Proxy {
         forwarded::remove_overrides(&mut parts.headers, base);
         let body = match self.read_body(&mut parts, body, &mut permits).await {
             Ok(body) => body,
-            Err(error) if error.is::<Elapsed>() => return refused(StatusCode::REQUEST_TIMEOUT, "the body timed out"),
-            Err(error) => return refused(StatusCode::BAD_REQUEST, &error.to_string()),
+            Err(response) => return response,
         };
         let public = PublicAddress::of(&parts.headers);
         let mut response = if let Collected::Whole(body) = &body
@@ -104,34 +102,30 @@ impl Proxy {
         response
     }
 
-    /// Buffers a request's body, so that a slow client doesn't occupy the origin, and sets the header that frames it.
+    /// Buffers a request's body, so that a slow client doesn't occupy the origin, and sets its `Content-Length`. The
+    /// error is the response for the client.
     async fn read_body(
         &self,
         parts: &mut request::Parts,
         body: Incoming,
         permits: &mut Permits,
-    ) -> Result<Collected, Error> {
+    ) -> Result<Collected, Response<Body>> {
         if body.is_end_stream() {
             return Ok(Collected::Whole(Bytes::new()));
         }
-        let length = body.size_hint().exact();
-        let Upstream { settings, memory, .. } = &*self.upstream;
-        let may_be_cached = settings.request_bodies.is_some() && is_json_post(parts);
-        // WSGI and CGI applications take a body without `Content-Length` for an empty one.
-        let must_buffer = length.is_none_or(|length| may_be_cached && length <= MAX_REQUEST_BODY as u64);
-        let (body, reservation) = if must_buffer {
-            let (body, mut reservation) = memory.read(body, MAX_BODY, CLIENT_TIMEOUT, &permits.body_memory).await?;
-            // A request's body is not passed between nodes.
-            reservation.shrink_to_one_copy();
-            (body, reservation)
-        } else {
-            memory.read_upload(body, CLIENT_TIMEOUT).await?
+        let announced = body.size_hint().exact();
+        let (body, reservation) = match self.upstream.memory.read_upload(body, CLIENT_TIMEOUT).await {
+            Ok(read) => read,
+            Err(error) if error.is::<Elapsed>() => {
+                return Err(refused(StatusCode::REQUEST_TIMEOUT, "the body timed out"));
+            }
+            Err(error) => return Err(refused(StatusCode::BAD_REQUEST, &error.to_string())),
         };
         permits.body_memory = reservation;
-        set_framing(
-            &mut parts.headers,
-            if let Collected::Whole(body) = &body { Some(body.len() as u64) } else { length },
-        );
+        // WSGI and CGI applications would take a chunked body for an empty one.
+        let length = if let Collected::Whole(body) = &body { Some(body.len() as u64) } else { announced };
+        let too_long = || refused(StatusCode::LENGTH_REQUIRED, "the body is too long to buffer; send a Content-Length");
+        parts.headers.insert(header::CONTENT_LENGTH, length.ok_or_else(too_long)?.into());
         Ok(body)
     }
 
@@ -179,14 +173,6 @@ impl Proxy {
         let response = exchange(upstream.fallback.clone()).respond().await;
         from_fallback(response.unwrap_or_else(|error| failed(&error.into())))
     }
-}
-
-fn set_framing(headers: &mut HeaderMap, length: Option<u64>) {
-    match length {
-        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
-        // Without this header, the HTTP client drops the body of a `GET`.
-        None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
-    };
 }
 
 fn is_json_post(parts: &request::Parts) -> bool {

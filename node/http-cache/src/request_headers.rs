@@ -71,8 +71,9 @@ impl HeaderRules {
 
     /// Whether the request has a credential that is not ignored, or another header that `Vary` would not name.
     pub(crate) fn is_personal(&self, headers: &HeaderMap) -> bool {
-        // CGI and WSGI give `X_Plan` and `X-Plan` to the application under one name.
-        let is_disguised = |name: &str| name.contains('_') && !self.names.iter().any(|ignored| ignored == name);
+        // CGI and WSGI give `X_Plan` and `X-Plan` to the application under one name, and PHP `X.Plan` too.
+        let is_odd = |char: char| !char.is_ascii_alphanumeric() && char != '-';
+        let is_disguised = |name: &str| name.contains(is_odd) && !self.names.iter().any(|ignored| ignored == name);
         headers.keys().map(HeaderName::as_str).any(|name| {
             is_credential(name) && !self.is_ignored(name) || is_disguised(name) || METHOD_OVERRIDES.contains(&name)
         })

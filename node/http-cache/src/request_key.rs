@@ -144,7 +144,7 @@ mod tests {
         for header in ["authorization", "cookie", "x-api-key", "x-forwarded-user", "range", "if-match"] {
             assert!(key("GET", header).is_none(), "{header}");
         }
-        for header in ["accept_language", "x_forwarded_host", "x-b3-a_b", "x-http-method-override"] {
+        for header in ["accept_language", "accept.language", "x_forwarded_host", "x-b3-a_b", "x-http-method-override"] {
             assert!(key("GET", header).is_none(), "{header} would poison the cache");
         }
     }

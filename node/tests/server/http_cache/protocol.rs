@@ -1,7 +1,7 @@
 //! Connections and headers, with the test itself as the origin.
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::{ErrorKind, Read},
     net::{SocketAddr, TcpListener},
     thread,
     time::Duration,
@@ -93,18 +93,48 @@ fn only_an_idempotent_request_is_retried_when_the_origin_closes_a_reused_connect
 }
 
 #[test]
-fn a_chunked_body_that_is_too_long_to_buffer_arrives_whole_even_with_a_get() {
-    const LENGTH: usize = 9 << 20;
+fn a_body_that_is_too_long_to_buffer_is_streamed_with_its_length_or_refused() {
+    const LENGTH: usize = (8 << 20) + 1;
     let setup = Scripted::start(Origin::default());
     let proxy = setup.proxy;
-    let body = format!("{LENGTH:x}\r\n{}\r\n0\r\n\r\n", "x".repeat(LENGTH));
-    let client = thread::spawn(move || ask(proxy, "GET /a", &["Transfer-Encoding: chunked"], &body));
+    let body = "x".repeat(LENGTH);
+    assert_eq!(ask(proxy, "POST /a", &["Transfer-Encoding: chunked"], &format!("{LENGTH:x}\r\n{body}")).status(), 411);
+    let client = thread::spawn(move || ask(proxy, "GET /b", &[&format!("Content-Length: {LENGTH}")], &body));
     let mut origin = Socket::accept(&setup.origin);
-    assert_eq!(origin.receive().header("transfer-encoding"), Some("chunked"));
-    let lines = BufReader::new(&origin.0).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
-    assert_eq!(lines.filter(|line| line.starts_with('x')).map(|chunk| chunk.len()).sum::<usize>(), LENGTH);
+    let request = origin.receive();
+    assert_eq!((request.first_line.as_str(), request.body.len()), ("GET /b HTTP/1.1", LENGTH));
     origin.write(OK);
     assert_eq!(client.join().unwrap().status(), 200);
+}
+
+#[test]
+fn an_upload_that_times_out_resets_the_connection_to_the_origin() {
+    let setup = Scripted::start(Origin { timeout: Duration::from_secs(2), ..Origin::default() });
+    let mut client = Socket::connect(setup.proxy);
+    client.send("POST /a", &["Content-Length: 100000000"], "price=12");
+    let mut origin = Socket::accept(&setup.origin);
+    assert_eq!(client.receive().status(), 504);
+    assert_eq!(origin.0.read_to_end(&mut Vec::new()).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
+fn unfinished_uploads_hold_only_the_memory_of_what_has_arrived() {
+    const LENGTH: usize = 2 << 20;
+    let setup = Scripted::start(Origin::default());
+    let upload = |header: &str, body: &str| {
+        let mut client = Socket::connect(setup.proxy);
+        client.send("POST /a", &[header], body);
+        client
+    };
+    let _idle = [(); 50].map(|()| upload("Content-Length: 8000000", "a"));
+    let chunk = format!("{LENGTH:x}\r\n{}\r\n", "x".repeat(LENGTH));
+    for mut client in [(); 6].map(|()| upload("Transfer-Encoding: chunked", &chunk)) {
+        client.write("0\r\n\r\n");
+        let mut origin = Socket::accept(&setup.origin);
+        assert_eq!(origin.receive().body.len(), LENGTH);
+        origin.write("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        assert_eq!(client.receive().status(), 200);
+    }
 }
 
 #[test]
