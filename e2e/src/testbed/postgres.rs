@@ -246,12 +246,13 @@ impl Postgres {
         Ok(kill(receiver, Signal::SIGCONT)?)
     }
 
-    /// Copies the data folder, for which the server is restarted.
+    /// Copies the data folder with its replication slots, as a snapshot of a volume does. The server must be idle.
     pub async fn back_up(&self) -> Result<Self> {
         let backup = Self::without_data()?;
-        self.stop();
-        ensure!(command("cp")?.arg("-a").arg(self.data()).arg(backup.data()).status()?.success(), "cp failed");
-        self.restart().await?;
+        self.connect().await?.batch_execute("CHECKPOINT").await?;
+        // The status is ignored, because the server may rename a temporary file meanwhile.
+        command("cp")?.arg("-a").arg(self.data()).arg(backup.data()).status()?;
+        fs::remove_file(backup.data().join("postmaster.pid"))?;
         Ok(backup)
     }
 
@@ -309,7 +310,11 @@ impl Postgres {
 
     /// Connects as the database's owner.
     pub async fn connect(&self) -> Result<Client> {
-        let address = format!("host=127.0.0.1 port={} user=demo dbname=postgres", self.port);
+        self.connect_to("postgres").await
+    }
+
+    pub async fn connect_to(&self, database: &str) -> Result<Client> {
+        let address = format!("host=127.0.0.1 port={} user=demo dbname={database}", self.port);
         let (client, connection) = tokio_postgres::connect(&address, NoTls).await?;
         tokio::spawn(connection);
         Ok(client)

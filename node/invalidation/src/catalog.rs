@@ -19,11 +19,6 @@ use super::{
     row_changes::Ended,
 };
 
-/// Changes with each start of the server, and with each crash recovery, which resets the statistics. Rows may have been
-/// lost then: to a restored backup, or with asynchronous commits.
-const SERVER_RUN: &str = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
-    (SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver))";
-
 /// An entry of [`Settings::tables`] or [`Settings::loads`], as the catalog describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchedTable {
@@ -38,7 +33,7 @@ pub(crate) struct WatchedTable {
     pub(crate) is_unsafe: bool,
     /// The failed check and its fix, to follow the table's name.
     refusal: Option<String>,
-    /// Hash of the partitions, columns and types, of the membership in the publication, and of [`SERVER_RUN`].
+    /// Hash of the partitions, columns and types, and of the membership in the publication.
     definition: String,
     /// Hash of the file nodes, which `TRUNCATE` replaces.
     files: String,
@@ -57,6 +52,8 @@ impl WatchedTable {
 /// The state of the publication and of all watched tables at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Catalog {
+    /// Changes whenever the database may have lost commits, and its WAL may have been rewound.
+    server_run: String,
     /// Changes when the publication is recreated, renamed or given other options. `None` if it doesn't exist.
     pub(crate) publication: Option<String>,
     pub(crate) tables: Vec<WatchedTable>,
@@ -74,13 +71,11 @@ fn sql_array<'a>(texts: impl Iterator<Item = &'a str>) -> String {
 impl Catalog {
     /// Prepares the query of [`Self::read`], so that PostgreSQL plans it only once.
     pub(crate) async fn prepare(session: &mut ReplicationClient, settings: &Settings) -> Result<()> {
-        // The session ends with the server's run, so one reading suffices.
-        let run = quoted(&text(session, SERVER_RUN).await?);
         let row = |(position, (table, load)): (usize, (Table, Option<LoadedTable>))| {
             let keys = sql_array(table.keys.iter().chain(&table.tags).flat_map(KeyTemplate::columns));
             let loaded = sql_array(load.iter().flat_map(|load| &load.columns).map(String::as_str));
             format!(
-                "({position}, {run}, '{}', {}, {keys}, {}, {loaded})",
+                "({position}, '{}', {}, {keys}, {}, {loaded})",
                 settings.publication,
                 quoted(&table.name),
                 load.is_some()
@@ -89,14 +84,14 @@ impl Catalog {
         let values = watched(settings).enumerate().map(row).collect::<Vec<_>>().join(", ");
         ensure!(!values.is_empty(), "the settings name no table; add one to spec.postgres");
         let statement = format!(
-            "PREPARE watched_tables AS WITH watched(position, server_run, publication, name, keys, is_loaded, loaded)
+            "PREPARE watched_tables AS WITH watched(position, publication, name, keys, is_loaded, loaded)
              AS MATERIALIZED (VALUES {values})\n{}",
             include_str!("catalog.sql")
         );
         rows(session, &statement).await.map(drop)
     }
 
-    pub(crate) async fn read(session: &mut ReplicationClient, settings: &Settings) -> Result<Self> {
+    pub(crate) async fn read(session: &mut ReplicationClient, settings: &Settings, server_run: &str) -> Result<Self> {
         let query = format!("SELECT (oid, xmin) FROM pg_publication WHERE pubname = '{}'", settings.publication);
         let publication = Some(text(session, &query).await?).filter(|version| !version.is_empty());
         let mut tables = Vec::new();
@@ -116,12 +111,19 @@ impl Catalog {
                 files: files.clone(),
             });
         }
-        Ok(Self { publication, tables })
+        Ok(Self { server_run: server_run.to_owned(), publication, tables })
+    }
+
+    /// Whether a slot from the time of `former` can be read on. PostgreSQL can't decode changes from a time at which
+    /// the publication didn't exist, and a restored or promoted server may lack the WAL of the slot.
+    pub(crate) fn continues(&self, former: &Self) -> bool {
+        self.server_run == former.server_run && self.publication == former.publication
     }
 
     /// Hashes everything whose change makes cached values unreliable.
     pub(crate) fn checksum(&self) -> u32 {
-        let mut parts = Vec::from_iter(self.publication.clone());
+        let mut parts = vec![self.server_run.clone()];
+        parts.extend(self.publication.clone());
         for table in &self.tables {
             parts.push(format!("{} {} {} {}", table.id, table.is_streamed(), table.definition, table.files));
             parts.extend(table.templates.keys.iter().map(ToString::to_string));
@@ -144,8 +146,7 @@ impl Catalog {
 
     pub(crate) fn differs_only_in_files(&self, former: &Self) -> bool {
         let without_files = |table: &WatchedTable| WatchedTable { files: String::new(), ..table.clone() };
-        self.publication == former.publication
-            && self.tables.iter().map(without_files).eq(former.tables.iter().map(without_files))
+        self.continues(former) && self.tables.iter().map(without_files).eq(former.tables.iter().map(without_files))
     }
 
     /// Returns the templates of the streamed tables, by object ID.

@@ -108,7 +108,7 @@ CROSS JOIN LATERAL (
                     'ALTER PUBLICATION %I SET (publish_via_partition_root = true)', p.pubname) END),
         -- The definition. The `xmin` of a catalog row also reveals a change that was undone since the last check.
         -- A rename updates the table's row type, whereas GRANT and TRUNCATE would also update its row in `pg_class`.
-        sha256(textsend(concat_ws(' ', w.server_run, r.oid,
+        sha256(textsend(concat_ws(' ', r.oid,
             (SELECT xmin FROM pg_type WHERE oid = c.reltype),
             ARRAY(SELECT (id, link) FROM tree ORDER BY id),
             ARRAY(SELECT (attnum, version) FROM cached ORDER BY attnum),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use mizuya_postgres::{Database, Login};
 use mizuya_wire::invalidation::Settings;
-use pgwire_replication::{PgWireError, ReplicationClient, ReplicationConfig, TlsConfig};
+use pgwire_replication::{Lsn, PgWireError, ReplicationClient, ReplicationConfig, TlsConfig};
 use tokio::{io::copy_bidirectional, net::TcpListener};
 
 /// Capacity of the event buffer. Each event may hold a whole row of up to `MAX_ROW` bytes.
@@ -57,6 +57,13 @@ pub(crate) async fn check_server(client: &mut ReplicationClient) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns the end of the WAL that can be streamed.
+pub(crate) async fn flushed_wal(client: &mut ReplicationClient) -> Result<Lsn> {
+    const QUERY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+        ELSE pg_current_wal_flush_lsn() END - '0/0'";
+    Ok(Lsn::from_u64(text(client, QUERY).await?.parse()?))
 }
 
 /// Runs a query, and returns the first column of its last row. Empty if there is no row, or the value is `NULL`.

@@ -283,9 +283,8 @@ async fn advance(
     let saved = nodes.stream_positions().await;
     let processed = confirmations.position().recover(&former.slot, &saved);
     let state = if history.is_stuck { SlotState::Lost } else { slots.state(&former.slot, processed).await? };
-    // PostgreSQL can't decode changes from a time at which the publication didn't exist.
     if let SlotState::Usable(start) = state
-        && former.catalog.publication == next.catalog.publication
+        && next.catalog.continues(&former.catalog)
     {
         for table in next.catalog.added_since(&former.catalog) {
             observer.wait_for_writers(table.id).await?;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     catalog::Catalog,
-    database::{rows, text},
+    database::{flushed_wal, rows, text},
 };
 
 /// How long PostgreSQL may take to notice that the previous stream was closed.
@@ -30,7 +30,7 @@ pub(crate) enum SlotState {
     Usable(Lsn),
     /// There is no such slot, or it is unknown how far the slot was read.
     Missing,
-    /// PostgreSQL has discarded WAL that the slot needs, or somebody has advanced or recreated the slot.
+    /// PostgreSQL has discarded WAL that the slot needs or that was read, or somebody has advanced or recreated the slot.
     Lost,
 }
 
@@ -84,6 +84,7 @@ impl<'a> Slots<'a> {
             ("lost", _) => SlotState::Lost,
             ("", _) | (_, None) => SlotState::Missing,
             (_, Some(processed)) if processed < self.position(slot).await? => SlotState::Lost,
+            (_, Some(processed)) if processed > flushed_wal(self.session).await? => SlotState::Lost,
             (_, Some(processed)) => SlotState::Usable(processed),
         })
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     catalog::Catalog,
-    database::{check_server, connect, quoted, rows, text},
+    database::{check_server, connect, flushed_wal, quoted, rows, text},
     publication,
     slots::Slots,
 };
@@ -26,6 +26,10 @@ const COMMITS_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMITS_INTERVAL: Duration = Duration::from_millis(20);
 /// Reading `pg_locks` briefly blocks PostgreSQL's lock manager.
 const WRITERS_INTERVAL: Duration = Duration::from_millis(200);
+/// Changes with each start of the server, with each crash recovery, which resets the statistics, and when another
+/// database takes the name. Rows may have been lost then: to a restored backup, or with asynchronous commits.
+const SERVER_RUN: &str = "SELECT concat_ws(' ', oid, extract(epoch FROM pg_postmaster_start_time()),
+    (SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver)) FROM pg_database WHERE datname = current_database()";
 const WAL_PAGE_BYTES: u64 = 8 << 10;
 /// Exceeds the size of ordinary WAL records.
 const WAL_RECORD_BYTES: u64 = 1 << 20;
@@ -84,6 +88,8 @@ pub(crate) struct Observer {
     session: ReplicationClient,
     /// The stream's name in `synchronous_standby_names`.
     stream: String,
+    /// The result of [`SERVER_RUN`]. The session ends with that run, so one reading suffices.
+    server_run: String,
 }
 
 impl Observer {
@@ -97,7 +103,8 @@ impl Observer {
         // Compiling the catalog query would take far longer than running it.
         rows(&mut session, "SET jit = off").await?;
         Catalog::prepare(&mut session, settings).await?;
-        Ok(Self { session, stream: settings.slot.clone() })
+        let server_run = text(&mut session, SERVER_RUN).await?;
+        Ok(Self { session, stream: settings.slot.clone(), server_run })
     }
 
     /// Checks that both sessions have reached the same server. `stream` must not be started yet. Returns the
@@ -114,7 +121,7 @@ impl Observer {
     }
 
     pub(crate) async fn catalog(&mut self, settings: &Settings) -> Result<Catalog> {
-        timeout(QUERY_TIMEOUT, Catalog::read(&mut self.session, settings))
+        timeout(QUERY_TIMEOUT, Catalog::read(&mut self.session, settings, &self.server_run))
             .await
             .context("timed out checking the tables")?
     }
@@ -129,10 +136,8 @@ impl Observer {
 
     /// Returns a position that a working stream reaches without any further write.
     pub(crate) async fn end_of_wal(&mut self) -> Result<Lsn> {
-        const QUERY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
-            ELSE pg_current_wal_flush_lsn() END - '0/0'";
-        let end = timeout(QUERY_TIMEOUT, text(&mut self.session, QUERY)).await;
-        let end: u64 = end.context("timed out querying the WAL position")??.parse()?;
+        let end = timeout(QUERY_TIMEOUT, flushed_wal(&mut self.session)).await;
+        let end = end.context("timed out querying the WAL position")??.as_u64();
         // A flush of whole pages may end within a record, which can't be streamed yet.
         Ok(Lsn::from_u64(if end.is_multiple_of(WAL_PAGE_BYTES) { end.saturating_sub(WAL_RECORD_BYTES) } else { end }))
     }

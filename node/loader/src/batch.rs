@@ -129,7 +129,21 @@ impl Batch {
     }
 
     async fn query(&mut self, values: &[&[u8]]) -> Result<Found, QueryError> {
-        timeout(TIMEOUT, self.connect_and_query(values)).await.unwrap_or(Err(QueryError::Timeout))
+        timeout(TIMEOUT, self.query_in_parts(values)).await.unwrap_or(Err(QueryError::Timeout))
+    }
+
+    /// One row that is not UTF-8 fails a whole query. Bisects the values, so that only this row's key fails.
+    async fn query_in_parts(&mut self, values: &[&[u8]]) -> Result<Found, QueryError> {
+        let mut found = Found::new();
+        let mut parts = vec![values];
+        while let Some(part) = parts.pop() {
+            match (self.connect_and_query(part).await, part) {
+                (Err(QueryError::Encoding), [value]) => drop(found.insert(value.to_vec(), Err(errors::not_utf8()))),
+                (Err(QueryError::Encoding), [_, _, ..]) => parts.extend(part.chunks(part.len().div_ceil(2))),
+                (rows, _) => found.extend(rows?),
+            }
+        }
+        Ok(found)
     }
 
     async fn connect_and_query(&mut self, values: &[&[u8]]) -> Result<Found, QueryError> {

@@ -50,6 +50,8 @@ pub(crate) enum QueryError {
     Timeout,
     #[error("the table is locked; find the session that holds the lock in pg_locks")]
     Locked,
+    #[error("a row or a name is not valid UTF-8")]
+    Encoding,
 }
 
 fn explained(error: &tokio_postgres::Error) -> String {
@@ -184,9 +186,13 @@ impl Connection {
         begun?;
         let result = match result {
             // `COMMIT` has rolled the transaction back, so the connection stays usable.
-            Err(QueryError::Postgres(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-                Err(QueryError::Locked)
-            }
+            Err(QueryError::Postgres(error)) => match error.code() {
+                Some(&SqlState::LOCK_NOT_AVAILABLE) => Err(QueryError::Locked),
+                Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE | &SqlState::UNTRANSLATABLE_CHARACTER) => {
+                    Err(QueryError::Encoding)
+                }
+                _ => return Err(error.into()),
+            },
             Err(error) => return Err(error),
             Ok(()) => Ok(()),
         };

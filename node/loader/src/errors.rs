@@ -14,6 +14,10 @@ pub(crate) fn too_long(max_bytes: usize) -> Reply {
     Reply::error(format!("LOADFAILED the row has more than {max_bytes} bytes; load fewer columns, or add memory"))
 }
 
+pub(crate) fn not_utf8() -> Reply {
+    Reply::error("LOADFAILED the row has text that can't be converted to UTF-8; correct it in the database")
+}
+
 pub(crate) fn timed_out() -> Reply {
     Reply::error("OVERLOADED the row was not loaded in time; try again later, or raise loads.maxConnections")
 }

@@ -158,16 +158,25 @@ async fn a_reader_that_is_killed_amid_writes_invalidates_no_other_key() -> Resul
 #[ignore = "needs PostgreSQL"]
 async fn rows_that_the_database_may_have_lost_do_not_stay_cached() -> Result<()> {
     let mut shop = Shop::open().await?;
+    shop.wait_until_acknowledged().await?;
     let backup = shop.database.back_up().await?;
-    shop.client = shop.database.connect().await?;
-    shop.sql("UPDATE products SET version = 2 WHERE id = 1").await?;
+    shop.sql("UPDATE products SET version = 2").await?;
     shop.wait_until_acknowledged().await?;
     shop.cache.call(&["SET", "product:1", "2"]).await?;
     shop.database.restore(&backup).await?;
     shop.wait_until_gone("product:1").await?;
 
-    // After a backend's crash, the server recovers without a new start time. Asynchronous commits may be lost.
+    // The backup has the slot, and its WAL ends before the position that was read.
     shop.client = shop.database.connect().await?;
+    shop.wait_until_acknowledged().await?;
+    let sender = shop.wait_until_reading(0).await?;
+    shop.sql(&format!("SELECT pg_terminate_backend({sender})")).await?;
+    shop.wait_until_reading(sender).await?;
+    shop.cache.call(&["SET", "product:2", "1"]).await?;
+    shop.sql("DELETE FROM products WHERE id = 2").await?;
+    shop.wait_until_gone("product:2").await?;
+
+    // After a backend's crash, the server recovers without a new start time. Asynchronous commits may be lost.
     shop.wait_until_acknowledged().await?;
     shop.cache.call(&["SET", "product:1", "2"]).await?;
     kill(Pid::from_raw(shop.wait_until_reading(0).await?), Signal::SIGKILL)?;
@@ -176,8 +185,32 @@ async fn rows_that_the_database_may_have_lost_do_not_stay_cached() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs PostgreSQL"]
-async fn a_row_that_is_not_utf8_does_not_stop_the_stream() -> Result<()> {
-    let mut shop = Shop::without_reader().await?;
+async fn a_copy_that_takes_the_name_of_the_database_gets_a_slot_of_its_own() -> Result<()> {
+    const DISCONNECT: &str = "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = 'postgres'";
+    let mut shop = Shop::open().await?;
+    shop.cache.call(&["SET", "product:1", "old"]).await?;
+    let administrator = shop.database.connect_to("template1").await?;
+    for statement in [
+        "ALTER ROLE mizuya NOLOGIN",
+        DISCONNECT,
+        "CREATE DATABASE copy TEMPLATE postgres",
+        "ALTER DATABASE postgres RENAME TO former; ALTER DATABASE copy RENAME TO postgres; ALTER ROLE mizuya LOGIN",
+    ] {
+        administrator.batch_execute(statement).await?;
+    }
+    shop.wait_until_gone("product:1").await?;
+    shop.client = shop.database.connect().await?;
+    shop.wait_until_acknowledged().await?;
+    wait_for_count(&shop.client, 1, "SELECT count(*) FROM pg_replication_slots").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_row_that_is_not_utf8_stops_neither_the_stream_nor_the_loads_of_other_rows() -> Result<()> {
+    let mut rows = loaded_rows("products", "name");
+    rows["key"] = json!("name:{id}");
+    let mut shop = Shop::with_loads(json!({ "public": true, "rows": [rows] })).await?;
+    shop.sql("GRANT SELECT ON products TO mizuya").await?;
     shop.sql("UPDATE pg_database SET encoding = pg_char_to_encoding('SQL_ASCII'); ALTER TABLE products ADD name text")
         .await?;
     shop.client = shop.database.connect().await?;
@@ -188,6 +221,15 @@ async fn a_row_that_is_not_utf8_does_not_stop_the_stream() -> Result<()> {
         shop.sql(&format!("UPDATE products SET name = {name} WHERE id = {id}")).await?;
         shop.wait_until_gone(&key(id)).await?;
         shop.wait_for_reason(Reason::InvalidationGap, SLOT, "a row could not be read");
+    }
+    // The node's first connection may be older than the encoding.
+    shop.sql("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'mizuya-loads'")
+        .await?;
+    shop.wait_for_name("name:2", "tea").await?;
+    let failed = shop.cache.call(&["MGET", "name:1", "name:3"]).await;
+    assert!(format!("{failed:?}").contains("UTF-8"), "{failed:?}");
+    for key in ["name:3", "name:4"] {
+        assert_eq!(shop.cache.get(key).await?.as_deref(), Some(r#"{"name":null}"#));
     }
     Ok(())
 }
