@@ -1,6 +1,8 @@
 //! When a topology can be deferred, and which members count as running.
 
+mod departures;
 mod guards;
+mod recoveries;
 
 use mizuya_store::{clock::Millis, partition::Partition};
 use mizuya_wire::settings::Environment;

@@ -193,7 +193,7 @@ impl Replica {
     }
 
     /// Whether a message with this epoch comes from the primary that this copy follows.
-    fn accepts(&self, epoch: PartitionEpoch) -> bool {
+    pub(crate) fn accepts(&self, epoch: PartitionEpoch) -> bool {
         matches!(&self.role, Role::Follower(following) if following.epoch == epoch) && epoch >= self.min_epoch
     }
 

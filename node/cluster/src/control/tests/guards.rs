@@ -248,8 +248,43 @@ fn a_non_voter_stands_in_for_voters_that_have_saved_a_higher_topology() {
     let clock = Clock { now: after(lease()), wall: 0 };
     let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
     let mut control = Control::new(node.config(), START);
+    let mut effects = Effects::default();
+    assert!(!control.liveness().is_coordinator(&topology, &node.call(clock, 1, &mut effects)), "the voter may run");
     for at in [START, clock.now] {
         control.handshakes.accept(&name(2), hello_with_saved(topology.cluster, 2), at);
     }
     assert!(control.liveness().is_coordinator(&topology, &node.call(clock, 1, &mut Effects::default())));
+}
+
+#[test]
+fn a_joining_member_gives_up_only_if_nobody_is_left_to_admit_it() {
+    for (ended, has_vote, gives_up) in [(1..3, true, true), (1..2, true, false), (1..2, false, false)] {
+        let mut topology = topology();
+        (topology.members[0].state, topology.members[0].has_vote) = (MemberState::Joining, false);
+        topology.members[2].has_vote = has_vote;
+        let clock = Clock { now: after(lease()), wall: 0 };
+        let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
+        let mut control = Control::new(node.config(), START);
+        ended.for_each(|number| control.absences.report_ended(&name(number), Generation(1), START));
+        let mut effects = Effects::default();
+        assert_eq!(control.liveness().has_lost_all_voters(&topology, &node.call(clock, 1, &mut effects)), gives_up);
+    }
+}
+
+#[test]
+fn a_member_that_is_down_yields_to_new_nodes_once_all_others_have_ended_or_after_a_long_wait() {
+    let long = SILENCE_LIMIT.as_millis() as u64 + 5000;
+    for (ended, waited, yields) in [(1..3, lease(), true), (1..2, lease(), false), (1..2, long, true)] {
+        let mut topology = topology();
+        topology.members[0].state = MemberState::Down;
+        let clock = Clock { now: after(waited), wall: 0 };
+        let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
+        let mut control = Control::new(node.config(), START);
+        ended.for_each(|number| control.absences.report_ended(&name(number), Generation(1), START));
+        for millis in (0..=waited).step_by(100) {
+            control.handshakes.accept(&name(9), hello(&name(9), 1), after(millis));
+        }
+        let mut effects = Effects::default();
+        assert_eq!(control.liveness().waits_in_vain(&topology, START, &node.call(clock, 1, &mut effects)), yields);
+    }
 }
