@@ -176,7 +176,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "command_overtakes_pending_deletions",
         "scenarios::isolation::a_script_sees_its_own_deletions_and_sends_them_together",
     ),
-    mutant("calls_wait_in_queues", "scenarios::isolation::a_commit_passes_the_commands_that_wait_for_it"),
+    mutant("calls_wait_in_queues", "scenarios::commits::a_commit_whose_stream_breaks_is_applied_once"),
     mutant("reads_ignore_locks", "scenarios::isolation::a_client_that_has_seen_one_write_of_a_script_sees_the_other"),
     mutant(
         "script_of_one_partition_ignores_locks",
@@ -191,7 +191,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "commit_edits_an_entry_that_is_gone",
         "scenarios::isolation::a_key_that_expires_under_a_lock_is_committed_whole",
     ),
-    mutant("lock_has_no_lease", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
+    mutant("lock_has_no_lease", "replica::tests::a_lock_ends_with_its_lease_unless_its_attempt_has_written"),
     mutant("owner_ignores_leases", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
     mutant("run_goes_on_after_its_lease", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
     mutant("handover_ignores_locks", "scenarios::isolation::a_handover_neither_splits_a_commit_nor_waits_for_a_lease"),
@@ -305,7 +305,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "two_clusters_start_with_the_same_member",
-        "scenarios::losses::two_nodes_that_do_not_reach_each_other_start_no_two_clusters_with_a_third",
+        "topology::voter::tests::a_founder_ignores_a_competing_cluster_until_the_first_proposal_has_timed_out",
     ),
     mutant(
         "older_cluster_gives_way",
@@ -348,7 +348,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "copy_stays_eligible_after_writes_without_it",
         "scenarios::failures::a_copy_is_not_promoted_once_writes_are_acknowledged_without_it",
     ),
-    mutant("isolated_primary_gives_up_its_copies", no_acknowledged_write_lost::NAME),
+    mutant(
+        "isolated_primary_gives_up_its_copies",
+        "replica::tests::a_primary_that_is_cut_off_blames_no_replica_for_the_silence",
+    ),
     mutant("late_sync_claim_is_accepted", no_acknowledged_write_lost::NAME),
     mutant("gap_in_the_log_is_ignored", copies_are_equal::NAME),
     mutant("removals_are_not_replicated", no_stale_read::NAME),

@@ -1,8 +1,11 @@
 //! A replica with arbitrary existing entries ends up equal to its primary, and receives only the differences (rule W3,
 //! replication streams).
 
+use std::sync::Arc;
+
 use mizuya_store::{
     clock::{Clock, Millis},
+    commands::request::AttemptId,
     entries::{
         Cause, CollectionEdit, Op, Record, Tags, Value,
         collection::{Edit, Element, Kind, pack, push},
@@ -11,7 +14,10 @@ use mizuya_store::{
 };
 use proptest::prelude::*;
 
-use super::*;
+use super::{
+    locks::{Attempt, LOCK_LEASE, Locks},
+    *,
+};
 use crate::{
     flat::{Append, Confirm, VersionedChange},
     membership::member::{MemberId, MemberName},
@@ -352,6 +358,33 @@ fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
         let timeout = Duration::from_millis(800);
         let claims = primary.tick(CLOCK.now + timeout, timeout, Some(Millis(0)));
         assert_eq!(claims.lost.iter().map(|(_, lost)| *lost).collect::<Vec<_>>(), [Demotion::Silent]);
+    }
+}
+
+#[test]
+fn a_primary_that_is_cut_off_blames_no_replica_for_the_silence() {
+    let mut primary = Replica::new(Partition(0), 7);
+    let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(&mut primary, A, &assignment, 1);
+    commit(&mut primary, vec![put(1, b"x")]);
+    messages_for(&mut primary, B, None, CLOCK.now);
+    let timeout = Duration::from_millis(800);
+    let reconnected = CLOCK.now + 10 * timeout;
+    assert!(primary.tick(reconnected, timeout, None).lost.is_empty());
+    assert!(primary.tick(reconnected, timeout, Some(reconnected)).lost.is_empty());
+    assert_eq!(primary.tick(reconnected + timeout, timeout, Some(reconnected)).lost.len(), 1);
+}
+
+#[test]
+fn a_lock_ends_with_its_lease_unless_its_attempt_has_written() {
+    for has_written in [false, true] {
+        let mut attempt = Attempt::new(CLOCK.now, Arc::default());
+        attempt.has_written = has_written;
+        let mut locks = Locks::default();
+        locks.insert(AttemptId { owner: 0, number: 1 }, attempt);
+        assert!(locks.are_held(CLOCK.now));
+        assert_eq!(locks.are_held(CLOCK.now + LOCK_LEASE), has_written);
     }
 }
 
