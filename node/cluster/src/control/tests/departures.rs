@@ -92,6 +92,25 @@ fn a_member_is_forgotten_and_erases_its_volume_only_if_it_departs_without_copies
 }
 
 #[test]
+fn no_snapshot_replaces_one_that_is_still_needed_or_is_left_by_a_departed_member() {
+    for (state, holder, is_last, recovering, is_written) in [
+        (Active, 0, false, 0, true),
+        (Active, 0, false, 1, false),
+        (RESTARTS, 1, true, 1, true),
+        (DEPARTS, 0, false, 0, false),
+        (DEPARTS, 0, true, 0, true),
+        (DEPARTS, 1, true, 0, false),
+    ] {
+        let node = node();
+        let topology = Arc::new(cluster([state, Active, Active], &[holder]));
+        let mut volume = Volume::new(true);
+        volume.retire(is_last.then_some(&topology), &node.shared);
+        let header = volume.snapshot_header(&topology, recovering, &node.shared, CLOCK);
+        assert_eq!(header.is_some(), is_written, "{state:?}, holder {holder}, {is_last}, {recovering}");
+    }
+}
+
+#[test]
 fn a_leaving_member_that_is_declared_down_rejoins_only_for_its_copies() {
     for (is_leaving, holder, rejoins) in [(false, 1, true), (true, 0, true), (true, 1, false)] {
         let node = node();
