@@ -3,8 +3,8 @@
 //! PostgreSQL streams committed changes in order from a logical replication slot ([`slots`], [`reader`]). Templates
 //! map the rows to keys ([`row_changes`]). The keys are held back ([`transactions`]) until their changes are visible to
 //! other sessions ([`visibility`]), and are then invalidated on the nodes ([`nodes`]). Only then is the position
-//! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, or one that is ahead of that [`position`],
-//! changes may have been missed, so all keys of the templates are invalidated.
+//! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, or one that is ahead of that
+//! [`position`], changes may have been missed, so all keys of the templates are invalidated.
 //!
 //! Only tables that pass the checks of the [`catalog`] enter the [`publication`]. For `loads.maxAge`, [`marks`] are
 //! watermarks that measure the stream's progress. [`confirmations`] reports that progress to the nodes, with the

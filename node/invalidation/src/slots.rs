@@ -30,7 +30,7 @@ pub(crate) enum SlotState {
     Usable(Lsn),
     /// There is no such slot, or it is unknown how far the slot was read.
     Missing,
-    /// PostgreSQL has discarded WAL that the slot needs or that was read, or somebody has advanced or recreated the slot.
+    /// PostgreSQL has discarded or rewound the WAL, or somebody has advanced or recreated the slot.
     Lost,
 }
 

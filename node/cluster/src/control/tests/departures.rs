@@ -159,3 +159,21 @@ fn a_member_gives_up_its_lease_as_soon_as_it_has_accepted_its_own_exclusion() {
         assert_eq!(node.shared.view.has_lease(CLOCK.now), has_lease);
     }
 }
+
+#[test]
+fn a_late_commit_does_not_end_the_handover_for_a_higher_topology() {
+    let numbered = |counter: u64, holders: &[u32]| {
+        Arc::new(Topology { epoch: Epoch { counter, proposer: 1 }, ..cluster([Active; 3], holders) })
+    };
+    for (holders, hands_over) in [([1, 0], true), ([0, 1], false)] {
+        let node = node();
+        let mut effects = Effects::default();
+        let mut cx = node.call(CLOCK, 1, &mut effects);
+        let mut control = Control::new(node.config(), CLOCK.now);
+        control.commit(&numbered(1, &[0, 1]), HandedOver::new(), &mut cx);
+        control.accept(&"node-2".into(), &numbered(3, &holders), &mut cx);
+        control.commit(&numbered(2, &[0, 1]), HandedOver::new(), &mut cx);
+        let mut replica = node.shared.partitions.lock(Partition(0));
+        assert_eq!(replica.locks_mut().map(|locks| locks.is_closing), Some(hands_over));
+    }
+}
