@@ -29,7 +29,8 @@ const WRITERS_INTERVAL: Duration = Duration::from_millis(200);
 /// Changes with each start of the server, with each crash recovery, which resets the statistics, and when another
 /// database takes the name. Rows may have been lost then: to a restored backup, or with asynchronous commits.
 const SERVER_RUN: &str = "SELECT concat_ws(' ', oid, extract(epoch FROM pg_postmaster_start_time()),
-    (SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver)) FROM pg_database WHERE datname = current_database()";
+    (SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver))
+    FROM pg_database WHERE datname = current_database()";
 const WAL_PAGE_BYTES: u64 = 8 << 10;
 /// Exceeds the size of ordinary WAL records.
 const WAL_RECORD_BYTES: u64 = 1 << 20;

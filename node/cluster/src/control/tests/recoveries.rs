@@ -1,6 +1,6 @@
 //! Which parts of a snapshot are loaded (rule S1, restored snapshots).
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -47,11 +47,15 @@ fn load(node: &Node, records: &[Record], coverage: Option<Coverage>) -> (u64, bo
     ];
     sections.extend(coverage.map(|coverage| Section::PartitionEnd { entries: records.len() as u64, coverage }));
     let mut recovery = node.volume().recover(CLOCK);
-    sections.iter().for_each(|section| recovery.measure(section));
-    sections.into_iter().for_each(|section| recovery.take(section));
+    for section in &sections {
+        recovery.measure(section);
+    }
+    for section in sections {
+        recovery.take(section);
+    }
     recovery.finish(None, &mut Effects::default());
     let saved = node.shared.partitions.lock(partition).saved();
-    assert_eq!(node.shared.counters.snapshot_stored.load(std::sync::atomic::Ordering::Relaxed), saved.is_some());
+    assert_eq!(node.shared.counters.snapshot_stored.load(Ordering::Relaxed), saved.is_some());
     saved.map_or((0, false), |saved| (saved.size.keys, saved.digest.is_some()))
 }
 
