@@ -39,7 +39,8 @@ pub struct BallastCount {
 
 impl BallastCount {
     pub fn require_no_needless_loss(self) -> Result<()> {
-        let (at_start, fewest) = (self.at_start, self.fewest.load(Ordering::Relaxed));
+        let at_start = self.at_start;
+        let fewest = self.fewest.load(Ordering::Relaxed);
         println!("evictable keys: {at_start} at the start, and never fewer than {fewest}");
         ensure!(fewest != usize::MAX, "the evictable keys were never counted");
         ensure!(fewest * 100 >= at_start * KEPT_PERCENT, "only {fewest} of {at_start} evictable keys were left");

@@ -341,13 +341,19 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     assert_eq!(claims(&mut primary).len(), 1);
 }
 
+/// Creates a primary whose replica B is in sync.
+fn primary_with_replica() -> (Replica, Assignment) {
+    let mut primary = Replica::new(Partition(0), 7);
+    let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(&mut primary, A, &assignment, 1);
+    (primary, assignment)
+}
+
 #[test]
 fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
     for heard in [true, false] {
-        let mut primary = Replica::new(Partition(0), 7);
-        let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
-        let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-        change_role(&mut primary, A, &assignment, 1);
+        let (mut primary, assignment) = primary_with_replica();
         let mut copy = Replica::new(Partition(0), 7);
         change_role(&mut copy, B, &assignment, 1);
         assert!(receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now));
@@ -363,10 +369,7 @@ fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
 
 #[test]
 fn a_primary_that_is_cut_off_blames_no_replica_for_the_silence() {
-    let mut primary = Replica::new(Partition(0), 7);
-    let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-    change_role(&mut primary, A, &assignment, 1);
+    let (mut primary, _) = primary_with_replica();
     commit(&mut primary, vec![put(1, b"x")]);
     messages_for(&mut primary, B, None, CLOCK.now);
     let timeout = Duration::from_millis(800);

@@ -1,4 +1,4 @@
-//! What member 0 decides when it leaves, or when a topology replaces a member (rules L1, L2 and T2).
+//! The departure of member 0, and the fencing of a replaced member (rules L1, L2 and T2).
 
 use std::sync::Arc;
 

@@ -26,13 +26,14 @@ fn node() -> Node {
 }
 
 fn header(node: &Node) -> Header {
-    let (name, partitions) = (node.config().identity.name.clone(), node.config().partitions);
+    let name = node.config().identity.name.clone();
+    let partitions = node.config().partitions;
     Header { cluster: ClusterId(1), name, generation: Generation(1), epoch: 1, partitions, wall: 0 }
 }
 
 fn entry(key: &str, bytes: usize, expires: Option<Millis>) -> Record {
-    let (map, key) = ("map".into(), Bytes::copy_from_slice(key.as_bytes()));
-    let op = Op::Put { map, key, value: vec![0; bytes].into(), expires, tags: Tags::default() };
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let op = Op::Put { map: "map".into(), key, value: vec![0; bytes].into(), expires, tags: Tags::default() };
     Record { version: Version::default(), op }
 }
 
