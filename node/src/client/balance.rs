@@ -29,16 +29,14 @@ pub(crate) async fn run(port: ClientPort) {
     let node = engine.node();
     for check in 1_u64.. {
         sleep(CHECK_EVERY).await;
-        let now = engine.clock().now;
-        if !node.reports().is_cut_off(now) {
-            admission.admit();
-        } else if !admission.drain_signal().is_given() {
+        if port.context.admits() && port.context.is_cut_off() {
             tracing::warn!(
                 "cut off from the other nodes: closing client connections so that clients can reconnect to another node"
             );
             admission.close_connections();
         }
         if check % CHECKS_PER_COUNT == 0 {
+            let now = engine.clock().now;
             clients.move_away(excess(&node.reports().client_connections(now), now), now);
         }
     }

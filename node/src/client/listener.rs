@@ -28,7 +28,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) if context.admission.drain_signal().is_given() => drop(stream),
+                Ok((stream, _)) if !context.admits() => drop(stream),
                 Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
                 Ok((stream, _)) => {
                     let context = context.clone();

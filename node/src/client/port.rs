@@ -59,6 +59,19 @@ pub(super) struct PortContext {
 }
 
 impl PortContext {
+    /// Whether a new connection is served. A node that is no longer cut off resumes here rather than on a timer, so
+    /// that a client that has seen the node ready is never turned away.
+    pub(super) fn admits(&self) -> bool {
+        if self.admission.drain_signal().is_given() && !self.is_cut_off() {
+            self.admission.admit();
+        }
+        !self.admission.drain_signal().is_given()
+    }
+
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.engine.node().reports().is_cut_off(self.engine.clock().now)
+    }
+
     fn traffic(&self) -> ClientTraffic {
         ClientTraffic {
             commands: self.command_stats.commands(),
@@ -235,7 +248,7 @@ impl Admission {
     }
 
     /// Accepts new connections again, unless the port is closed permanently.
-    pub(super) fn admit(&self) {
+    fn admit(&self) {
         let mut signal = self.connections.lock();
         if signal.is_given() && !self.closed.is_cancelled() {
             *signal = Arc::default();
