@@ -2,8 +2,9 @@
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use mizuya_e2e::recording::{Outcome, RecordedLoad};
-use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
 use mizuya_e2e::testbed::pods::is_up;
 use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
 use serde_json::{Value, json};
@@ -132,8 +133,9 @@ fn pod_loss_of_all_pods_at_once_is_reported() {
         cache.wait_until_ready(READY_LIMIT).await?;
         let pods = cache.pod_names().await?;
         tokio::try_join!(cache.kill_pod(&pods[0]), cache.kill_pod(&pods[1]))?;
-        let degraded = cache.wait_for_condition("Degraded", "True", READY_LIMIT).await?;
-        ensure!(degraded.message.contains("the cache started empty"), "{degraded:?}");
+        // The pod that restarts first may report the other one as missing before that.
+        let reports_loss = |degraded: &Condition| degraded.message.contains("the cache started empty");
+        cache.wait_for("the loss", READY_LIMIT, |object| condition(object, "Degraded").filter(reports_loss)).await?;
         cache.wait_for_recovery(2, READY_LIMIT).await
     });
 }
