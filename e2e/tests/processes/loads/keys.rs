@@ -62,6 +62,19 @@ async fn a_user_who_may_not_read_a_key_loads_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs PostgreSQL"]
+async fn with_strict_an_mget_loads_rows_only_if_all_its_keys_are_loaded_keys() -> Result<()> {
+    let shop = Shop::open().await?;
+    let cache = shop.cache(2, json!({ "isolation": "strict" })).await?;
+    let mut client = cache.connect(0).await?;
+    send(&mut client, "SET a 1").await?;
+    refusal(&mut client, "MGET a user:7", "NOTLOADED").await?;
+    assert_eq!(send(&mut client, "MGET user:7 user:8").await?, Reply::Array(vec![user(7, 1), user(8, 1)]));
+    assert_eq!(send(&mut client, "MGET a user:7").await?, Reply::Array(vec![text("1"), user(7, 1)]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn clients_can_delete_a_loaded_key_but_neither_write_it_nor_take_its_token() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "maps": [{ "rules": [{ "prefix": "user:", "serve_stale": "1m" }] }] })).await?;
@@ -103,6 +116,9 @@ async fn clients_can_delete_a_loaded_key_but_neither_write_it_nor_take_its_token
         let get = "EVAL return(redis.call('get',KEYS[1])) 1";
         assert_eq!(send(&mut client, &format!("{get} user:7")).await?, user(7, 1));
         assert!(refusal(&mut client, &format!("{get} user:8"), "NOTLOADED").await?.contains("MGET"));
+        for keys in ["'user:8'", "'user:7','user:8'"] {
+            refusal(&mut client, &format!("EVAL return(redis.call('mget',{keys})) 1 user:8"), "NOTLOADED").await?;
+        }
         client.execute_all(&[args(["MULTI"]), args(["FETCH", "user:8"]), args(["GET", "user:7"])]).await?;
         let Reply::Array(replies) = send(&mut client, "EXEC").await? else { panic!("EXEC has failed") };
         assert!(

@@ -122,12 +122,17 @@ impl ExecutionBudget {
             && let Some(get) = command_table::find(b"get")
         {
             // Read the keys one by one, because the command may name a long value many times.
-            let read = |key: &&[u8]| {
+            let mut values = Vec::with_capacity(args.len() - 1);
+            for key in &args[1..] {
                 let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
-                let reply = self.execute_step(replica, runner, one, cx)?;
-                Ok(if reply.is_error() { Reply::Nil } else { reply })
-            };
-            return args[1..].iter().map(read).collect::<Result<_, _>>().map(Reply::Array);
+                match self.execute_step(replica, runner, one, cx)? {
+                    reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
+                    // After any other error, such as `NOTLOADED`, the key may exist.
+                    error if error.is_error() => return Ok(error),
+                    value => values.push(value),
+                }
+            }
+            return Ok(Reply::Array(values));
         }
         let hint = cx.shared.partitions.hint_for(command, routed.database, args);
         let done = runner.execute_on_store(replica, RoutedCommand { hint, ..routed }, None, cx);
