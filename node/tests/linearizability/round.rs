@@ -124,7 +124,8 @@ impl Round<'_> {
                 && let Ok(_running) = server.running.try_read()
             {
                 let marker = format!("{}:sent:{client}:{pipeline}", self.number);
-                calls.extend(self.abandon(server, &requests, &marker, pipeline % 2 == 0));
+                let linger = (pipeline % 2 == 0).then_some(Duration::ZERO);
+                calls.extend(self.abandon(server, &requests, &marker, linger));
             } else {
                 calls.extend(self.send(&mut connection, client, &requests));
             }
@@ -158,17 +159,16 @@ impl Round<'_> {
         calls
     }
 
-    /// Sends a pipeline, and closes or resets the connection. Its last command writes `marker`, which must appear.
-    fn abandon(&self, server: &Server, requests: &[Request], marker: &str, resets: bool) -> Vec<Call> {
+    /// Sends a pipeline, and closes the connection; a `linger` of zero resets it. The last command writes `marker`, which
+    /// must appear.
+    fn abandon(&self, server: &Server, requests: &[Request], marker: &str, linger: Option<Duration>) -> Vec<Call> {
         let mut client = Client::connect(server.address);
         // The server may drop a connection that is reset before it is accepted.
         client.expect(&[("PING", "+PONG")]);
         let sent = self.start.elapsed();
         let end = parse(&format!("WAIT 0 0\nSET {marker} 1"));
         client.write(&[self.encode(requests), frame(&end[0]), frame(&end[1])].concat());
-        if resets {
-            SockRef::from(client.socket()).set_linger(Some(Duration::ZERO)).unwrap();
-        }
+        SockRef::from(client.socket()).set_linger(linger).unwrap();
         drop(client);
         Client::connect(server.address).ask_until(&format!("EXISTS {marker}"), |reply| reply == ":1\r\n");
         let answered = self.start.elapsed();

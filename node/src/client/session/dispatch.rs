@@ -31,7 +31,7 @@ use super::{
     outbox::CloseState,
     parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
     subscriptions::{publish_weight, reply_for_subscriber},
-    tasks::slow_request,
+    tasks::script_request,
     tracking::{self, is_tracked, is_tracking_command},
     transactions::{TransactionAction, TransactionState, is_control},
     waits::Wait,
@@ -418,7 +418,7 @@ impl Session {
         ) {
             LocalScript::Answered(reply) => self.answer(reply),
             LocalScript::AwaitsReplicas => {
-                self.outbox.push_single(slow_request(partition, size_of_args(args), true), batch.context.epoch())
+                self.outbox.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
             }
             LocalScript::NeedsTask => return false,
         }

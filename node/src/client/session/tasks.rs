@@ -33,9 +33,9 @@ use crate::{
 /// Estimated nanoseconds per output of a task.
 const OUTPUT_WORK: usize = 1000;
 
-/// Describes a script or a transaction on one partition for the reply queue.
-pub(super) fn slow_request(partition: Partition, bytes: usize, is_script: bool) -> SingleRequest {
-    SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: bytes as u32, is_script }
+/// Describes a script on one partition for the reply queue.
+pub(super) fn script_request(partition: Partition, bytes: usize) -> SingleRequest {
+    SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: bytes as u32, is_script: true }
 }
 
 impl Session {
@@ -52,7 +52,7 @@ impl Session {
         let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
             return self.waits.push(Wait::Begin(task));
         };
-        let request = slow_request(partition, task.request_bytes, task.is_script);
+        let request = SingleRequest { is_script: task.is_script, ..script_request(partition, task.request_bytes) };
         match advance(&self.port.engine, batch, task) {
             Ok(reply) => self.answer(reply),
             Err((wait, _)) => {
