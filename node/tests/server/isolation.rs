@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use mizuya_testkit::{Client, Cluster, Redis, Reply};
+use mizuya_testkit::{Client, Cluster, Redis, Reply, parse};
 use mizuya_wire::settings::{Isolation, Settings};
 
 /// Opens the connection of the client with this number.
@@ -50,16 +50,20 @@ fn through(cluster: &Cluster) -> impl Fn(usize) -> Client + Sync + use<> {
 /// Runs `check` on Redis, and on three full nodes.
 fn on_redis_and_on_a_full_cache(redis: &Redis, check: impl Fn(Connect<'_>)) -> Cluster {
     check(&|_| redis.client());
+    on_a_full_cache(|cluster| check(&through(cluster)))
+}
+
+/// Runs `check` on three full nodes, while a client of the first keeps them evicting. None of its writes may fail.
+fn on_a_full_cache(check: impl FnOnce(&mut Cluster)) -> Cluster {
     // An evicted key of the check would look like a lost write, so the filler keys must be evicted first.
     let maps = serde_json::from_str(r#"[{"rules": [{"evict_last": true}, {"prefix": "filler"}]}]"#).unwrap();
-    let cluster = Cluster::new(3)
+    let mut cluster = Cluster::new(3)
         .with(move |settings| Settings { max_memory: Some(16 << 20), maps: Vec::clone(&maps), ..settings })
         .started();
-    let connect = through(&cluster);
     let value = "x".repeat(20_000);
     let is_over = AtomicBool::new(false);
-    let mut filler = connect(0);
-    let mut fill = |n: usize| drop(call(&mut filler, &["SET", &format!("filler{n}"), &value]));
+    let mut filler = cluster.client(1);
+    let mut fill = |n: usize| assert_eq!(call(&mut filler, &["SET", &format!("filler{n}"), &value]).text, "+OK");
     (0..1500).for_each(&mut fill);
     scope(|threads| {
         threads.spawn(|| {
@@ -68,7 +72,7 @@ fn on_redis_and_on_a_full_cache(redis: &Redis, check: impl Fn(Connect<'_>)) -> C
                 sleep(Duration::from_millis(5));
             }
         });
-        let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&connect)));
+        let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&mut cluster)));
         is_over.store(true, Ordering::Relaxed);
         checked.unwrap();
     });
@@ -174,6 +178,39 @@ fn transfer_between_accounts(connect: Connect<'_>) {
         }
         0
     });
+}
+
+#[test]
+fn no_script_transaction_or_pipeline_fails_while_the_other_nodes_restart() {
+    on_a_full_cache(|cluster| {
+        let address = cluster.client_address(1);
+        scope(|threads| {
+            let roll = threads.spawn(|| [3, 2, 3, 2].map(|member| cluster.restart(member)));
+            let count = |n: usize, client: &mut Client| {
+                let keys = ["a", "b", "c"].map(|name| format!("{name}:{n}"));
+                let rounds = (0..).take_while(|_| !roll.is_finished());
+                let rounds = rounds.inspect(|round| increment_all(client, &keys, *round)).count() as i64;
+                assert_eq!(keys.map(|key| number(&call(client, &["GET", &key]))), [rounds; 3]);
+                rounds
+            };
+            together(6, &|_| Client::connect(address), count);
+        });
+    });
+}
+
+/// Raises three counters from `count` by one: with a script, a watched transaction, or a pipeline.
+fn increment_all(client: &mut Client, [a, b, c]: &[String; 3], count: i64) {
+    let script = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return redis.call('GET', KEYS[3])";
+    let increments = format!("INCR {a}\nINCR {b}\nINCR {c}");
+    let lines = match count % 3 {
+        0 => format!("EVAL \"{script}\" 3 {a} {b} {c}"),
+        1 => format!("WATCH {a} {b}\nMULTI\n{increments}\nEXEC"),
+        _ => increments,
+    };
+    let replies = client.pipeline(&parse(&lines));
+    assert!(replies.iter().all(|reply| !reply.text.starts_with('-')), "{lines}: {replies:?}");
+    let last = replies.last().unwrap();
+    assert_eq!(number(last.items.last().unwrap_or(last)), count + 1, "{lines}: {replies:?}");
 }
 
 /// Uses of scripts that were reported as failures on Redis Cluster.

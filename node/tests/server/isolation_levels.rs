@@ -62,8 +62,10 @@ impl SlowThird {
         (client, commands.len())
     }
 
-    /// Checks whether other clients see the write of `NEAR` while the command for `FAR` has not been executed.
-    fn check(&self, lines: &str, is_seen: bool) {
+    /// Checks that only at `levels` other clients see the write of `NEAR` while the command for `FAR` has not been
+    /// executed.
+    fn check(&self, lines: &str, levels: &[Isolation]) {
+        let is_seen = levels.contains(&self.cluster.settings_of(1).isolation);
         let (mut client, count) = self.send_in_pause(lines);
         let mut observer = self.cluster.client(2);
         let exists = format!("EXISTS {}", self.near);
@@ -80,13 +82,13 @@ impl SlowThird {
         observer.expect(&[(&exists, if has_timed_out { ":0" } else { ":1" })]);
     }
 
-    /// Checks at each level, without a restart, that only the listed levels show `NEAR` before `FAR`.
+    /// Checks each case at each level, without a restart.
     fn check_levels(&mut self, cases: &[(&str, &[Isolation])]) {
         for level in [Strict, Transactions, Auto] {
             self.set(level);
             eprintln!("{level:?}");
             for (lines, levels) in cases {
-                self.check(lines, levels.contains(&level));
+                self.check(lines, levels);
             }
         }
     }
@@ -155,17 +157,31 @@ fn only_below_strict_a_script_is_overtaken_when_it_first_uses_an_undeclared_key(
 }
 
 #[test]
-fn a_flush_is_not_atomic_even_with_strict() {
+fn a_flush_and_an_invalidation_of_several_keys_are_not_atomic_even_with_strict() {
     let mut nodes = SlowThird::start();
     nodes.set(Strict);
     let SlowThird { cluster, near, far } = &nodes;
     let mut client = cluster.client(1);
-    client.expect(&[(&format!("MSET {near} 1 {far} 1"), "+OK")]);
-    cluster.pause(3);
-    client.write(b"FLUSHALL\r\n");
-    cluster.client(2).ask_until(&format!("EXISTS {near}"), |reply| reply == ":0\r\n");
-    cluster.resume(3);
-    assert_eq!(client.receive().text, "+OK");
+    for (line, reply) in [("FLUSHALL", "+OK"), (&format!("INVALIDATE {far} {near}"), ":2")] {
+        client.expect(&[(&format!("MSET {near} 1 {far} 1"), "+OK")]);
+        cluster.pause(3);
+        client.send_all(&parse(line));
+        cluster.client(2).ask_until(&format!("EXISTS {near}"), |reply| reply == ":0\r\n");
+        cluster.resume(3);
+        assert_eq!(client.receive().text, reply);
+    }
+}
+
+#[test]
+fn a_fetch_that_waits_is_overtaken_in_its_slot_even_with_strict() {
+    let node = Embedded::with(Settings { isolation: Strict, ..single() });
+    let mut holder = node.client();
+    let token = last(&mut holder, "FETCH {t}key LEASE 60000").items[2].string().to_owned();
+    let mut waiter = node.client();
+    waiter.send_all(&parse("FETCH {t}key WAIT 10000\nSET {t}later 1"));
+    holder.ask_until("EXISTS {t}later", |reply| reply == ":1\r\n");
+    last(&mut holder, &format!("FILL {{t}}key {token} value"));
+    assert_eq!(waiter.receive().items[3].string(), "value");
 }
 
 #[test]
