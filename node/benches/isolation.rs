@@ -1,4 +1,5 @@
-//! The price of each level of `isolation`: requests a second of three nodes, relative to `auto`.
+//! The price of each level of `isolation`: requests a second of three nodes, relative to `auto`. And the cost of
+//! a script that clears a group of keys.
 //!
 //!     make bench-isolation
 
@@ -9,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_testkit::{Cluster, Words};
+use mizuya_testkit::{Cluster, Words, workload};
 use mizuya_wire::settings::{Isolation, Settings};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -20,6 +21,9 @@ const KEYS: usize = 10;
 const ALL_KEYS: u32 = 100_000;
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_millis(500);
+const GROUP_KEYS: usize = 10_000;
+const CLEAR_GROUP: &str = "local cursor = 0 repeat local page = redis.call('SCAN', cursor, 'MATCH', 'key-*') \
+    for _, key in ipairs(page[2]) do redis.call('DEL', key) end cursor = tonumber(page[1]) until cursor == 0";
 
 /// Builds the commands of one request from random keys.
 type Workload = fn(&[String]) -> Vec<Words>;
@@ -67,6 +71,19 @@ fn measure(cluster: &Cluster, workload: Workload) -> f64 {
     f64::from(requests) / start.elapsed().as_secs_f64()
 }
 
+/// Returns the milliseconds of CPU time that all nodes spend on a script that scans for a group and deletes each key.
+fn clear_group(cluster: &Cluster) -> f64 {
+    let mut client = cluster.client(1);
+    client.expect(&[("FLUSHALL", "+OK")]);
+    workload::fill(cluster.client(1), 0..GROUP_KEYS);
+    let cpu = || cluster.running().map(|member| cluster.process(member).cpu()).sum::<Duration>();
+    let before = cpu();
+    client.pipeline(&[words(&["EVAL", CLEAR_GROUP, "0"])]);
+    let used = cpu().saturating_sub(before);
+    client.expect(&[("DBSIZE", ":0")]);
+    used.as_secs_f64() * 1000.0
+}
+
 /// Formats the median and the range.
 fn summary(mut values: Vec<f64>, digits: usize) -> String {
     values.sort_by(f64::total_cmp);
@@ -86,4 +103,6 @@ fn main() {
         let of_auto = summary(rounds.iter().map(|rates| rates[0]).collect(), 0);
         println!("| {name} | {of_auto} | {} | {} |", slowdown(1), slowdown(2));
     }
+    let millis = summary((0..ROUNDS).map(|_| clear_group(&clusters[0])).collect(), 0);
+    println!("\nA script that scans for {GROUP_KEYS} keys and deletes each: {millis} ms of CPU time");
 }
