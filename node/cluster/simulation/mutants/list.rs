@@ -598,8 +598,12 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::late_pods::sessions_are_never_evicted_for_a_higher_factor",
     ),
     mutant(
-        "coordinator_exits_before_its_commit_arrives",
+        "member_exits_before_its_peers_know",
         "tests::coordinator::a_leaving_coordinator_stays_until_another_member_has_its_last_commit",
+    ),
+    mutant(
+        "member_exits_with_unanswered_forwards",
+        "scenarios::planned_changes::no_write_fails_when_its_former_primary_exits_at_once",
     ),
     mutant(
         "copy_is_in_sync_before_a_repeated_first_chunk",

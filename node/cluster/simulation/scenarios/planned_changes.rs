@@ -5,8 +5,10 @@ use mizuya_cluster::{
     message::TopologyChange,
     topology::LiveSettings,
 };
+use mizuya_store::resp::Reply;
 use mizuya_wire::settings::{Environment, Environments};
 
+use super::{isolation::cluster_with_keys, transactions::words};
 use crate::{
     cluster::Cluster,
     nodes::name_of,
@@ -136,6 +138,43 @@ fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_t
     }
     ignore_errors_of_joining_nodes(&mut cluster);
     cluster.check_without_errors();
+}
+
+/// A client of one member keeps writing a key of another, which restarts. One link is slow.
+#[test]
+fn no_write_fails_when_its_former_primary_exits_at_once() {
+    for (client, leaving, third) in [(0, 1, 2), (2, 1, 0), (1, 0, 2), (1, 2, 0), (0, 2, 1), (2, 0, 1)] {
+        for (from, to) in [(client, leaving), (leaving, third), (third, leaving), (third, client), (client, third)] {
+            let (mut cluster, keys) = cluster_with_keys(1700);
+            cluster.faults.no_automatic_restarts = true;
+            cluster.world.network.extra_delay[from][to] = 150;
+            let progress = |cluster: &Cluster| cluster.nodes.node(leaving).unwrap().admin().leave_progress();
+            let mut sent = 0;
+            let mut write = |cluster: &mut Cluster| {
+                cluster.begin(client, &words(&format!("APPEND {} {sent},", keys[leaving])));
+                cluster.run_for(5);
+                sent += 1;
+                assert!(sent < 1000, "the member doesn't leave");
+            };
+            cluster.begin_leave(leaving, Intent::Restart);
+            while !progress(&cluster).drained {
+                write(&mut cluster);
+            }
+            cluster.finish_leave(leaving);
+            while !progress(&cluster).gone {
+                write(&mut cluster);
+            }
+            // What the process has sent still arrives.
+            cluster.pause(leaving, 1000);
+            cluster.run_for(200);
+            cluster.crash(leaving);
+            cluster.run_for(3000);
+            let case = format!("{client} writes, {leaving} leaves, {from} to {to} is slow");
+            assert_eq!(cluster.answers.drain(..).find(Reply::is_error), None, "{case}");
+            let items = Reply::Bulk((0..sent).map(|item: u32| item.to_string() + ",").collect::<String>().into());
+            assert_eq!(cluster.ask(client, &format!("GET {}", keys[leaving])), items, "{case}");
+        }
+    }
 }
 
 pub(super) fn restart(cluster: &mut Cluster, host: usize) {

@@ -58,7 +58,12 @@ impl AdminApi<'_> {
 
     /// Returns the progress of the handover or drain.
     pub fn leave_progress(self) -> LeaveProgress {
-        self.node.control.lock().leave_progress(&self.node.shared)
+        let Node { control, requests, shared, .. } = self.node;
+        let progress = control.lock().leave_progress(shared);
+        // A former primary passes late commands on, and their replies return through it.
+        let owes_replies = (requests.count() > 0 || shared.outboxes.have_unsent_messages())
+            && !mutant!("member_exits_with_unanswered_forwards");
+        LeaveProgress { gone: progress.gone && !owes_replies, ..progress }
     }
 
     /// Counts the keys that would be lost with this member, because no remaining member has an in-sync copy (rule L2,

@@ -39,7 +39,8 @@ pub struct LeaveProgress {
     pub replicas: u32,
     /// The member has handed over everything that its intent requires.
     pub drained: bool,
-    /// The committed topology no longer lists the member as live, or no other member is live.
+    /// The process may exit: the committed topology no longer lists the member as live, or no other member is live. The
+    /// other members know that, and wait for no reply from it.
     pub gone: bool,
     /// When a topology was last committed or entries were last moved, since the member began to leave.
     pub advanced: Option<Millis>,

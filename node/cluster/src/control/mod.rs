@@ -519,21 +519,18 @@ impl Control {
             self.voter.accepted().filter(|_| self.voter.committed().is_none() && self.proposed_lately.is_some());
         let awaits_commit = accepted.is_some_and(|topology| self.departure.may_join(topology, shared));
         let progress = self.departure.progress(&shared.view.routing(), &self.volume, &self.missing, awaits_commit);
-        LeaveProgress { gone: progress.gone && !self.alone_knows_commit(shared), ..progress }
+        LeaveProgress { gone: progress.gone && !self.has_uninformed_peer(shared), ..progress }
     }
 
-    /// Whether this member has committed a topology as the coordinator, and no other member has reported it yet. If the
-    /// commit were lost with this process, the others might lack the quorum to repeat it.
-    fn alone_knows_commit(&self, shared: &Shared) -> bool {
-        let identity = &shared.config.identity;
-        self.voter.committed().is_some_and(|topology| {
-            let others = topology.live().filter(|member| member.name != identity.name);
-            let reported = others.map(|member| self.reachability.heartbeats.committed(member)).max();
-            topology.epoch.proposer == identity.generation.0
-                && identity.in_topology(topology).is_some()
-                && reported.is_some_and(|epoch| epoch < topology.epoch)
-                && !mutant!("coordinator_exits_before_its_commit_arrives")
-        })
+    /// Whether a member that sends heartbeats here has not reported the committed topology yet. That member may still
+    /// forward commands here. And if a coordinator's commit were lost with its process, the others might lack the
+    /// quorum to repeat it.
+    fn has_uninformed_peer(&self, shared: &Shared) -> bool {
+        let Some(topology) = self.voter.committed() else { return false };
+        let Some(own) = shared.config.identity.in_topology(topology) else { return false };
+        let mut peers = topology.live().filter(|member| member.id != own.id && topology.are_in_touch(own, member));
+        peers.any(|member| self.reachability.heartbeats.committed(member) < topology.epoch)
+            && !mutant!("member_exits_before_its_peers_know")
     }
 
     pub(crate) fn has_departed(&self, shared: &Shared) -> bool {

@@ -59,6 +59,11 @@ impl Outboxes {
         self.by_peer.read().keys().cloned().collect()
     }
 
+    /// Whether any message other than a control message waits to be sent, or a reply to be fetched.
+    pub(crate) fn have_unsent_messages(&self) -> bool {
+        self.by_peer.read().values().any(|outbox| outbox.has_unsent_messages())
+    }
+
     /// Queues a message, or drops it if no stream to the peer is open. Senders that need a reply retry.
     pub(crate) fn send(&self, to: &MemberName, message: Message, effects: &mut Effects) {
         let lane = message.lane();

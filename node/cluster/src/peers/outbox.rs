@@ -207,6 +207,11 @@ impl Outbox {
         !self.inner.lock().buffered.is_empty()
     }
 
+    pub(super) fn has_unsent_messages(&self) -> bool {
+        let inner = self.inner.lock();
+        !(inner.messages.is_empty() && inner.replies.is_empty() && inner.buffered.is_empty())
+    }
+
     pub(crate) fn mark_stalled_replies(&self, now: Millis) {
         for buffered in self.inner.lock().buffered.values_mut() {
             buffered.is_stalled = now >= *buffered.idle_since.get_or_insert(now) + Shedding::STALL;
