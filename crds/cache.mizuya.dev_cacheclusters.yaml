@@ -78,6 +78,8 @@ spec:
                 eviction: auto
               mode: ha
               network:
+                egress:
+                  enabled: true
                 policy: true
                 sameNamespace: true
               partitions: 256
@@ -111,7 +113,7 @@ spec:
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
             properties:
               auth:
-                description: Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: Passwords and ACLs of the client port. `{}` generates a password. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   allowAnonymous:
                     default: false
@@ -125,12 +127,14 @@ spec:
                     maxProperties: 64
                     type: object
                   secretName:
-                    description: 'Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret with the keys `username` and `password` defines a single user.'
+                    description: 'Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret with the keys `username` and `password` defines a single user. If unset, the operator generates a password for the user `default`, in the Secret NAME-password.'
                     maxLength: 1024
                     type: string
-                required:
-                - secretName
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .permissions
+                  message: 'with allowAnonymous, clients without a password are the user default, who has no permissions here: set permissions.default to rules such as ''~* &* +@all'''
+                  rule: '!self.allowAnonymous || !has(self.permissions) || size(self.permissions) == 0 || ''default'' in self.permissions'
               autoscaling:
                 description: Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. It also keeps mean CPU usage below 70 % of the CPU request (or else the limit), if `resources` sets one. With autoscaling, `replicas` is ignored unless it is `0`. Only in mode `ha`.
                 properties:
@@ -416,6 +420,8 @@ spec:
                 type: string
               network:
                 default:
+                  egress:
+                    enabled: true
                   policy: true
                   sameNamespace: true
                 description: The NetworkPolicy of the cache. A change takes effect without a restart.
@@ -525,6 +531,148 @@ spec:
                       type: object
                     maxItems: 32
                     type: array
+                  egress:
+                    default:
+                      enabled: true
+                    description: The connections that the nodes' pods may open.
+                    properties:
+                      enabled:
+                        default: true
+                        description: 'Whether the policy covers egress. It allows the cache''s nodes, DNS on the ports 53 and 5353, the servers of `origins` and `postgres.loads`, and `rules`. If false, only your own policies restrict egress. Default: `true`.'
+                        type: boolean
+                      rules:
+                        description: Additional rules, as `egress` in a NetworkPolicy. The injected proxy of a service mesh needs one for its control plane.
+                        items:
+                          description: NetworkPolicyEgressRule describes a particular set of traffic that is allowed out of pods matched by a NetworkPolicySpec's podSelector. The traffic must match both ports and to. This type is beta-level in 1.8
+                          properties:
+                            ports:
+                              description: ports is a list of destination ports for outgoing traffic. Each item in this list is combined using a logical OR. If this field is empty or missing, this rule matches all ports (traffic not restricted by port). If this field is present and contains at least one item, then this rule allows traffic only if the traffic matches at least one port in the list.
+                              items:
+                                description: NetworkPolicyPort describes a port to allow traffic on
+                                properties:
+                                  endPort:
+                                    description: endPort indicates that the range of ports from port to endPort if set, inclusive, should be allowed by the policy. This field cannot be defined if the port field is not defined or if the port field is defined as a named (string) port. The endPort must be equal or greater than port.
+                                    format: int32
+                                    type: integer
+                                  port:
+                                    description: port represents the port on the given protocol. This can either be a numerical or named port on a pod. If this field is not provided, this matches all port names and numbers. If present, only traffic on the specified protocol AND port will be matched.
+                                    x-kubernetes-int-or-string: true
+                                  protocol:
+                                    description: protocol represents the protocol (TCP, UDP, or SCTP) which traffic must match. If not specified, this field defaults to TCP.
+                                    maxLength: 1024
+                                    type: string
+                                type: object
+                              maxItems: 32
+                              type: array
+                            to:
+                              description: to is a list of destinations for outgoing traffic of pods selected for this rule. Items in this list are combined using a logical OR operation. If this field is empty or missing, this rule matches all destinations (traffic not restricted by destination). If this field is present and contains at least one item, this rule allows traffic only if the traffic matches at least one item in the to list.
+                              items:
+                                description: NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain combinations of fields are allowed
+                                properties:
+                                  ipBlock:
+                                    description: ipBlock defines policy on a particular IPBlock. If this field is set then neither of the other fields can be.
+                                    properties:
+                                      cidr:
+                                        description: cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24" or "2001:db8::/64"
+                                        maxLength: 1024
+                                        type: string
+                                      except:
+                                        description: except is a slice of CIDRs that should not be included within an IPBlock Valid examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected if they are outside the cidr range
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 32
+                                        type: array
+                                    required:
+                                    - cidr
+                                    type: object
+                                  namespaceSelector:
+                                    description: |-
+                                      namespaceSelector selects namespaces using cluster-scoped labels. This field follows standard label selector semantics; if present but empty, it selects all namespaces.
+
+                                      If podSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the namespaces selected by namespaceSelector. Otherwise it selects all pods in the namespaces selected by namespaceSelector.
+                                    properties:
+                                      matchExpressions:
+                                        description: matchExpressions is a list of label selector requirements. The requirements are ANDed.
+                                        items:
+                                          description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                          properties:
+                                            key:
+                                              description: key is the label key that the selector applies to.
+                                              maxLength: 1024
+                                              type: string
+                                            operator:
+                                              description: operator represents a key's relationship to a set of values. Valid operators are In, NotIn, Exists and DoesNotExist.
+                                              maxLength: 1024
+                                              type: string
+                                            values:
+                                              description: values is an array of string values. If the operator is In or NotIn, the values array must be non-empty. If the operator is Exists or DoesNotExist, the values array must be empty. This array is replaced during a strategic merge patch.
+                                              items:
+                                                maxLength: 1024
+                                                type: string
+                                              maxItems: 32
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        maxItems: 32
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          maxLength: 1024
+                                          type: string
+                                        description: matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels map is equivalent to an element of matchExpressions, whose key field is "key", the operator is "In", and the values array contains only "value". The requirements are ANDed.
+                                        maxProperties: 64
+                                        type: object
+                                    type: object
+                                  podSelector:
+                                    description: |-
+                                      podSelector is a label selector which selects pods. This field follows standard label selector semantics; if present but empty, it selects all pods.
+
+                                      If namespaceSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the Namespaces selected by NamespaceSelector. Otherwise it selects the pods matching podSelector in the policy's own namespace.
+                                    properties:
+                                      matchExpressions:
+                                        description: matchExpressions is a list of label selector requirements. The requirements are ANDed.
+                                        items:
+                                          description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                          properties:
+                                            key:
+                                              description: key is the label key that the selector applies to.
+                                              maxLength: 1024
+                                              type: string
+                                            operator:
+                                              description: operator represents a key's relationship to a set of values. Valid operators are In, NotIn, Exists and DoesNotExist.
+                                              maxLength: 1024
+                                              type: string
+                                            values:
+                                              description: values is an array of string values. If the operator is In or NotIn, the values array must be non-empty. If the operator is Exists or DoesNotExist, the values array must be empty. This array is replaced during a strategic merge patch.
+                                              items:
+                                                maxLength: 1024
+                                                type: string
+                                              maxItems: 32
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        maxItems: 32
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          maxLength: 1024
+                                          type: string
+                                        description: matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels map is equivalent to an element of matchExpressions, whose key field is "key", the operator is "In", and the values array contains only "value". The requirements are ANDed.
+                                        maxProperties: 64
+                                        type: object
+                                    type: object
+                                type: object
+                              maxItems: 32
+                              type: array
+                          type: object
+                        maxItems: 32
+                        type: array
+                    type: object
                   policy:
                     default: true
                     description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the invalidation pod may connect anywhere. Default: `true`.'
@@ -535,6 +683,9 @@ spec:
                     type: boolean
                 type: object
                 x-kubernetes-validations:
+                - fieldPath: .egress
+                  message: 'network.egress.rules needs network.policy and network.egress.enabled: delete the rules, or write your own NetworkPolicy'
+                  rule: '!has(self.egress.rules) || self.policy && self.egress.enabled'
                 - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
                   rule: self.policy || self.sameNamespace && !has(self.clients)
               origins:
@@ -1984,7 +2135,7 @@ spec:
                   message: storage.restoreTimeout must be a duration such as 5m
                   rule: self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
-                description: TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   mode:
                     default: required
@@ -1998,12 +2149,14 @@ spec:
                     description: 'Requires mutual TLS: clients must present a certificate signed by a CA in the Secret''s `ca.crt`. With `mode: optional`, plaintext clients are still accepted. Default: `false`.'
                     type: boolean
                   secretName:
-                    description: 'Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.'
+                    description: 'Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc. If unset, the operator issues and renews a certificate. Clients find its CA in the Secret NAME-connection.'
                     maxLength: 1024
                     type: string
-                required:
-                - secretName
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .requireClientCertificate
+                  message: 'requireClientCertificate needs the CA of your clients: set tls.secretName to a Secret with ca.crt, tls.crt and tls.key'
+                  rule: '!self.requireClientCertificate || has(self.secretName)'
               update:
                 default:
                   automatic: false
@@ -2147,6 +2300,16 @@ spec:
               observedGeneration: -1
             description: Observed state of the cache at the last reconcile.
             properties:
+              binding:
+                description: The Secret with everything that a client needs to connect, as the Service Binding specification defines it.
+                properties:
+                  name:
+                    description: Name of the Secret, which has `host`, `port` and `uri`, and where they apply `username`, `password` and `ca.crt`.
+                    maxLength: 1024
+                    type: string
+                required:
+                - name
+                type: object
               certificates:
                 description: Expiry and rotation of the certificates for mutual TLS between the nodes and the operator.
                 properties:
@@ -2278,6 +2441,14 @@ spec:
               operator:
                 description: The operator that manages this cache.
                 properties:
+                  forbidsEgress:
+                    default: false
+                    description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
+                    type: boolean
+                  forbidsExternalServices:
+                    default: false
+                    description: Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
+                    type: boolean
                   namespace:
                     description: Namespace that the operator runs in.
                     maxLength: 1024

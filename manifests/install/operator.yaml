@@ -64,7 +64,6 @@ rules:
 - apiGroups:
   - ''
   resources:
-  - services
   - configmaps
   verbs:
   - get
@@ -75,6 +74,7 @@ rules:
 - apiGroups:
   - ''
   resources:
+  - services
   - serviceaccounts
   verbs:
   - get
@@ -83,6 +83,12 @@ rules:
   - create
   - patch
   - delete
+- apiGroups:
+  - ''
+  resources:
+  - namespaces
+  verbs:
+  - get
 - apiGroups:
   - networking.k8s.io
   resources:
@@ -367,9 +373,7 @@ spec:
           readOnlyRootFilesystem: true
       enableServiceLinks: false
       securityContext:
-        runAsGroup: 65532
         runAsNonRoot: true
-        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: mizuya-operator
@@ -476,6 +480,15 @@ spec:
       - secrets
       - persistentvolumeclaims
     - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - services
+      - serviceaccounts
+    - apiGroups:
       - apps
       apiVersions:
       - v1
@@ -484,6 +497,15 @@ spec:
       resources:
       - statefulsets
       - daemonsets
+      - deployments
+    - apiGroups:
+      - policy
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - poddisruptionbudgets
     - apiGroups:
       - networking.k8s.io
       apiVersions:

@@ -20,6 +20,43 @@ crds:
   # it.
   install: true
 
+# Name of the operator's Deployment and roles. The default is mizuya-operator. `fullnameOverride` wins if both are set.
+nameOverride: ""
+fullnameOverride: ""
+
+# Labels of all objects of the chart, except the CustomResourceDefinition.
+commonLabels: {}
+
+serviceAccount:
+  create: true
+  # The default is the name of the Deployment.
+  name: ""
+  annotations: {}
+
+rbac:
+  # Create the operator's roles and their bindings.
+  create: true
+  # Add permissions for CacheClusters to Kubernetes' roles `view`, `edit` and `admin`.
+  aggregateClusterRoles: true
+
+# Number of operator pods. One is the leader, and another takes over within 15 seconds.
+replicaCount: 1
+updateStrategy: {}
+
+# Flags of the operator, such as --forbid-external-services and --forbid-egress: see SECURITY.md.
+extraArgs: []
+# Environment variables, such as [{name: RUST_LOG, value: debug}].
+extraEnv: []
+
+# No user ID is set, so that the platform can assign one. Otherwise the image's user 65532 applies.
+podSecurityContext:
+  runAsNonRoot: true
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
 # Of the operator. Caches have their own in the CacheCluster.
 resources:
   requests: {cpu: 200m, memory: 64Mi}
@@ -29,6 +66,7 @@ podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+topologySpreadConstraints: []
 priorityClassName: ""
 
 # Objects for the Prometheus Operator and Grafana: see docs/monitoring.md.

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
-use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::Ballast;
-use mizuya_e2e::testbed::{Cache, Scenario, scenario};
+use mizuya_e2e::recording::{Outcome, RecordedLoad};
+use mizuya_e2e::testbed::cache::{Ballast, BallastCount};
+use mizuya_e2e::testbed::{Cache, Policy, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
 
@@ -29,8 +30,41 @@ fn drain_of_a_node_during_a_roll_causes_no_client_errors() {
     });
 }
 
-/// Drains the Kubernetes node of one pod of a full cache under load. `also` is called just before the drain.
+/// Gatekeeper's library has such a policy.
+#[test]
+fn drain_during_a_roll_loses_no_key_although_a_policy_forbids_a_budget_of_0() {
+    scenario("open-budget", LIMIT, async |scenario| {
+        let policy = Policy { name: "budgets", resources: &["poddisruptionbudgets"], only: "true" };
+        policy.demand(scenario, "object.spec.maxUnavailable != 0", "a budget must allow a disruption").await?;
+        let roll = async |cache: &Cache| {
+            scenario.kubectl(&["rollout", "restart", &format!("statefulset/{}", cache.name)]).await?;
+            let warns = |object: &DynamicObject| object.data["status"]["progress"].as_str()?.find("not held back");
+            cache.wait_for("the warning", STEP_LIMIT, warns).await.map(drop)
+        };
+        let (outcome, _) = drain_under_load(scenario, roll).await?;
+        outcome.require_correct()?;
+        let cache = scenario.cache("drained");
+        cache.patch(&json!({ "replicas": 2, "scaleDown": { "allowEviction": true } })).await?;
+        cache.wait_for_pods(2, STEP_LIMIT).await?;
+        cache.wait_until_ready(STEP_LIMIT).await?;
+        scenario.ends_with(&["Resilient"]);
+        Ok(())
+    });
+}
+
 async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<()> {
+    let (outcome, count) = drain_under_load(scenario, also).await?;
+    outcome.require_no_errors()?;
+    count.require_no_needless_loss()?;
+    outcome.require_at_most_one_down(3)?;
+    outcome.require_service_addresses(2)
+}
+
+/// Drains the Kubernetes node of one pod of a full cache under load. `also` is called just before the drain.
+async fn drain_under_load(
+    scenario: &Scenario,
+    also: impl AsyncFnOnce(&Cache) -> Result<()>,
+) -> Result<(Outcome, BallastCount)> {
     let cache = scenario.cache("drained");
     let ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
     let count = ballast.count().await?;
@@ -52,10 +86,7 @@ async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<(
     cache.wait_until_ready(LIMIT).await?;
     let outcome = load.finish(&cache).await?;
     scenario.log(&outcome);
-    outcome.require_no_errors()?;
-    count.require_no_needless_loss()?;
-    outcome.require_at_most_one_down(3)?;
-    outcome.require_service_addresses(2)
+    Ok((outcome, count))
 }
 
 async fn node_of(cache: &Cache, pod: &str) -> Result<String> {

@@ -62,11 +62,21 @@ async fn walk(kubernetes: &Kubernetes, registry: &Registry, helm: &Helm) -> Resu
     client.exchange(&[set], |_, reply| assert_eq!(reply, Reply::SimpleString("OK".into()))).await?;
     let pods = cache.pod_uids().await?;
     publish_successor(registry, VERSION, SUCCESSOR).await?;
-    helm.upgrade(SUCCESSOR, &[]).await?;
+    let values = "replicaCount=2,fullnameOverride=caches,serviceAccount.name=runner,commonLabels.team=platform";
+    helm.upgrade(SUCCESSOR, &["--set", values, "--set", "extraArgs={--forbid-external-services}"]).await?;
     let update = cache.wait_for_condition("UpdateAvailable", "True", LIMIT).await?;
     ensure!(update.message.contains(SUCCESSOR), "{}", update.message);
     kubernetes.kubectl(&["get", "cache-of-the-successor", "released"]).await?;
     ensure!(cache.pod_uids().await? == pods, "the update restarted pods");
+
+    println!("the renamed operator has its flags and its rights");
+    cache.patch(&json!({ "service": { "type": "NodePort", "sourceRanges": ["203.0.113.0/24"] } })).await?;
+    let refusal = cache.wait_for_condition("ConfigAccepted", "False", LIMIT).await?;
+    ensure!(refusal.message.contains("--forbid-external-services"), "{refusal:?}");
+    cache.patch(&json!({ "service": null, "replicas": 4 })).await?;
+    cache.wait_for_pods(4, LIMIT).await?;
+    cache.wait_until_ready(READY_LIMIT).await?;
+    let pods = cache.pod_uids().await?;
 
     println!("the caches outlive the operator");
     helm.uninstall().await?;
@@ -107,6 +117,22 @@ async fn values_of_the_chart_reach_the_operators_pod() -> Result<()> {
     for field in ["nodeSelector", "imagePullSecrets", "priorityClassName"] {
         ensure!(pod["spec"][field] == values[field], "{field}: {}", pod["spec"][field]);
     }
+    let values = json!({
+        "enabled": true,
+        "rbac": { "create": false },
+        "serviceAccount": { "create": false, "name": "own" },
+        "commonLabels": { "team": "platform" },
+        "extraEnv": [{ "name": "RUST_LOG", "value": "debug" }],
+        "podSecurityContext": { "runAsUser": 1000 },
+    });
+    for object in objects_with(&values).await? {
+        let kind = object["kind"].as_str().unwrap_or_default();
+        ensure!(!kind.contains("Role") && kind != "ServiceAccount", "{kind}");
+        ensure!(kind == "CustomResourceDefinition" || object["metadata"]["labels"]["team"] == "platform", "{kind}");
+    }
+    let pod = &deployment_with(&values).await?["spec"]["template"]["spec"];
+    ensure!(pod["serviceAccountName"] == "own" && pod["securityContext"]["runAsUser"] == 1000, "{pod}");
+    ensure!(pod["containers"][0]["env"].as_array().is_some_and(|all| all.contains(&values["extraEnv"][0])), "{pod}");
     let deployment = deployment_with(&json!({})).await?;
     let labels = &deployment["spec"]["template"]["metadata"]["labels"];
     ensure!(labels == &deployment["spec"]["selector"]["matchLabels"], "{labels}");
@@ -115,14 +141,18 @@ async fn values_of_the_chart_reach_the_operators_pod() -> Result<()> {
 
 /// Returns the Deployment that Helm renders from this tree's chart.
 async fn deployment_with(values: &Value) -> Result<Value> {
+    let objects = objects_with(values).await?;
+    objects.into_iter().find(|object| object["kind"] == "Deployment").context("the chart has no Deployment")
+}
+
+async fn objects_with(values: &Value) -> Result<Vec<Value>> {
     let mut helm = Command::new(test_program("helm")?);
     helm.args(["template", "mizuya", "operator/chart", "--values", "-"]).current_dir(source_tree());
     // Without a cluster, a Helm that was built from its source assumes Kubernetes 1.20.
     helm.arg("--kube-version=1.30");
     let rendered = run_successfully(helm, &values.to_string()).await?;
     let objects = serde_yaml_ng::Deserializer::from_str(&rendered).map(Value::deserialize);
-    let objects = objects.collect::<Result<Vec<_>, _>>()?;
-    objects.into_iter().find(|object| object["kind"] == "Deployment").context("the chart has no Deployment")
+    Ok(objects.collect::<Result<_, _>>()?)
 }
 
 async fn unsupported_versions_and_values_are_refused(helm: &Helm) -> Result<()> {

@@ -16,6 +16,7 @@ mod loads;
 mod missing_pods;
 mod origins;
 mod plan;
+mod platforms;
 mod plugin;
 mod pod_loss;
 mod pods;

@@ -7,7 +7,7 @@ use mizuya_e2e::load::Retries;
 use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::{CLIENT_PORT, READY_LIMIT, condition, is_current};
-use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
+use mizuya_e2e::testbed::{Cache, Policy, Scenario, Wait, scenario};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -151,28 +151,11 @@ fn missing_pods_keep_no_change_from_those_that_run() {
     });
 }
 
-/// An admission policy for the pods of one cache. The test's namespace owns it.
 async fn demand_a_team_label(scenario: &Scenario, cache: &str) -> Result<()> {
-    let name = &scenario.namespace;
-    let uid = scenario.kubectl(&["get", "namespace", name, "-o", "jsonpath={.metadata.uid}"]).await?;
-    let owner = json!([{ "apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid.trim() }]);
-    let policy = json!({
-        "matchConstraints": {
-            "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": name } },
-            "objectSelector": { "matchLabels": { "app.kubernetes.io/instance": cache } },
-            "resourceRules": [{ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"] }],
-        },
-        "validations": [{ "expression": "'team' in object.metadata.labels", "message": "pods need the label team" }],
-    });
-    let binding = json!({ "policyName": name, "validationActions": ["Deny"] });
-    for (kind, spec) in [("ValidatingAdmissionPolicy", policy), ("ValidatingAdmissionPolicyBinding", binding)] {
-        let object = json!({
-            "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind,
-            "metadata": { "name": name, "ownerReferences": owner }, "spec": spec,
-        });
-        scenario.apply(&object.to_string()).await?;
-    }
-    Ok(())
+    let only =
+        &format!("request.operation == 'CREATE' && object.metadata.labels['app.kubernetes.io/instance'] == '{cache}'");
+    let policy = Policy { name: "team", resources: &["pods"], only };
+    policy.demand(scenario, "'team' in object.metadata.labels", "pods need the label team").await
 }
 
 /// The claim of a pod, for a storage class that doesn't exist.

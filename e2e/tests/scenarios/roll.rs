@@ -9,7 +9,7 @@ use mizuya_e2e::load::connection::{Connection, args};
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
 use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
-use mizuya_e2e::testbed::{Cache, Scenario, scenario};
+use mizuya_e2e::testbed::{Cache, Policy, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
 
@@ -128,7 +128,8 @@ fn roll_that_a_budget_of_the_user_stops_says_so_and_blocks_no_drain_while_paused
 #[test]
 fn roll_is_finished_although_a_policy_changes_the_image() {
     scenario("roll-policy", LIMIT, async |scenario| {
-        take_images_from_elsewhere(scenario).await?;
+        let policy = Policy { name: "mirror", resources: &["statefulsets"], only: "true" };
+        policy.set(scenario, "/spec/template/spec/containers/0/image", &format!("'{OTHER_IMAGE}'")).await?;
         let cache = scenario.cache("mirrored");
         cache.apply(&json!({ "replicas": 1, "image": "localhost/mizuya/node:dev" })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
@@ -150,38 +151,6 @@ fn roll_is_finished_although_a_policy_changes_the_image() {
         ensure!(writes <= 2, "the operator wrote the StatefulSet {writes} times for one change");
         Ok(())
     });
-}
-
-/// Installs an admission policy that rewrites the image of every `StatefulSet` in the test's namespace. The namespace
-/// owns the policy.
-async fn take_images_from_elsewhere(scenario: &Scenario) -> Result<()> {
-    let name = &scenario.namespace;
-    let uid = scenario.kubectl(&["get", "namespace", name, "-o", "jsonpath={.metadata.uid}"]).await?;
-    let owner = json!([{ "apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid.trim() }]);
-    let metadata = json!({ "name": name, "ownerReferences": owner });
-    let change =
-        format!("[JSONPatch{{op: 'replace', path: '/spec/template/spec/containers/0/image', value: '{OTHER_IMAGE}'}}]");
-    let rule = json!({ "apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"], "resources": ["statefulsets"] });
-    let policy = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1beta1", "kind": "MutatingAdmissionPolicy", "metadata": metadata,
-        "spec": {
-            "matchConstraints": {
-                "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": name } },
-                "resourceRules": [rule],
-            },
-            "failurePolicy": "Fail",
-            "reinvocationPolicy": "Never",
-            "mutations": [{ "patchType": "JSONPatch", "jsonPatch": { "expression": change } }],
-        },
-    });
-    let binding = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1beta1", "kind": "MutatingAdmissionPolicyBinding", "metadata": metadata,
-        "spec": { "policyName": name },
-    });
-    for object in [policy, binding] {
-        scenario.kubernetes.kubectl_with_input(&["apply", "-f", "-"], &object.to_string()).await?;
-    }
-    Ok(())
 }
 
 /// Starts a rolling restart of a full cache under load, and checks the recordings when every pod was replaced.

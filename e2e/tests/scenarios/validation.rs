@@ -1,7 +1,7 @@
 //! The API server refuses invalid specs, and its message says how to fix them.
 
 use anyhow::{Result, ensure};
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Scenario, scenario};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -147,18 +147,39 @@ fn validation_refuses_invalid_specs_and_says_how_to_fix_them() {
 fn validation_cannot_prevent_every_mistake_but_an_unreadable_cache_stops_no_other() {
     scenario("unreadable", Duration::from_mins(3), async |scenario| {
         scenario.ends_with_a_broken_cache();
-        // The API server does not compare the quorum with the replicas of a stopped cache.
-        let spec = json!({ "replicas": 0, "replication": { "memberCountQuorum": 5_000_000_000_u64 } });
-        scenario.cache("unreadable").apply(&spec).await?;
-        let names_it = |event: &str| event.starts_with("Unreadable") && event.contains("member_count_quorum");
-        scenario.wait_for_event(Duration::from_mins(1), names_it).await?;
-        let names_it =
-            |object: &_| condition(object, "Stalled").filter(|one| one.message.contains("member_count_quorum"));
-        scenario.cache("unreadable").wait_for("the error in the status", READY_LIMIT, names_it).await?;
+        for (name, spec, error) in unreadable() {
+            let cache = scenario.cache(name);
+            let manifest = cache.manifest(&json!("SPEC")).replace(r#""SPEC""#, &spec);
+            scenario
+                .kubernetes
+                .kubectl_with_input(&["create", "-n", &scenario.namespace, "-f", "-"], &manifest)
+                .await?;
+            let names_it = |event: &str| event.starts_with("Unreadable") && event.contains(error);
+            scenario.wait_for_event(Duration::from_mins(1), names_it).await?;
+            let cache = &format!("cc/{name}");
+            scenario.kubectl(&["wait", cache, "--for=condition=Stalled", "--timeout=1m"]).await?;
+            let messages = scenario.kubectl(&["get", cache, "-o=jsonpath={.status.conditions[*].message}"]).await?;
+            ensure!(messages.contains(error), "{messages}");
+        }
         let other = scenario.cache("readable");
         other.apply(&json!({ "replicas": 1 })).await?;
-        other.wait_until_ready(READY_LIMIT).await
+        other.wait_until_ready(READY_LIMIT).await?;
+        // Other tests list the caches of all namespaces.
+        scenario.kubectl(&["delete", "cc", "--all", "--wait=false"]).await.map(drop)
     });
+}
+
+/// Specs as JSON text that the API server accepts, each with a name and a part of the operator's error.
+fn unreadable() -> [(&'static str, String, &'static str); 4] {
+    let template = |volumes: String| format!(r#"{{"podTemplate": {{"spec": {{"volumes": {volumes}}}}}}}"#);
+    // The API server does not compare the quorum with the replicas of a stopped cache.
+    let quorum = json!({ "replicas": 0, "replication": { "memberCountQuorum": 5_000_000_000_u64 } });
+    [
+        ("quorum", quorum.to_string(), "member_count_quorum"),
+        ("nested", template("[".repeat(130) + &"]".repeat(130)), "recursion limit"),
+        ("wide", template(json!(vec![json!({ "a": 0 }); 50_000]).to_string()), "maps and lists"),
+        ("long", template(json!("x".repeat(1_000_000)).to_string()), "KiB"),
+    ]
 }
 
 async fn apply(scenario: &Scenario, name: &str, spec: Value) -> Result<mizuya_e2e::testbed::program::Output> {

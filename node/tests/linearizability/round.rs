@@ -159,8 +159,8 @@ impl Round<'_> {
         calls
     }
 
-    /// Sends a pipeline, and closes the connection; a `linger` of zero resets it. The last command writes `marker`, which
-    /// must appear.
+    /// Sends a pipeline, and closes the connection; a `linger` of zero resets it. The last command writes `marker`,
+    /// which must appear.
     fn abandon(&self, server: &Server, requests: &[Request], marker: &str, linger: Option<Duration>) -> Vec<Call> {
         let mut client = Client::connect(server.address);
         // The server may drop a connection that is reset before it is accepted.

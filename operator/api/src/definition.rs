@@ -186,10 +186,16 @@ mod tests {
     fn every_field_of_ours_has_a_description_and_everything_has_a_limit() {
         let schema = schema();
         each("", &schema, &mut |path, field| {
-            let is_from_kubernetes =
-                ["affinity", "tolerations", "imagePullSecrets", "topologySpreadConstraints", "conditions"]
-                    .iter()
-                    .any(|f| path.contains(f));
+            let is_from_kubernetes = [
+                "affinity",
+                "tolerations",
+                "imagePullSecrets",
+                "topologySpreadConstraints",
+                "conditions",
+                "egress.rules",
+            ]
+            .iter()
+            .any(|f| path.contains(f));
             let object = field.as_object().unwrap();
             if path.starts_with(".spec.") && !path.ends_with("[]") && !is_from_kubernetes {
                 assert!(object.contains_key("description"), "{path} has no description");

@@ -16,14 +16,14 @@ pub mod validation_rules;
 pub use definition::crd;
 pub use mizuya_wire::Reason;
 pub use spec::{
-    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction,
+    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Egress, Environment, Eviction,
     ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
     Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate, Ports,
     Postgres, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown, Service,
     ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
-    Accuracy, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,
+    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,
     OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingStatus, Statistics,
 };
 

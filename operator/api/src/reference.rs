@@ -22,8 +22,8 @@ These words are the `reason` of conditions, the `code` in `status.problems`, and
 |---|---|
 ";
 /// Fields of Kubernetes' own types, whose subfields the reference omits.
-const FROM_KUBERNETES: [&str; 5] =
-    ["affinity", "conditions", "imagePullSecrets", "tolerations", "topologySpreadConstraints"];
+const FROM_KUBERNETES: [&str; 6] =
+    ["affinity", "conditions", "egress.rules", "imagePullSecrets", "tolerations", "topologySpreadConstraints"];
 
 /// Renders the reference as Markdown, with one table each for `spec`, `status` and the reasons.
 pub fn markdown(crd: &Value) -> String {
@@ -44,7 +44,7 @@ fn fields(schema: &Value, parent: &str, text: &mut String) {
     for (name, field) in schema["properties"].as_object().into_iter().flat_map(Map::iter) {
         let description = field["description"].as_str().unwrap_or_default().replace("\n\n", " ").replace('|', "\\|");
         let _ = writeln!(text, "| `{parent}{name}` | {} | {description} |", kind(field));
-        if !FROM_KUBERNETES.contains(&name.as_str()) {
+        if !FROM_KUBERNETES.iter().any(|known| format!("{parent}{name}").ends_with(known)) {
             fields(field, &format!("{parent}{name}."), text);
             fields(&field["items"], &format!("{parent}{name}[]."), text);
         }

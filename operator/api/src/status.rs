@@ -48,6 +48,9 @@ pub struct CacheClusterStatus {
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// The Secret with everything that a client needs to connect, as the Service Binding specification defines it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub binding: Option<Binding>,
     /// URL of each of `spec.origins` by name, such as `http://web-http.default.svc:8090`. These URLs also work while
     /// the cache has no quorum.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -246,6 +249,14 @@ pub struct CertificateStatus {
     pub rotated_at: Option<String>,
 }
 
+/// A reference to the connection Secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Binding {
+    /// Name of the Secret, which has `host`, `port` and `uri`, and where they apply `username`, `password` and
+    /// `ca.crt`.
+    pub name: String,
+}
+
 /// How the operator was installed. `kubectl mizuya plan` needs it to plan as the operator does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -256,6 +267,12 @@ pub struct OperatorStatus {
     pub node_image: String,
     /// Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
     pub reads_nodes: bool,
+    /// Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
+    #[serde(default)]
+    pub forbids_external_services: bool,
+    /// Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
+    #[serde(default)]
+    pub forbids_egress: bool,
 }
 
 /// A port that firewalls must allow.

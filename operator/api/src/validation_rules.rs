@@ -240,6 +240,27 @@ pub const RULES: &[Rule] = &[
         "service.sourceRanges must be CIDRs such as 203.0.113.0/24",
     ),
     rule(
+        "spec.auth",
+        ".permissions",
+        "!self.allowAnonymous || !has(self.permissions) || size(self.permissions) == 0 || 'default' in self.permissions",
+        "with allowAnonymous, clients without a password are the user default, who has no permissions here: set \
+         permissions.default to rules such as '~* &* +@all'",
+    ),
+    rule(
+        "spec.tls",
+        ".requireClientCertificate",
+        "!self.requireClientCertificate || has(self.secretName)",
+        "requireClientCertificate needs the CA of your clients: set tls.secretName to a Secret with ca.crt, tls.crt and \
+         tls.key",
+    ),
+    rule(
+        "spec.network",
+        ".egress",
+        "!has(self.egress.rules) || self.policy && self.egress.enabled",
+        "network.egress.rules needs network.policy and network.egress.enabled: delete the rules, or write your own \
+         NetworkPolicy",
+    ),
+    rule(
         "spec",
         ".service.type",
         "self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || \

@@ -1,7 +1,7 @@
 {{- /* Applies the values under `monitoring` to the generated files in files/. */}}
 {{- $monitoring := .Values.monitoring }}
 {{- $namespace := $monitoring.namespace | default .Release.Namespace }}
-{{- $labels := merge (dict) $monitoring.labels (dict "app.kubernetes.io/part-of" "mizuya") }}
+{{- $labels := merge (dict) $monitoring.labels (dict "app.kubernetes.io/part-of" "mizuya") .Values.commonLabels }}
 
 {{- if $monitoring.podMonitors.enabled }}
 {{- $specs := .Files.Get "files/pod-monitors.yaml" | fromYaml }}

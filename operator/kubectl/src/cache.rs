@@ -216,7 +216,7 @@ impl Cache {
         if auth.allow_anonymous && user.is_none_or(|user| user == DEFAULT_USER) {
             return Ok(login);
         }
-        let name = &auth.secret_name;
+        let name = &self.id.users_secret(auth);
         let secret =
             self.secret(name).await.with_context(|| format!("no password ({PASSWORD_VARIABLE} is not set)"))?;
         let found = login::credentials(&secret, user, purpose).map_err(|error| anyhow!("the Secret {name} {error}"))?;

@@ -89,11 +89,11 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
         proposal => proposal.context("the server-side dry run failed")?,
     };
     let operator = match live.and_then(|live| live.status?.operator) {
-        Some(OperatorStatus { namespace, node_image, reads_nodes }) => {
-            OperatorFacts { node_image, namespace, reads_nodes }
+        Some(OperatorStatus { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress }) => {
+            OperatorFacts { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress }
         }
         // No operator has reconciled this cache yet, so there is nothing to compare with.
-        None => OperatorFacts { node_image: String::new(), namespace: String::new(), reads_nodes: false },
+        None => OperatorFacts::default(),
     };
     // The watches are never started, so their stores stay empty.
     let (caches, _) = watch(client, Some(namespace), Recorder::new(client.clone(), "".into()), &Arc::default());

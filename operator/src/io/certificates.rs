@@ -1,16 +1,24 @@
-//! Computes the content of a cluster's two Secrets (rule O20, certificates). Its only side effect is drawing random
-//! numbers for keys.
+//! Computes the content of a cluster's Secrets (rule O20, certificates; rule O40, Secrets for clients). Its only side
+//! effect is drawing random numbers for keys and passwords.
 
 use mizuya_pki::{
     Authority, CA_CERTIFICATE, CA_KEY, CERTIFICATE, Certificate, Error, Files, GOSSIP_KEY, KEY, NODE_FILES, file,
     gossip,
 };
+use mizuya_wire::credentials::DEFAULT_USER;
+use rand::distr::{Alphanumeric, SampleString};
 
-use crate::logic::{
-    children::secrets::{CERTIFICATE_LIFETIME, NEXT_CA_KEY, node_subject, operator_subject},
-    names::Identity,
-    plan::step::SecretChange,
+use crate::{
+    crd::CacheCluster,
+    logic::{
+        children::secrets::{CERTIFICATE_LIFETIME, NEXT_CA_KEY, client_port_subject, node_subject, operator_subject},
+        names::{Child, Identity},
+        plan::step::SecretChange,
+    },
 };
+
+/// 190 random bits.
+const PASSWORD_LENGTH: usize = 32;
 
 /// The current content of both Secrets. A missing Secret is empty.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +80,31 @@ pub fn changed(change: SecretChange, present: &Contents, id: &Identity, now: i64
             Ok(files)
         }
     }
+}
+
+/// Returns the new content of a Secret for clients, from the
+/// [inputs](crate::logic::observed::client_secrets::DueSecret) that were observed.
+pub fn for_clients(child: Child, inputs: &Files, cluster: &CacheCluster, now: i64) -> Result<Files, Error> {
+    Ok(match child {
+        Child::Password => {
+            let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH);
+            Files::from([(DEFAULT_USER.to_owned(), password.into_bytes())])
+        }
+        Child::ClientAuthority => {
+            let authority = Authority::generate(now)?;
+            Files::from([
+                (CA_CERTIFICATE.to_owned(), authority.certificate().pem.clone().into_bytes()),
+                (CA_KEY.to_owned(), authority.key_pem().into_bytes()),
+            ])
+        }
+        Child::ClientCertificate => {
+            let subject = client_port_subject(&Identity::of(cluster), &cluster.spec);
+            let mut files = select(inputs, &[CA_CERTIFICATE])?;
+            files.extend(issuer(inputs)?.issue(&subject, now, CERTIFICATE_LIFETIME)?);
+            files
+        }
+        _ => inputs.clone(),
+    })
 }
 
 /// The CAs and gossip keys that nodes trust. Nodes use the first of each; a rotation appends the new one.

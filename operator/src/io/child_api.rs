@@ -2,10 +2,11 @@
 
 use kube::{Api, Client, api::DynamicObject, core::GroupVersionKind, discovery::ApiResource};
 
+use super::bounded::Bounded;
 use crate::logic::names::Child;
 
 /// Returns an untyped API for a child, so that one function can write all kinds.
-pub fn child_api(client: &Client, child: Child, namespace: &str) -> Api<DynamicObject> {
+pub fn child_api(client: &Client, child: Child, namespace: &str) -> Api<Bounded<DynamicObject>> {
     Api::namespaced_with(client.clone(), namespace, &child_resource(child))
 }
 

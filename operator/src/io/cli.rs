@@ -82,6 +82,13 @@ struct RunArguments {
     /// replaced by `node`.
     #[arg(long, env = "MIZUYA_NODE_IMAGE")]
     node_image: Option<String>,
+    /// Refuse CacheClusters whose Service has the type NodePort or LoadBalancer.
+    #[arg(long, env = "MIZUYA_FORBID_EXTERNAL_SERVICES")]
+    forbid_external_services: bool,
+    /// Allow caches egress only to their own nodes and to DNS. For origins and PostgreSQL, an administrator then writes
+    /// the NetworkPolicies.
+    #[arg(long, env = "MIZUYA_FORBID_EGRESS")]
+    forbid_egress: bool,
     /// Listen address for health checks and metrics.
     #[arg(long, env = "MIZUYA_HTTP_ADDR", default_value = "0.0.0.0:8080")]
     http_addr: SocketAddr,
@@ -127,6 +134,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
                 image: manifests.image,
                 node_image: manifests.node_image,
                 watch_namespace: manifests.watch_namespace,
+                ..Install::default()
             };
             let mut objects = install::objects(&install);
             let mut command = "mizuya-operator manifests --without-crd";
@@ -208,6 +216,8 @@ async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
         node_image,
         namespace: arguments.own_namespace.clone(),
         reads_nodes: arguments.namespace.is_none(),
+        forbids_external_services: arguments.forbid_external_services,
+        forbids_egress: arguments.forbid_egress,
     };
     let reporter = Reporter { controller: MANAGER.to_owned(), instance: Some(identity) };
     let events = Recorder::new(client.clone(), reporter);

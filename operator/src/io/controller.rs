@@ -91,6 +91,7 @@ impl Reconciler {
             client: client.clone(),
             stored: observer.stored.clone(),
             secrets: observer.secrets.clone(),
+            client_secrets: observer.client_secrets.clone(),
         };
         let nodes = NodeCaller { client: NodeClient::Direct, delivered_reports: ExpiringCache::new(REPORT_MAX_AGE) };
         Self {
@@ -307,7 +308,8 @@ mod tests {
             let client = Client::new(api_server, "shop");
             let events = Recorder::new(client.clone(), "test".into());
             let (caches, _) = watch(&client, Some("shop"), events.clone(), &Arc::default());
-            let operator = OperatorFacts { node_image: "node:1".into(), namespace: "shop".into(), reads_nodes: false };
+            let operator =
+                OperatorFacts { node_image: "node:1".into(), namespace: "shop".into(), ..OperatorFacts::default() };
             Self { cluster, reconciler: Reconciler::new(&client, caches, operator, Arc::default(), events), requests }
         }
 

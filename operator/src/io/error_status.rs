@@ -4,13 +4,17 @@
 use k8s_openapi::jiff::Timestamp;
 use kube::{
     Api, Client,
-    api::{Patch, PatchParams},
-    core::{ApiResource, DynamicObject},
+    api::{GetParams, Patch, PatchParams},
+    core::Request,
 };
-use serde_json::json;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tracing::warn;
 
-use super::kubernetes_error::KubernetesError;
+use super::{
+    bounded::{Bounded, Identifiers},
+    kubernetes_error::KubernetesError,
+};
 use crate::{
     crd::{API_VERSION, CacheCluster, KIND},
     logic::{names::MANAGER, report::unreadable::with_error},
@@ -24,12 +28,23 @@ pub async fn write_error(client: &Client, namespace: &str, name: &str, error: &s
 }
 
 async fn try_write(client: &Client, namespace: &str, name: &str, error: &str) -> Result<(), KubernetesError> {
-    // Read the object untyped, because it may be the one that fails to parse.
-    let api: Api<DynamicObject> =
-        Api::namespaced_with(client.clone(), namespace, &ApiResource::erase::<CacheCluster>(&()));
-    let reading = KubernetesError::during(format!("read CacheCluster {name}"));
-    let Some(cluster) = api.get_opt(name).await.map_err(reading)? else { return Ok(()) };
-    let status = with_error(&cluster.data["status"], cluster.metadata.generation, error, Timestamp::now());
+    /// Skips the spec, which may be what fails to parse.
+    #[derive(Deserialize)]
+    struct WithoutSpec {
+        metadata: Identifiers,
+        #[serde(default)]
+        status: Value,
+    }
+
+    let api: Api<Bounded<CacheCluster>> = Api::namespaced(client.clone(), namespace);
+    let reading = || KubernetesError::during(format!("read CacheCluster {name}"));
+    let request = Request::new(api.resource_url()).get(name, &GetParams::default());
+    let cluster: WithoutSpec =
+        match client.request(request.map_err(kube::Error::BuildRequest).map_err(reading())?).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
+            found => found.map_err(reading())?,
+        };
+    let status = with_error(&cluster.status, cluster.metadata.generation, error, Timestamp::now());
     let Some(status) = status else { return Ok(()) };
     let patch = json!({
         "apiVersion": API_VERSION,

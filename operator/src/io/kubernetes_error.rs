@@ -34,6 +34,11 @@ impl KubernetesError {
         self.has_code(&[400, 422])
     }
 
+    /// Whether the response could not be parsed. Retrying does not help.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(*self.source, kube::Error::SerdeError(_))
+    }
+
     /// Whether the API server lacks this subresource, or the object is gone.
     pub fn is_unsupported(&self) -> bool {
         self.has_code(&[404, 405])

@@ -2,6 +2,7 @@
 //! [`observe`], [`crate::logic::plan`], [`apply`], [`crate::logic::report`], [`status_writer`].
 
 pub mod apply;
+pub mod bounded;
 pub mod certificates;
 pub mod child_api;
 #[allow(clippy::doc_markdown)] // its documentation is the text of --help

@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::logic::{
     names::Child,
-    observed::{KubernetesState, secrets::ClientFiles},
+    observed::{KubernetesState, secrets::HiddenFiles},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub struct NodeAddress {
     pod: String,
     port: u16,
     /// The client certificate from the operator's Secret. Empty if that Secret is missing.
-    files: ClientFiles,
+    files: HiddenFiles,
 }
 
 impl NodeAddress {

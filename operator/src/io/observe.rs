@@ -6,27 +6,30 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
     sync::Arc,
     time::Duration,
 };
 
 use futures::future::join_all;
 use k8s_openapi::{
+    NamespaceResourceScope,
     api::{
         apps::v1::ControllerRevision,
-        core::v1::{Node, PersistentVolumeClaim, Pod, Secret},
+        core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, Secret},
         events::v1::Event,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
-use kube::{Api, Client, api::ListParams};
+use kube::{Api, Client, Resource, ResourceExt, api::ListParams};
 use mizuya_wire::admin::{StatusReply, StatusRequest};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tracing::debug;
 
 use super::{
+    bounded::{Bounded, if_readable},
     child_api::child_api,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
@@ -37,9 +40,10 @@ use super::{
 use crate::{
     crd::CacheCluster,
     logic::{
-        names::{Child, Identity, ROTATED_AT_ANNOTATION},
+        names::{Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
         observed::{
             Credentials, Diagnosis, Incarnation, KubernetesState, NodeReplies, Observed, PodState,
+            client_secrets::ClientSecrets,
             credentials::{LoadSecrets, NamedSecret, is_secret_name},
             diagnosis::{self, Subject, Warning},
             exited_processes,
@@ -65,6 +69,8 @@ const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
 const REVISION_MAX_AGE: Duration = Duration::from_mins(10);
 /// TTL of Kubernetes node sizes, which bounds how long a new, larger Kubernetes node goes unnoticed.
 const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
+/// TTL of what a namespace says about its platform, which hardly ever changes.
+const NAMESPACE_MAX_AGE: Duration = Duration::from_hours(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Page size for listing Kubernetes nodes, which are large objects.
 const NODES_PER_PAGE: u32 = 50;
@@ -86,7 +92,7 @@ impl ObserveError {
     /// Whether the error needs user action. Other errors are usually transient.
     pub fn needs_user_action(&self) -> bool {
         match self {
-            Self::Kubernetes(error) => error.is_forbidden() || error.is_invalid(),
+            Self::Kubernetes(error) => error.is_forbidden() || error.is_invalid() || error.is_unreadable(),
             Self::Parse(_) => true,
         }
     }
@@ -113,6 +119,7 @@ struct Objects {
     pods: Vec<Arc<Pod>>,
     claims: Vec<Claim>,
     secrets: BTreeMap<Child, OwnSecret>,
+    client_secrets: BTreeMap<Child, NamedSecret>,
 }
 
 pub struct Observer {
@@ -121,6 +128,8 @@ pub struct Observer {
     pub caches: WatchCaches,
     /// Each cluster's own two Secrets. A write invalidates the entry.
     pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
+    /// Each cluster's Secrets for clients. A write invalidates the entry.
+    pub client_secrets: Arc<ExpiringCache<Child, NamedSecret>>,
     /// User-provided Secrets, by name.
     pub named_secrets: ExpiringCache<String, NamedSecret>,
     /// The stored form (JSON text) of children that a mutating webhook changed when they were applied.
@@ -131,6 +140,8 @@ pub struct Observer {
     pub revisions: ExpiringCache<String, Revision>,
     /// Sizes of Kubernetes nodes, by label selector.
     pub node_sizes: ExpiringCache<String, BTreeSet<Size>>,
+    /// Whether each cluster's namespace assigns groups to pods.
+    pub assigned_groups: ExpiringCache<(), bool>,
     pub nodes: NodeClient,
     /// Detects a cached CacheCluster that is older than the last status write.
     pub written: Arc<WrittenVersions>,
@@ -143,11 +154,13 @@ impl Observer {
             client,
             caches,
             secrets: Arc::new(ExpiringCache::new(SECRET_MAX_AGE)),
+            client_secrets: Arc::new(ExpiringCache::new(SECRET_MAX_AGE)),
             named_secrets: ExpiringCache::new(NAMED_SECRET_MAX_AGE),
             stored: Arc::new(ExpiringCache::new(STORED_MAX_AGE)),
             lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
             revisions: ExpiringCache::new(REVISION_MAX_AGE),
             node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
+            assigned_groups: ExpiringCache::new(NAMESPACE_MAX_AGE),
             nodes,
             written: Arc::default(),
             operator,
@@ -159,12 +172,22 @@ impl Observer {
         let now = Timestamp::now();
         let random = rand::random();
         let Some(mut objects) = self.objects(cluster, source).await? else { return Ok(None) };
-        let credentials = self.credentials(&objects.cluster).await?;
-        // A new cluster that waits for a Secret creates nothing, so the check for name conflicts can wait.
-        if credentials.problem.is_none() || !objects.children.is_empty() {
-            self.read_missing_children(&mut objects).await?;
+        for child in [Child::Password, Child::ClientAuthority, Child::ClientCertificate] {
+            self.read_client_secret(child, &mut objects).await?;
         }
-        let kubernetes = Box::pin(self.kubernetes_state(objects)).await?;
+        let [users, tls] = self.users_and_tls(&objects).await?;
+        let credentials = self.credentials(&objects.cluster, users.as_ref(), tls.as_ref()).await?;
+        // A new cluster that waits for a Secret creates nothing else, so the check for name conflicts can wait.
+        let is_waiting = credentials.problem.is_some() && objects.children.is_empty();
+        if !is_waiting {
+            self.read_missing_children(&mut objects).await?;
+            self.read_client_secret(Child::Connection, &mut objects).await?;
+        }
+        let Objects { cluster, client_secrets: own, .. } = &objects;
+        let mut due_secrets =
+            ClientSecrets { cluster, own, users: users.as_ref(), tls: tls.as_ref() }.due(now.as_second());
+        due_secrets.retain(|child, _| *child != Child::Connection || credentials.problem.is_none());
+        let kubernetes = KubernetesState { due_secrets, ..Box::pin(self.kubernetes_state(objects)).await? };
         let replies = self.poll(&kubernetes, &kubernetes.nodes_to_poll(random)).await;
         let mut nodes = NodeReplies::new(kubernetes.id(), replies);
         nodes.extend(self.poll(&kubernetes, &kubernetes.more_nodes_to_poll(&nodes, &credentials)).await);
@@ -183,7 +206,6 @@ impl Observer {
         nodes: &NodeReplies,
     ) -> Result<BTreeSet<Incarnation>> {
         let id = kubernetes.id();
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
         let mut exited = BTreeSet::new();
         for incarnation in exited_processes::unreachable_incarnations(nodes) {
             if !exited_processes::cannot_have_a_process(kubernetes.pods.get(&incarnation.member)) {
@@ -191,9 +213,9 @@ impl Observer {
             }
             let name = id.pod(incarnation.member);
             // The operator's role allows `list` on pods, but not `get`.
-            let found = pods.list(&ListParams::default().fields(&format!("metadata.name={name}"))).await;
+            let found = self.list::<Pod>(&id, &ListParams::default().fields(&format!("metadata.name={name}"))).await;
             let found = found.map_err(KubernetesError::during(format!("read pod {name}")))?;
-            if exited_processes::cannot_have_a_process(found.items.first().map(PodState::of).as_ref()) {
+            if exited_processes::cannot_have_a_process(found.first().map(PodState::of).as_ref()) {
                 exited.insert(incarnation);
             }
         }
@@ -209,14 +231,13 @@ impl Observer {
             found.lost_nodes.extend(since.map(|since| (name.clone(), since)));
         }
         let id = kubernetes.id();
-        let events: Api<Event> = Api::namespaced(self.client.clone(), &id.namespace);
         for subject in diagnosis::unexplained(kubernetes, now) {
             if subject == Subject::stateful_set(&id.name) {
                 found.warnings.extend(self.caches.warning(&id).map(|warning| (subject, warning)));
                 continue;
             }
             let about = format!("regarding.kind={},regarding.name={},type=Warning", subject.kind, subject.name);
-            let list = events.list(&ListParams::default().fields(&about)).await;
+            let list = self.list::<Event>(&id, &ListParams::default().fields(&about)).await;
             let list = list.inspect_err(|error| debug!(%error, "cannot read events"));
             let newest = Warning::newest(list.into_iter().flatten());
             found.warnings.extend(newest.map(|warning| (subject, warning)));
@@ -276,14 +297,49 @@ impl Observer {
         since
     }
 
-    async fn credentials(&self, cluster: &CacheCluster) -> Result<Credentials> {
+    /// Returns the Secrets of `auth` and `tls`: those that the spec names, or else the generated ones.
+    async fn users_and_tls(&self, objects: &Objects) -> Result<[Option<NamedSecret>; 2]> {
+        let spec = &objects.cluster.spec;
+        let id = Identity::of(&objects.cluster);
+        let users = self.named_secret(&id, spec.auth.as_ref().and_then(|auth| auth.secret_name.as_ref())).await?;
+        let tls = self.named_secret(&id, spec.tls.as_ref().and_then(|tls| tls.secret_name.as_ref())).await?;
+        let generated = |child| objects.client_secrets.get(&child).cloned();
+        Ok([users.or_else(|| generated(Child::Password)), tls.or_else(|| generated(Child::ClientCertificate))])
+    }
+
+    /// Reads one of the Secrets for clients, if the spec needs it.
+    async fn read_client_secret(&self, child: Child, objects: &mut Objects) -> Result<()> {
+        let id = Identity::of(&objects.cluster);
+        if !child.is_part_of(&objects.cluster.spec) {
+            return Ok(());
+        }
+        let (metadata, found) = if let Some(known) = self.client_secrets.get(&id.uid, child).await {
+            (id.metadata(child), known)
+        } else {
+            let Some(secret) = self.secret(&id, &child.name(&id.name)).await? else { return Ok(()) };
+            let metadata = secret.metadata.clone();
+            let found = named(secret);
+            if id.controls(&metadata) {
+                self.client_secrets.insert(&id.uid, child, found.clone()).await;
+            }
+            (metadata, found)
+        };
+        objects.children.insert(child, json!({ "metadata": metadata }));
+        objects.client_secrets.insert(child, found);
+        Ok(())
+    }
+
+    async fn credentials(
+        &self,
+        cluster: &CacheCluster,
+        users: Option<&NamedSecret>,
+        tls: Option<&NamedSecret>,
+    ) -> Result<Credentials> {
         let spec = &cluster.spec;
         let id = Identity::of(cluster);
-        let users = self.named_secret(&id, spec.auth.as_ref().map(|auth| &auth.secret_name)).await?;
-        let tls = self.named_secret(&id, spec.tls.as_ref().map(|tls| &tls.secret_name)).await?;
         let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.as_ref());
         let storage = self.named_secret(&id, storage).await?;
-        let credentials = Credentials::new(spec, users.as_ref(), tls.as_ref(), storage.as_ref());
+        let credentials = Credentials::new(spec, users, tls, storage.as_ref());
         let Some(loads) = spec.loads() else { return Ok(credentials) };
         let database = self.named_secret(&id, Some(&loads.secret_name)).await?;
         let warm_caches = self.named_secret(&id, loads.warm_caches_secret_name.as_ref()).await?;
@@ -297,12 +353,8 @@ impl Observer {
         if let Some(found) = self.named_secrets.get(&id.uid, name.to_owned()).await {
             return Ok(Some(found));
         }
-        let reading = KubernetesError::during(format!("read Secret {name}"));
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
-        let Some(secret) = secrets.get_opt(name).await.map_err(reading)? else { return Ok(None) };
-        let version = format!("{name} {}", secret.metadata.resource_version.unwrap_or_default());
-        let files = secret.data.unwrap_or_default().into_iter().map(|(name, bytes)| (name, bytes.0)).collect();
-        let found = NamedSecret::new(version, files);
+        let Some(secret) = self.secret(id, name).await? else { return Ok(None) };
+        let found = named(secret);
         self.named_secrets.insert(&id.uid, name.to_owned(), found.clone()).await;
         Ok(Some(found))
     }
@@ -339,7 +391,7 @@ impl Observer {
         for (child, found) in read {
             objects.children.extend(found?.map(|found| (child, found)));
         }
-        for child in Child::ALL.into_iter().filter(|child| child.is_secret()) {
+        for child in [Child::OperatorSecret, Child::SecuritySecret] {
             if let Some((metadata, secret)) = self.read_secret(&id, child).await? {
                 objects.children.insert(child, json!({ "metadata": metadata }));
                 objects.secrets.insert(child, secret);
@@ -354,6 +406,7 @@ impl Observer {
         let pods = objects.pods.iter().map(AsRef::as_ref);
         let mut state = KubernetesState::new(objects.cluster, objects.children, pods, zone_of)?;
         state.revisions = self.revisions(&state).await?;
+        state.assigns_groups = self.assigns_groups(&state.cluster).await?;
         state.volume_claims = objects.claims;
         state.secrets = objects.secrets;
         for child in Child::ALL {
@@ -396,7 +449,14 @@ impl Observer {
             children.extend(found.map(|found| (child, found)));
         }
         let claims = self.caches.claims(id).iter().map(|claim| Claim::of(claim)).collect();
-        Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id), claims, secrets: BTreeMap::new() })
+        Ok(Objects {
+            cluster: cluster.clone(),
+            children,
+            pods: self.caches.pods(id),
+            claims,
+            secrets: BTreeMap::new(),
+            client_secrets: BTreeMap::new(),
+        })
     }
 
     /// Refreshes the objects that safety depends on, and the children in `changing`, with live reads. Returns false if
@@ -404,19 +464,19 @@ impl Observer {
     async fn read_live(&self, id: &Identity, changing: &BTreeSet<Child>, objects: &mut Objects) -> Result<bool> {
         let name = &id.name;
         let namespace = &id.namespace;
-        let clusters: Api<CacheCluster> = Api::namespaced(self.client.clone(), namespace);
+        let clusters: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), namespace);
         let stateful_sets = child_api(&self.client, Child::StatefulSet, namespace);
         let budgets = child_api(&self.client, Child::DisruptionBudget, namespace);
         let (cluster, stateful_set, budget) =
             tokio::join!(clusters.get_opt(name), stateful_sets.get_opt(name), budgets.get_opt(name));
         let reading = |what: &str| KubernetesError::during(format!("read {what} of {namespace}/{name}"));
-        match cluster.map_err(reading("the CacheCluster"))? {
+        match if_readable(cluster).map_err(reading("the CacheCluster"))? {
             Some(cluster) if cluster.metadata.uid.as_deref() == Some(&id.uid) => objects.cluster = cluster,
             _ => return Ok(false),
         }
         for (child, found) in [
-            (Child::StatefulSet, stateful_set.map_err(reading("the StatefulSet"))?),
-            (Child::DisruptionBudget, budget.map_err(reading("the PodDisruptionBudget"))?),
+            (Child::StatefulSet, if_readable(stateful_set).map_err(reading("the StatefulSet"))?),
+            (Child::DisruptionBudget, if_readable(budget).map_err(reading("the PodDisruptionBudget"))?),
         ] {
             objects.children.remove(&child);
             if let Some(found) = found {
@@ -435,21 +495,56 @@ impl Observer {
     async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
         let ours = ListParams::default().labels(&id.selector());
         let reading = |what: &str| KubernetesError::during(format!("read {what} of {}", id.cluster_name()));
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
-        objects.pods = pods.list(&ours).await.map_err(reading("the pods"))?.items.into_iter().map(Arc::new).collect();
+        objects.pods = self.list(id, &ours).await.map_err(reading("the pods"))?.into_iter().map(Arc::new).collect();
         if objects.cluster.spec.storage.is_some() || !objects.claims.is_empty() {
-            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &id.namespace);
-            objects.claims =
-                claims.list(&ours).await.map_err(reading("the volume claims"))?.iter().map(Claim::of).collect();
+            let claims = self.list::<PersistentVolumeClaim>(id, &ours).await.map_err(reading("the volume claims"))?;
+            objects.claims = claims.iter().map(Claim::of).collect();
         }
         Ok(())
+    }
+
+    /// Lists objects in a cluster's namespace. Fails if one of them is unreadable.
+    async fn list<K>(&self, id: &Identity, params: &ListParams) -> kube::Result<Vec<K>>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
+    {
+        let api: Api<Bounded<K>> = Api::namespaced(self.client.clone(), &id.namespace);
+        api.list(params).await?.into_iter().map(Bounded::readable).collect()
+    }
+
+    /// Reads a Secret in a cluster's namespace, or returns `None` if it does not exist.
+    async fn secret(&self, id: &Identity, name: &str) -> Result<Option<Secret>> {
+        let secrets: Api<Bounded<Secret>> = Api::namespaced(self.client.clone(), &id.namespace);
+        Ok(if_readable(secrets.get_opt(name).await).map_err(KubernetesError::during(format!("read Secret {name}")))?)
+    }
+
+    /// Whether the platform gives a cluster's pods their group, as OpenShift does (rule O38, user IDs). Only pods with
+    /// volumes need one.
+    async fn assigns_groups(&self, cluster: &CacheCluster) -> Result<bool> {
+        if cluster.spec.storage.is_none() {
+            return Ok(false);
+        }
+        let id = Identity::of(cluster);
+        if let Some(known) = self.assigned_groups.get(&id.uid, ()).await {
+            return Ok(known);
+        }
+        let namespaces: Api<Bounded<Namespace>> = Api::all(self.client.clone());
+        let reading = KubernetesError::during(format!("read namespace {}", id.namespace));
+        let found = match if_readable(namespaces.get_opt(&id.namespace).await).map_err(reading) {
+            // The plugin's user may lack this permission.
+            Err(error) if error.is_forbidden() => return Ok(false),
+            found => found?,
+        };
+        let assigns = found.is_some_and(|namespace| namespace.annotations().contains_key(UID_RANGE_ANNOTATION));
+        self.assigned_groups.insert(&id.uid, (), assigns).await;
+        Ok(assigns)
     }
 
     /// Reads a child that the watch caches do not have, such as an object of another owner, which lacks our labels.
     async fn read_uncached(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
         let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
         let found = child_api(&self.client, child, &id.namespace).get_opt(&child.name(&id.name)).await;
-        Ok(found.map_err(reading)?.map(serde_json::to_value).transpose()?)
+        Ok(if_readable(found).map_err(reading)?.map(serde_json::to_value).transpose()?)
     }
 
     /// Reads one of the cluster's own Secrets. Secrets are not watched, because the operator would receive all others
@@ -458,9 +553,7 @@ impl Observer {
         if let Some(known) = self.secrets.get(&id.uid, child).await {
             return Ok(Some((id.metadata(child), known)));
         }
-        let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
-        let found = secrets.get_opt(&child.name(&id.name)).await.map_err(reading)?;
+        let found = self.secret(id, &child.name(&id.name)).await?;
         let Some(Secret { metadata, data, .. }) = found else { return Ok(None) };
         let files = data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect();
         let rotated_at = metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT_ANNOTATION)).cloned();
@@ -486,6 +579,11 @@ impl Observer {
         let reply = client.status(StatusRequest {}).await.map_err(|status| node.refused(&status))?;
         Ok(reply.into_inner())
     }
+}
+
+fn named(secret: Secret) -> NamedSecret {
+    let version = format!("{} {}", secret.name_any(), secret.metadata.resource_version.unwrap_or_default());
+    NamedSecret::new(version, secret.data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect())
 }
 
 /// Whether a found object matters to this cluster. The name of a child that the spec doesn't need may belong to another

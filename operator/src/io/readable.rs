@@ -3,7 +3,6 @@
 
 use kube::{
     Client, Resource,
-    core::{DeserializeGuard, error_boundary::InvalidObject},
     runtime::{
         events::{Event as KubernetesEvent, EventType, Recorder},
         watcher::Event,
@@ -11,10 +10,13 @@ use kube::{
 };
 use tracing::warn;
 
-use super::error_status::write_error;
+use super::{
+    bounded::{Bounded, Unreadable},
+    error_status::write_error,
+};
 use crate::crd::{CacheCluster, CacheClusterSpec};
 
-type Guarded = DeserializeGuard<CacheCluster>;
+type Guarded = Bounded<CacheCluster>;
 
 /// Passes a watch event on, unless its object fails to deserialize. Such an object is reported, and the store keeps its
 /// last valid version.
@@ -28,10 +30,10 @@ pub async fn readable(event: Event<Guarded>, client: &Client, events: &Recorder)
     }
 }
 
-fn split(event: Event<Guarded>) -> Result<Event<CacheCluster>, Box<InvalidObject>> {
+fn split(event: Event<Guarded>) -> Result<Event<CacheCluster>, Box<Unreadable>> {
     Ok(match event {
-        Event::Apply(object) => Event::Apply(object.0.map_err(Box::new)?),
-        Event::InitApply(object) => Event::InitApply(object.0.map_err(Box::new)?),
+        Event::Apply(object) => Event::Apply(object.0?),
+        Event::InitApply(object) => Event::InitApply(object.0?),
         // The name is enough to remove the object from the store.
         Event::Delete(object) => Event::Delete(object.0.unwrap_or_else(|invalid| placeholder(&invalid))),
         Event::Init => Event::Init,
@@ -39,11 +41,11 @@ fn split(event: Event<Guarded>) -> Result<Event<CacheCluster>, Box<InvalidObject
     })
 }
 
-fn placeholder(invalid: &InvalidObject) -> CacheCluster {
+fn placeholder(invalid: &Unreadable) -> CacheCluster {
     CacheCluster { metadata: invalid.metadata.clone(), spec: CacheClusterSpec::default(), status: None }
 }
 
-async fn report(invalid: &InvalidObject, client: &Client, events: &Recorder) {
+async fn report(invalid: &Unreadable, client: &Client, events: &Recorder) {
     let name = &invalid.metadata.name;
     let namespace = &invalid.metadata.namespace;
     warn!(cluster = ?name, ?namespace, error = invalid.error, "cannot read this CacheCluster; correct it, or update the operator");
@@ -73,7 +75,7 @@ mod tests {
         let object = json!({
             "apiVersion": "cache.mizuya.dev/v1alpha1", "kind": "CacheCluster", "metadata": { "name": "a" }, "spec": spec,
         });
-        serde_json::from_value(object).unwrap()
+        serde_json::from_str(&object.to_string()).unwrap()
     }
 
     fn with_quorum(quorum: u64) -> Guarded {

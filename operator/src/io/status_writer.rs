@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tracing::warn;
 
-use super::{kubernetes_error::KubernetesError, metrics::Metrics};
+use super::{bounded::Bounded, kubernetes_error::KubernetesError, metrics::Metrics};
 use crate::{
     crd::{API_VERSION, CacheCluster, KIND},
     logic::{
@@ -58,7 +58,7 @@ impl StatusWriter {
         let id = observed.id();
         let cluster = &observed.kubernetes.cluster;
         if cluster.status.as_ref() != Some(&report.status) {
-            let api: Api<CacheCluster> = Api::namespaced(self.client.clone(), &id.namespace);
+            let api: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), &id.namespace);
             let patch = json!({
                 "apiVersion": API_VERSION,
                 "kind": KIND,
@@ -68,7 +68,7 @@ impl StatusWriter {
             let params = PatchParams::apply(MANAGER).force();
             let written = api.patch_status(&id.name, &params, &Patch::Apply(patch)).await;
             let written = written.map_err(KubernetesError::during(format!("write the status of {}", id.name)))?;
-            if let Some(version) = written.metadata.resource_version.and_then(|version| version.parse().ok()) {
+            if let Some(version) = written.meta().resource_version.as_ref().and_then(|version| version.parse().ok()) {
                 self.written.0.lock().insert(id.cluster(), version);
             }
             self.metrics.status_written();

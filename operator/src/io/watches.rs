@@ -22,7 +22,6 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client, Resource, ResourceExt,
-    core::DeserializeGuard,
     runtime::{
         WatchStreamExt,
         events::Recorder,
@@ -30,11 +29,13 @@ use kube::{
         watcher::{self, Config, Event, watcher},
     },
 };
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::{
+    bounded::Bounded,
     child_api::child_resource,
     readable::readable,
     watch_health::WatchHealth,
@@ -51,8 +52,8 @@ use crate::{
     },
 };
 
-/// Page size of a watch's initial list. Each page is in memory twice until it is stored.
-const PAGE: u32 = 100;
+/// Page size of a watch's initial list. A page is in memory as a whole, and each of its objects may have 1.5 MB.
+const PAGE: u32 = 20;
 /// How long startup waits for the watches that only serve diagnostics. The RBAC role of an older installation may
 /// forbid them.
 const EXPLANATIONS_LIMIT: Duration = Duration::from_secs(10);
@@ -153,7 +154,7 @@ pub fn watch(
 ) -> (WatchCaches, WatchChanges) {
     let mut changes = WatchChanges::new();
     let reporter = client.clone();
-    let clusters = watcher(scoped::<DeserializeGuard<CacheCluster>>(client, namespace), pages());
+    let clusters = watcher(scoped::<CacheCluster>(client, namespace), pages());
     let clusters = with_health_tracking(health, "cacheclusters", clusters).filter_map(move |event| {
         let events = events.clone();
         let reporter = reporter.clone();
@@ -166,18 +167,18 @@ pub fn watch(
             Some(namespace) => Api::namespaced_with(client.clone(), namespace, &kind),
             None => Api::all_with(client.clone(), &kind),
         };
-        let objects = with_health_tracking(health, child.api_kind().plural, watcher(api, ours()));
+        let objects = only_readable(with_health_tracking(health, child.api_kind().plural, watcher(api, ours())));
         let stored = objects.map(move |event| convert(event, |object| StoredChild::new(object, &kind)));
         (child.api_kind().plural, follow(stored, &mut changes).objects)
     });
-    let pods = with_health_tracking(health, "pods", watcher(scoped::<Pod>(client, namespace), ours()));
+    let pods = only_readable(with_health_tracking(health, "pods", watcher(scoped::<Pod>(client, namespace), ours())));
     let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &mut changes);
     let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
-    let claims = with_health_tracking(health, "persistentvolumeclaims", claims);
+    let claims = only_readable(with_health_tracking(health, "persistentvolumeclaims", claims));
     let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
     let warnings = with_backoff(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
-    let warnings = follow(warnings.map(|event| convert(event, kept_fields::of_event)), &mut changes);
+    let warnings = follow(only_readable(warnings).map(|event| convert(event, kept_fields::of_event)), &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
         let nodes = with_health_tracking(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
         follow(nodes.map(|event| convert(event, only_labels)), &mut changes).objects
@@ -186,7 +187,7 @@ pub fn watch(
 }
 
 /// Returns an API for one namespace, or for all.
-fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<Bounded<K>>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
 {
@@ -230,6 +231,24 @@ fn with_health_tracking<K: Send + 'static>(
             }
         }
     }))
+}
+
+/// Treats an unreadable object as deleted. A reconcile that needs the object then reads it, and reports the error.
+fn only_readable<K: DeserializeOwned + Send + 'static>(
+    events: impl Stream<Item = Event<Bounded<K>>> + Send + 'static,
+) -> impl Stream<Item = Event<K>> + Send + 'static {
+    events.filter_map(|event| {
+        ready(match event {
+            Event::Apply(Bounded(Ok(object))) => Some(Event::Apply(object)),
+            Event::Delete(Bounded(Ok(object))) => Some(Event::Delete(object)),
+            Event::Apply(Bounded(Err(unreadable))) | Event::Delete(Bounded(Err(unreadable))) => {
+                serde_json::from_value(json!({ "metadata": unreadable.metadata })).ok().map(Event::Delete)
+            }
+            Event::InitApply(object) => object.0.ok().map(Event::InitApply),
+            Event::Init => Some(Event::Init),
+            Event::InitDone => Some(Event::InitDone),
+        })
+    })
 }
 
 fn convert<K, L>(event: Event<K>, object: impl FnOnce(K) -> L) -> Event<L> {

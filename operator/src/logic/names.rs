@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use crate::crd::{API_VERSION, CacheCluster, CacheClusterSpec, KIND};
+use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Tls};
 
 /// Value of `app.kubernetes.io/managed-by`, and the field manager of every write.
 pub const MANAGER: &str = "mizuya-operator";
@@ -29,6 +29,14 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub const ZONE_ANNOTATION: &str = "cache.mizuya.dev/zone";
 /// Value of [`ZONE_ANNOTATION`] if the Kubernetes node has no zone. It is not a valid label value, so it can't collide.
 pub const NO_ZONE: &str = "-";
+/// Value of [`REVISION_LABEL`] on a pod whose node started without its zone. No revision has this name.
+pub const LATE_ZONE_REVISION: &str = "late-zone";
+/// Annotation on a namespace whose pods get their user and group from OpenShift (rule O38, user IDs).
+pub const UID_RANGE_ANNOTATION: &str = "openshift.io/sa.scc.uid-range";
+/// Annotation on the `StatefulSet` or `DaemonSet`: the node's resources as JSON, before any policy has changed them.
+pub const RESOURCES_ANNOTATION: &str = "cache.mizuya.dev/resources";
+/// Annotation on a disruption budget that allows one pod, because a policy has refused 0 (rule O9, disruption budget).
+pub const ZERO_REFUSED_ANNOTATION: &str = "cache.mizuya.dev/zero-refused";
 /// Annotation on a pod, changed to make the kubelet refresh the mounted settings and Secrets.
 pub const REFRESHED_ANNOTATION: &str = "cache.mizuya.dev/refreshed";
 /// Annotation on the pod template: hash of the settings that need a restart.
@@ -59,6 +67,14 @@ pub enum Child {
     OperatorSecret,
     /// Certificates and gossip key of the nodes.
     SecuritySecret,
+    /// Secret with the generated password of `auth: {}`.
+    Password,
+    /// Secret with the CA of `tls: {}` and its key, which no pod mounts.
+    ClientAuthority,
+    /// Secret with the client port's certificate for `tls: {}`.
+    ClientCertificate,
+    /// Secret with everything that a client needs to connect.
+    Connection,
     /// `ConfigMap` with the settings file of the nodes.
     Settings,
     /// Headless Service, from which members get their stable DNS names.
@@ -98,10 +114,14 @@ pub struct ApiKind {
 
 impl Child {
     /// All children in creation order: dependencies of the pods come first.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 18] = [
         Self::ServiceAccount,
         Self::OperatorSecret,
         Self::SecuritySecret,
+        Self::Password,
+        Self::ClientAuthority,
+        Self::ClientCertificate,
+        Self::Connection,
         Self::Settings,
         Self::PeersService,
         Self::ClientService,
@@ -120,6 +140,10 @@ impl Child {
         match self {
             Self::OperatorSecret => format!("{cluster}-operator"),
             Self::SecuritySecret => format!("{cluster}-security"),
+            Self::Password => format!("{cluster}-password"),
+            Self::ClientAuthority => format!("{cluster}-client-ca"),
+            Self::ClientCertificate => format!("{cluster}-client-tls"),
+            Self::Connection => format!("{cluster}-connection"),
             Self::Settings => format!("{cluster}-settings"),
             Self::PeersService => format!("{cluster}-peers"),
             Self::OriginsService => format!("{cluster}-http"),
@@ -133,7 +157,12 @@ impl Child {
     pub fn api_kind(self) -> ApiKind {
         let (group, version, kind, plural) = match self {
             Self::ServiceAccount | Self::InvalidationAccount => ("", "v1", "ServiceAccount", "serviceaccounts"),
-            Self::OperatorSecret | Self::SecuritySecret => ("", "v1", "Secret", "secrets"),
+            Self::OperatorSecret
+            | Self::SecuritySecret
+            | Self::Password
+            | Self::ClientAuthority
+            | Self::ClientCertificate
+            | Self::Connection => ("", "v1", "Secret", "secrets"),
             Self::Settings => ("", "v1", "ConfigMap", "configmaps"),
             Self::PeersService | Self::ClientService | Self::OriginsService => ("", "v1", "Service", "services"),
             Self::NetworkPolicy | Self::InvalidationPolicy => {
@@ -158,6 +187,10 @@ impl Child {
             Self::InvalidationAccount | Self::Invalidation => spec.postgres.is_some(),
             Self::InvalidationPolicy => spec.postgres.is_some() && spec.network.policy,
             Self::NetworkPolicy => spec.network.policy,
+            Self::Password => spec.auth.as_ref().is_some_and(|auth| auth.secret_name.is_none()),
+            Self::ClientAuthority | Self::ClientCertificate => {
+                spec.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none())
+            }
             Self::OriginsService => !spec.origins.is_empty(),
             Self::StatefulSet => !spec.placement.per_node,
             Self::DaemonSet => spec.placement.per_node,
@@ -170,9 +203,26 @@ impl Child {
         matches!(self, Self::StatefulSet | Self::DaemonSet)
     }
 
+    /// Whether the nodes' pods must have the newest version of the child before one of them is replaced or removed.
+    pub fn is_needed_by_nodes(self) -> bool {
+        !matches!(
+            self,
+            Self::ClientService
+                | Self::OriginsService
+                | Self::InvalidationPolicy
+                | Self::InvalidationAccount
+                | Self::Invalidation
+        )
+    }
+
     /// Whether the child is a Secret. Secrets are not rendered from the spec: see [`super::plan::rotation`].
     pub fn is_secret(self) -> bool {
-        matches!(self, Self::OperatorSecret | Self::SecuritySecret)
+        matches!(self, Self::OperatorSecret | Self::SecuritySecret) || self.is_for_clients()
+    }
+
+    /// Whether the child is one of the Secrets of [`super::observed::client_secrets`].
+    pub fn is_for_clients(self) -> bool {
+        matches!(self, Self::Password | Self::ClientAuthority | Self::ClientCertificate | Self::Connection)
     }
 }
 
@@ -225,6 +275,16 @@ impl Identity {
     pub fn endpoint(&self, spec: &CacheClusterSpec) -> String {
         let port = spec.service.port.unwrap_or(spec.ports.client);
         format!("{}.{}.svc:{port}", Child::ClientService.name(&self.name), self.namespace)
+    }
+
+    /// Name of the Secret with the users' passwords.
+    pub fn users_secret(&self, auth: &Auth) -> String {
+        auth.secret_name.clone().unwrap_or_else(|| Child::Password.name(&self.name))
+    }
+
+    /// Name of the Secret with the client port's certificate.
+    pub fn tls_secret(&self, tls: &Tls) -> String {
+        tls.secret_name.clone().unwrap_or_else(|| Child::ClientCertificate.name(&self.name))
     }
 
     /// DNS domain of the members.

@@ -4,7 +4,7 @@
 pub const OLDEST_KUBERNETES: u32 = 30;
 
 /// Facts about the installation, constant while the process runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OperatorFacts {
     /// Image for the nodes of clusters without `spec.image` (rule O26, image names).
     pub node_image: String,
@@ -13,6 +13,10 @@ pub struct OperatorFacts {
     pub namespace: String,
     /// Whether the operator may read Kubernetes nodes and their zones. Only a cluster-wide operator may.
     pub reads_nodes: bool,
+    /// Specs with a Service of the type `NodePort` or `LoadBalancer` are refused.
+    pub forbids_external_services: bool,
+    /// No spec opens egress beyond its own nodes and DNS (rule O33, network policies).
+    pub forbids_egress: bool,
 }
 
 /// Derives the node image from the operator's image: same registry, path and tag (rule O26, image names). The error

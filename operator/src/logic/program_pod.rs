@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-/// User and group that the process runs as.
-pub const USER: i64 = 65_532;
+/// Mode of mounted Secrets. Their owner is root, and the process has no fixed user or group (rule O38, user IDs).
+pub const FILE_MODE: i32 = 0o444;
 
 /// Builds the base pod spec, which callers extend.
 pub fn spec(name: &str, image: &str, service_account: &str, http_port: i32) -> Value {
@@ -15,8 +15,6 @@ pub fn spec(name: &str, image: &str, service_account: &str, http_port: i32) -> V
         "enableServiceLinks": false,
         "securityContext": {
             "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
             "seccompProfile": { "type": "RuntimeDefault" },
         },
         "containers": [{

@@ -30,7 +30,10 @@ pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Option<
     }
     let known = spec.auth.as_ref().map_or_else(
         || "without auth there is only the user default".to_owned(),
-        |auth| format!("the Secret {} has no such user", auth.secret_name),
+        |auth| match &auth.secret_name {
+            Some(name) => format!("the Secret {name} has no such user"),
+            None => "the Secret with the generated password has no such user".to_owned(),
+        },
     );
     for (field, names) in named {
         let unknown: Vec<&String> = names.into_iter().filter(|name| !users.contains(*name)).collect();
@@ -54,7 +57,7 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
         let spec = |permissions: &[&str], limits: &[&str]| {
             let permissions = permissions.iter().map(|user| ((*user).to_owned(), "~* +@all".to_owned())).collect();
-            let auth = Auth { secret_name: "users".to_owned(), permissions, ..Auth::default() };
+            let auth = Auth { secret_name: Some("users".to_owned()), permissions, ..Auth::default() };
             let mut spec = CacheClusterSpec { auth: Some(auth), ..CacheClusterSpec::default() };
             spec.client_limits.commands_per_second = limits.iter().map(|user| ((*user).to_owned(), 1)).collect();
             spec

@@ -4,7 +4,7 @@
 use mizuya_wire::quorum::Quorums;
 
 use super::children::{DesiredState, RenderError, config_map, duration};
-use crate::crd::{CacheCluster, Mode};
+use crate::crd::{CacheCluster, Mode, ServiceType};
 
 /// Refuses settings that the nodes would refuse or that could never work. The error says how to fix them.
 pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
@@ -20,7 +20,19 @@ pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
             "ports.gossip must be ports.client + 2, which is {gossip}: leave it out"
         )));
     }
-    Ok(())
+    forbidden(desired).map_or(Ok(()), |error| Err(RenderError::Settings(error.to_owned())))
+}
+
+/// Returns the error for a field that the operator's flags forbid.
+fn forbidden(desired: &DesiredState<'_>) -> Option<&'static str> {
+    let spec = &desired.cluster.spec;
+    if desired.operator.forbids_external_services && spec.service.r#type != ServiceType::ClusterIP {
+        return Some("service.type: the operator runs with --forbid-external-services: use ClusterIP");
+    }
+    (desired.operator.forbids_egress && !spec.network.egress.rules.is_empty()).then_some(
+        "network.egress.rules: the operator runs with --forbid-egress: remove them, and ask an administrator for a \
+         NetworkPolicy",
+    )
 }
 
 /// The quorum settings of a cluster with `replicas` nodes.

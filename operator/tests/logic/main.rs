@@ -3,6 +3,7 @@
 #![allow(missing_docs, unreachable_pub, clippy::expect_used, clippy::needless_for_each, clippy::unwrap_used)]
 
 mod autoscale;
+mod client_secrets;
 mod generated;
 mod plan;
 mod pod_templates;

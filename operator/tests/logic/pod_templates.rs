@@ -27,8 +27,12 @@ fn template(sample: &Path, template_version: u32) -> Value {
 }
 
 fn render(cluster: &CacheCluster, template_version: u32) -> Value {
-    let operator =
-        OperatorFacts { node_image: "node:1".to_owned(), namespace: "mizuya-system".to_owned(), reads_nodes: true };
+    let operator = OperatorFacts {
+        node_image: "node:1".to_owned(),
+        namespace: "mizuya-system".to_owned(),
+        reads_nodes: true,
+        ..OperatorFacts::default()
+    };
     let desired = DesiredState {
         cluster,
         id: Identity::of(cluster),
@@ -44,6 +48,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         hash_seed: 1,
         memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
+        assigns_groups: false,
         users: &BTreeSet::new(),
         load_servers: &BTreeSet::new(),
         operator: &operator,

@@ -369,3 +369,12 @@
   before: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
   refused: 'the table and columns of a key cannot be changed'
+- name: anonymous-clients-without-permissions
+  spec: {auth: {secretName: users, allowAnonymous: true, permissions: {shop: '~* +@all'}}}
+  refused: 'set permissions.default'
+- name: egress-rules-without-egress
+  spec: {network: {egress: {enabled: false, rules: [{ports: [{port: 15012}]}]}}}
+  refused: 'network.egress.rules needs'
+- name: client-certificates-without-a-ca
+  spec: {tls: {requireClientCertificate: true}}
+  refused: 'requireClientCertificate needs the CA of your clients'

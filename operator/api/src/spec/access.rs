@@ -13,8 +13,10 @@ use crate::field_schemas;
 pub struct Auth {
     /// Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is
     /// a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret
-    /// with the keys `username` and `password` defines a single user.
-    pub secret_name: String,
+    /// with the keys `username` and `password` defines a single user. If unset, the operator generates a password for
+    /// the user `default`, in the Secret NAME-password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_name: Option<String>,
     /// Accepts clients without a password, as the user `default`. Use it while you roll out passwords.
     #[serde(default)]
     pub allow_anonymous: bool,
@@ -30,8 +32,10 @@ pub struct Auth {
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
     /// Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for
-    /// the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.
-    pub secret_name: String,
+    /// the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc. If unset,
+    /// the operator issues and renews a certificate. Clients find its CA in the Secret NAME-connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_name: Option<String>,
     /// `required` rejects plaintext connections. `optional` accepts both, for migrating clients to TLS.
     #[serde(default)]
     pub mode: TlsMode,

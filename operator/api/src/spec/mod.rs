@@ -25,7 +25,7 @@ pub use cluster::{Environment, HotKeys, Isolation, Mode, Replication};
 pub use loads::{LoadedRows, Loads};
 pub use logging::{LogLevel, Logging};
 pub use memory::{Eviction, Memory};
-pub use network::{ExternalTrafficPolicy, IpFamilyPolicy, Network, Ports, Service, ServiceType};
+pub use network::{Egress, ExternalTrafficPolicy, IpFamilyPolicy, Network, Ports, Service, ServiceType};
 pub use origins::{Origin, RequestBodies};
 pub use pods::{Placement, PodMetadata, PodTemplate, Resources, Update, Zones};
 pub use postgres::{InvalidatedTable, Invalidation, Postgres};
@@ -156,13 +156,13 @@ pub struct CacheClusterSpec {
     /// pipeline runs in the order in which it was sent, which is several times slower. A change takes effect without a
     /// restart.
     pub isolation: Isolation,
-    /// Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing
-    /// it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a
-    /// restart.
+    /// Passwords and ACLs of the client port. `{}` generates a password. If unset, anyone who can connect has all
+    /// permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take
+    /// effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
-    /// TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes
-    /// a rolling restart; other changes take effect within a minute, without a restart.
+    /// TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or
+    /// naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// The NetworkPolicy of the cache. A change takes effect without a restart.

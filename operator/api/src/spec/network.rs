@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
+use k8s_openapi::api::networking::v1::{NetworkPolicyEgressRule, NetworkPolicyPeer};
 use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -127,10 +127,31 @@ pub struct Network {
     /// Additional pods, namespaces or CIDRs that may connect, as `from` in a NetworkPolicy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<NetworkPolicyPeer>,
+    /// The connections that the nodes' pods may open.
+    pub egress: Egress,
 }
 
 impl Default for Network {
     fn default() -> Self {
-        Self { policy: true, same_namespace: true, clients: Vec::new() }
+        Self { policy: true, same_namespace: true, clients: Vec::new(), egress: Egress::default() }
+    }
+}
+
+/// The egress part of the nodes' NetworkPolicy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Egress {
+    /// Whether the policy covers egress. It allows the cache's nodes, DNS on the ports 53 and 5353, the servers of
+    /// `origins` and `postgres.loads`, and `rules`. If false, only your own policies restrict egress.
+    pub enabled: bool,
+    /// Additional rules, as `egress` in a NetworkPolicy. The injected proxy of a service mesh needs one for its control
+    /// plane.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<NetworkPolicyEgressRule>,
+}
+
+impl Default for Egress {
+    fn default() -> Self {
+        Self { enabled: true, rules: Vec::new() }
     }
 }

@@ -104,10 +104,13 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
         Reason::ConfigRefused => match (message.split_once(':'), &spec.auth, &spec.tls) {
             (Some(("auth.secretName", cause)), Some(auth), _) if cause.contains("does not exist") => format!(
                 "kubectl {scope} create secret generic {} --from-literal=default=\"$(openssl rand -hex 16)\" {DELAY}",
-                auth.secret_name
+                auth.secret_name.as_deref().unwrap_or_default()
             ),
             (Some(("tls.secretName", cause)), _, Some(tls)) if cause.contains("does not exist") => {
-                format!("kubectl {scope} create secret tls {} --cert=FILE --key=FILE {DELAY}", tls.secret_name)
+                format!(
+                    "kubectl {scope} create secret tls {} --cert=FILE --key=FILE {DELAY}",
+                    tls.secret_name.as_deref().unwrap_or_default()
+                )
             }
             (Some(("postgres.loads.secretName", cause)), ..) if cause.contains("does not exist") => format!(
                 "kubectl {scope} create secret generic {} --from-literal=uri=postgresql://USER:PASSWORD@HOST/DATABASE \

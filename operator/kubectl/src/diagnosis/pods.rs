@@ -1,8 +1,11 @@
 //! Findings about single pods. They need neither the operator nor a running node.
 
-use mizuya_operator::logic::{
-    names::CONTAINER,
-    observed::{diagnosis::Warning, pod::SidecarState},
+use mizuya_operator::{
+    crd::Egress,
+    logic::{
+        names::CONTAINER,
+        observed::{diagnosis::Warning, pod::SidecarState},
+    },
 };
 
 use super::finding::{Finding, Severity};
@@ -15,10 +18,13 @@ use crate::{
 const GRACE_SECONDS: i64 = 120;
 /// Older restarts are not reported.
 const RESTART_SECONDS: i64 = 3600;
+/// The containers that Istio, Linkerd, Consul and Kuma inject.
+const MESH_PROXIES: [&str; 4] = ["istio-proxy", "linkerd-proxy", "consul-dataplane", "kuma-sidecar"];
 
 pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     let of_pod = |pod: &PodSnapshot| {
-        let findings = [not_ready(snapshot, pod), restarted(snapshot, pod), unreadable(pod)];
+        let findings =
+            [not_ready(snapshot, pod), restarted(snapshot, pod), unreadable(pod), cut_off_proxy(snapshot, pod)];
         findings.map(|finding| Some(finding?.about(&pod.state.name)))
     };
     snapshot.pods.iter().flat_map(of_pod).flatten().collect()
@@ -71,6 +77,18 @@ fn not_ready(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
             Finding::new(starting, "PodNotStarting", cause).fix(format!("if this lasts: {describe}"))
         }
     })
+}
+
+fn cut_off_proxy(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
+    let network = &snapshot.cache.spec.network;
+    let spec = pod.pod.spec.as_ref().filter(|_| network.policy && network.egress == Egress::default())?;
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let proxy = &containers.find(|container| MESH_PROXIES.contains(&container.name.as_str()))?.name;
+    // Another policy may already allow the connection.
+    let severity = if pod.state.ready { Severity::Note } else { Severity::Warning };
+    let cause = format!("the cache's NetworkPolicy doesn't let the injected container {proxy} reach its control plane");
+    let fix = "allow the mesh's namespace in spec.network.egress.rules, or set spec.network.egress.enabled to false";
+    Some(Finding::new(severity, "MeshEgress", cause).fix(fix))
 }
 
 fn unschedulable(snapshot: &Snapshot, pod: &PodSnapshot, message: &str) -> Finding {

@@ -40,6 +40,14 @@ fn a_healthy_cache_has_no_findings() {
 }
 
 #[test]
+fn an_injected_proxy_is_named_until_the_spec_has_egress_rules() {
+    let mut changes = json!({ "/pod/spec/initContainers": [{ "name": "istio-proxy" }] });
+    assert_one(&diagnose(&snapshot(&changes), None), ["istio-proxy", "spec.network.egress.rules"]);
+    changes["/cache/spec/network/egress/rules"] = json!([{}]);
+    assert_eq!(diagnose(&snapshot(&changes), None), []);
+}
+
+#[test]
 fn each_problem_of_the_nodes_is_named_once_with_a_next_step() {
     for (code, fix) in [
         ("PeerPortIsClientPort", "delete pod"),

@@ -8,8 +8,8 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
-    Api, Client,
-    api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
+    Api, Client, Resource,
+    api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions},
 };
 use mizuya_pki::{CA_KEY, Files};
 use serde_json::{Value, json};
@@ -19,19 +19,23 @@ use super::StepError;
 use crate::{
     crd::CacheCluster,
     io::{
+        bounded::Bounded,
         certificates::{self, Contents},
         child_api::child_api,
         expiring_cache::ExpiringCache,
         kubernetes_error::KubernetesError,
     },
     logic::{
-        children::secrets::NEXT_CA_KEY,
+        children::{disruption_budget, secrets::NEXT_CA_KEY},
         drift,
         names::{
-            CONTAINER, Child, HANDED_OVER_LABEL, Identity, MANAGER, REFRESHED_ANNOTATION, RESIZING_ANNOTATION,
-            REVISION_LABEL, ROTATED_AT_ANNOTATION, ZONE_ANNOTATION,
+            CONTAINER, Child, HANDED_OVER_LABEL, Identity, LATE_ZONE_REVISION, MANAGER, REFRESHED_ANNOTATION,
+            RESIZING_ANNOTATION, REVISION_LABEL, ROTATED_AT_ANNOTATION, ZONE_ANNOTATION,
         },
-        observed::{Observed, resize::ContainerResources, secrets::OwnSecret},
+        observed::{
+            Observed, client_secrets::OPTIONAL_ENTRIES, credentials::NamedSecret, resize::ContainerResources,
+            secrets::OwnSecret,
+        },
         plan::{
             rotation,
             step::{KubernetesWrite, SecretChange},
@@ -53,6 +57,7 @@ pub struct KubernetesWriter {
     pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
     /// The cache of each cluster's own Secrets, shared with the observer.
     pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
+    pub client_secrets: Arc<ExpiringCache<Child, NamedSecret>>,
 }
 
 impl KubernetesWriter {
@@ -65,6 +70,10 @@ impl KubernetesWriter {
             KubernetesWrite::WriteSecret { change, resource_version } => {
                 info!(%cluster, %namespace, object = change.target().describe(cluster), ?change, "writing");
                 self.write_secret(observed, *change, resource_version.as_deref()).await
+            }
+            KubernetesWrite::WriteClientSecret(child) => {
+                info!(%cluster, %namespace, object = child.describe(cluster), "writing");
+                self.write_client_secret(observed, *child).await
             }
             KubernetesWrite::PatchClaim { claim, patch } => {
                 info!(%cluster, %namespace, claim, "changing the volume claim");
@@ -120,6 +129,11 @@ impl KubernetesWriter {
                 let metadata = json!({ "uid": uid, "annotations": { ZONE_ANNOTATION: zone } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
+            KubernetesWrite::OutdateForZone { pod, uid } => {
+                info!(%cluster, %namespace, pod, "marking the pod as outdated, because it started without its zone");
+                let metadata = json!({ "uid": uid, "labels": { REVISION_LABEL: LATE_ZONE_REVISION } });
+                self.patch_pod(namespace, pod, &metadata).await.map(drop)
+            }
             KubernetesWrite::RefreshFiles { pod, uid, value } => {
                 info!(%cluster, %namespace, pod, "annotating the pod to refresh its mounted files");
                 let metadata = json!({ "uid": uid, "annotations": { REFRESHED_ANNOTATION: value } });
@@ -133,27 +147,16 @@ impl KubernetesWriter {
         }
     }
 
-    /// Applies a child with server-side apply. An existing child is forced, which takes the rendered fields back from
-    /// other field managers. A new child is not, so that the API server reports a conflict if another owner has just
-    /// created an object of this name.
-    ///
-    /// Server-side apply can fail after a manual change of a port: the API server keeps the changed port as an item of
-    /// the other manager, adds ours, and finds two ports of the same name. A merge patch then replaces the live lists
-    /// with the rendered ones.
+    /// Applies a child. If a policy refuses a disruption budget of 0, applies a budget of 1 instead, which then counts
+    /// as a webhook's change (rule O9, disruption budget).
     async fn apply(&self, id: &Identity, child: Child, manifest: &Value, target: Target) -> Result<(), StepError> {
-        let exists = target == Target::Existing;
-        let name = child.name(&id.name);
-        let api = child_api(&self.client, child, &id.namespace);
-        let params = PatchParams { force: exists, ..PatchParams::apply(MANAGER) };
-        let applied = api.patch(&name, &params, &Patch::Apply(manifest)).await;
-        let applied = applied.map_err(KubernetesError::during(format!("apply {}", child.describe(&id.name))));
-        let stored = match applied {
-            Err(error) if exists && error.is_invalid() => {
-                let replaced = api.patch(&name, &as_manager(), &Patch::Merge(manifest)).await;
-                // If that fails too, the first error explains the problem better.
-                replaced.map_err(|_| error)?
+        let stored = match self.send(id, child, manifest, target).await {
+            Err(error) if child == Child::DisruptionBudget && (error.is_invalid() || error.is_forbidden()) => {
+                let Some(open) = disruption_budget::instead_of_zero(manifest) else { return Err(error.into()) };
+                info!(cluster = id.name, namespace = id.namespace, %error, "applying a budget of 1 instead");
+                self.send(id, child, &open, target).await.map_err(|_| error)?
             }
-            applied => applied?,
+            stored => stored?,
         };
         let stored = serde_json::to_value(stored).unwrap_or_default();
         if drift::was_mutated(manifest.clone(), &stored) {
@@ -162,14 +165,43 @@ impl KubernetesWriter {
         Ok(())
     }
 
+    /// Sends a child with server-side apply, and returns what the API server has stored. An existing child is forced,
+    /// which takes the rendered fields back from other field managers. A new child is not, so that the API server
+    /// reports a conflict if another owner has just created an object of this name.
+    ///
+    /// Server-side apply can fail after a manual change of a port: the API server keeps the changed port as an item of
+    /// the other manager, adds ours, and finds two ports of the same name. A merge patch then replaces the live lists
+    /// with the rendered ones.
+    async fn send(
+        &self,
+        id: &Identity,
+        child: Child,
+        manifest: &Value,
+        target: Target,
+    ) -> Result<DynamicObject, KubernetesError> {
+        let exists = target == Target::Existing;
+        let name = child.name(&id.name);
+        let api = child_api(&self.client, child, &id.namespace);
+        let params = PatchParams { force: exists, ..PatchParams::apply(MANAGER) };
+        let applied = api.patch(&name, &params, &Patch::Apply(manifest)).await.and_then(Bounded::readable);
+        match applied.map_err(KubernetesError::during(format!("apply {}", child.describe(&id.name)))) {
+            Err(error) if exists && error.is_invalid() => {
+                let replaced = api.patch(&name, &as_manager(), &Patch::Merge(manifest)).await;
+                // If that fails too, the first error explains the problem better.
+                replaced.and_then(Bounded::readable).map_err(|_| error)
+            }
+            applied => applied,
+        }
+    }
+
     /// Fails if the spec has changed since it was observed. Removing a pod is irreversible, and a user may have
     /// cancelled the scale-down while the nodes were polled.
     async fn require_unchanged_spec(&self, observed: &Observed) -> Result<(), StepError> {
         let id = observed.id();
-        let api: Api<CacheCluster> = Api::namespaced(self.client.clone(), &id.namespace);
+        let api: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), &id.namespace);
         let reading = KubernetesError::during(format!("read CacheCluster {}", id.name));
         let now = api.get(&id.name).await.map_err(reading)?;
-        if now.metadata.generation == observed.kubernetes.cluster.metadata.generation {
+        if now.meta().generation == observed.kubernetes.cluster.metadata.generation {
             return Ok(());
         }
         Err(StepError::SpecChanged(id.name))
@@ -282,16 +314,43 @@ impl KubernetesWriter {
             data: Some(files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect()),
             ..Secret::default()
         };
+        self.send_secret(&id, child, &secret, &[CA_KEY, NEXT_CA_KEY]).await
+    }
+
+    async fn write_client_secret(&self, observed: &Observed, child: Child) -> Result<(), StepError> {
+        let id = observed.id();
+        let Some(due) = observed.kubernetes.due_secrets.get(&child) else { return Ok(()) };
+        let files =
+            certificates::for_clients(child, &due.inputs.0, &observed.kubernetes.cluster, observed.now.as_second())?;
+        let secret = Secret {
+            metadata: ObjectMeta { resource_version: due.resource_version.clone(), ..id.metadata(child) },
+            data: Some(files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect()),
+            type_: (child == Child::Connection).then(|| "servicebinding.io/redis".to_owned()),
+            ..Secret::default()
+        };
+        self.client_secrets.remove(&id.uid, child).await;
+        let optional: &[&str] = if child == Child::Connection { &OPTIONAL_ENTRIES } else { &[] };
+        self.send_secret(&id, child, &secret, optional).await
+    }
+
+    /// Creates a Secret, or changes it if it has a resource version. The `optional` entries that it lacks are removed.
+    async fn send_secret(
+        &self,
+        id: &Identity,
+        child: Child,
+        secret: &Secret,
+        optional: &[&str],
+    ) -> Result<(), StepError> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
-        let written = if version.is_some() {
+        let written = if secret.metadata.resource_version.is_some() {
             let mut patch = json!(secret);
-            for name in [CA_KEY, NEXT_CA_KEY] {
+            for name in optional {
                 // Indexing adds a null, which removes the key from the Secret.
                 let _ = &mut patch["data"][name];
             }
             api.patch(&child.name(&id.name), &as_manager(), &Patch::Merge(patch)).await
         } else {
-            api.create(&PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }, &secret).await
+            api.create(&PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }, secret).await
         };
         Ok(written.map(drop).map_err(KubernetesError::during(format!("write {}", child.describe(&id.name))))?)
     }

@@ -12,10 +12,7 @@ use tracing::{info, warn};
 use super::{kubernetes_error::KubernetesError, metrics::Metrics, node_client::NodeError};
 use crate::logic::{
     observed::Observed,
-    plan::{
-        Plan,
-        step::{KubernetesWrite, Step},
-    },
+    plan::{Plan, step::Step},
     report::{ApplyOutcome, Failure, FailureKind},
 };
 
@@ -91,16 +88,18 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Executes a plan. After a failed step, only the child writes that directly follow it continue: they are
-    /// independent, and one invalid child must not block the others. The first failure is returned in the `Ok` outcome.
+    /// Executes a plan. A failed step skips only the later steps that may depend on it (rule O39, failed steps). The
+    /// first failure is returned in the `Ok` outcome.
     pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, PlanAborted> {
         let id = observed.id();
         let cluster = &id.name;
         let namespace = &id.namespace;
         let mut outcome = ApplyOutcome::default();
+        let mut conflict = None;
+        let mut lacks_prerequisite = false;
         for step in &plan.steps {
-            if outcome.failure.is_some() && !matches!(step, Step::Kubernetes(KubernetesWrite::ApplyChild { .. })) {
-                break;
+            if lacks_prerequisite && step.needs_earlier_steps() {
+                continue;
             }
             self.metrics.step_started(step);
             match self.apply_step(observed, step).await {
@@ -108,15 +107,19 @@ impl Applier {
                 Err(error) if error.is_namespace_terminating() => return Err(PlanAborted::NamespaceTerminating),
                 Err(error) if error.is_conflict() => {
                     info!(%cluster, %namespace, %error, "conflict; observing again");
-                    return Err(PlanAborted::Conflict(error));
+                    conflict = Some(error);
+                    if step.is_prerequisite() {
+                        break;
+                    }
                 }
                 Err(error) => {
                     warn!(%cluster, %namespace, %error, "step failed");
                     outcome.failure.get_or_insert(Failure { message: error.to_string(), kind: error.kind() });
+                    lacks_prerequisite |= step.is_prerequisite();
                 }
             }
         }
-        Ok(outcome)
+        conflict.map_or(Ok(outcome), |error| Err(PlanAborted::Conflict(error)))
     }
 
     async fn apply_step(&self, observed: &Observed, step: &Step) -> Result<(), StepError> {

@@ -9,9 +9,10 @@ use k8s_openapi::{
         util::intstr::IntOrString,
     },
 };
+use serde_json::Value;
 
 use super::DesiredState;
-use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity};
+use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity, ZERO_REFUSED_ANNOTATION};
 
 /// Annotation that tells a user whose `kubectl drain` is blocked how to proceed.
 const HELP_ANNOTATION: &str = "cache.mizuya.dev/if-the-operator-is-down";
@@ -52,4 +53,12 @@ pub fn render(desired: &DesiredState<'_>, budget: Budget) -> PodDisruptionBudget
         }),
         ..PodDisruptionBudget::default()
     }
+}
+
+/// Turns a rendered budget of 0 into a budget of 1 that records the refusal. Returns `None` for any other budget.
+pub fn instead_of_zero(manifest: &Value) -> Option<Value> {
+    let mut open = Some(manifest).filter(|manifest| manifest["spec"]["maxUnavailable"] == 0)?.clone();
+    open["spec"]["maxUnavailable"] = 1.into();
+    open["metadata"]["annotations"][ZERO_REFUSED_ANNOTATION] = "true".into();
+    Some(open)
 }

@@ -166,7 +166,6 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     let account = Child::InvalidationAccount.name(&id.name);
     let mut pod = program_pod::spec(INVALIDATION, &desired.image, &account, spec.ports.http);
     pod["terminationGracePeriodSeconds"] = json!(60);
-    pod["securityContext"]["fsGroup"] = json!(program_pod::USER);
     let container = &mut pod["containers"][0];
     container["args"] = json!([
         "invalidate",
@@ -180,11 +179,11 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
         { "name": "database", "mountPath": DATABASE_FOLDER, "readOnly": true },
     ]);
     pod["volumes"] = json!([
-        { "name": "config", "projected": { "defaultMode": 0o440, "sources": [
+        { "name": "config", "projected": { "defaultMode": program_pod::FILE_MODE, "sources": [
             { "configMap": { "name": Child::Settings.name(&id.name), "items": [{ "key": FILE, "path": FILE }] } },
             { "secret": { "name": Child::SecuritySecret.name(&id.name), "items": files } },
         ] } },
-        { "name": "database", "secret": { "secretName": postgres.secret_name, "defaultMode": 0o440 } },
+        { "name": "database", "secret": { "secretName": postgres.secret_name, "defaultMode": program_pod::FILE_MODE } },
     ]);
     let more_pull_secrets =
         additions.spec.and_then(|mut spec| spec.get_mut("imagePullSecrets")?.as_array_mut().map(std::mem::take));

@@ -23,7 +23,7 @@ use serde_json::Value;
 use self::disruption_budget::Budget;
 use super::{
     drift,
-    names::{Child, Identity, TEMPLATE_ANNOTATION},
+    names::{Child, Identity, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
     operator_facts::OperatorFacts,
 };
 use crate::crd::CacheCluster;
@@ -58,6 +58,8 @@ pub struct DesiredState<'a> {
     pub memory_limit: Option<u64>,
     /// Size of each volume, if the spec asks for volumes.
     pub volume_size: Quantity,
+    /// The platform gives the pods their `fsGroup` (rule O38, user IDs).
+    pub assigns_groups: bool,
     /// Names of all users that can log in.
     pub users: &'a BTreeSet<String>,
     /// `host:port` of the database and of the other caches that `spec.postgres.loads` connects to.
@@ -90,7 +92,12 @@ impl DesiredState<'_> {
     pub fn render(&self, child: Child) -> Result<Option<Value>, RenderError> {
         let json = match child {
             _ if !child.is_part_of(&self.cluster.spec) => return Ok(None),
-            Child::OperatorSecret | Child::SecuritySecret => return Ok(None),
+            Child::OperatorSecret
+            | Child::SecuritySecret
+            | Child::Password
+            | Child::ClientAuthority
+            | Child::ClientCertificate
+            | Child::Connection => return Ok(None),
             Child::ServiceAccount => serde_json::to_value(service_account::render(self)),
             Child::Settings => serde_json::to_value(config_map::render(self)?),
             Child::PeersService => serde_json::to_value(services::peers(self)),
@@ -115,6 +122,8 @@ impl DesiredState<'_> {
         if child.is_workload() {
             json["metadata"]["annotations"][TEMPLATE_ANNOTATION] =
                 template_hash(json["spec"]["template"].clone()).into();
+            json["metadata"]["annotations"][RESOURCES_ANNOTATION] =
+                json["spec"]["template"]["spec"]["containers"][0]["resources"].to_string().into();
         }
         Ok(Some(drift::with_rendered_hash(json)))
     }

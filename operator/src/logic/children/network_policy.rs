@@ -9,7 +9,8 @@ use crate::{
     logic::names::{Child, INVALIDATION, MANAGER},
 };
 
-const DNS_PORT: i32 = 53;
+/// A policy sees the port of the DNS server's pods, which is 5353 on OpenShift.
+const DNS_PORTS: [i32; 2] = [53, 5353];
 const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
 
 pub fn render(desired: &DesiredState<'_>) -> Value {
@@ -29,14 +30,14 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
         { "from": [nodes, operator, invalidation], "ports": tcp_and_udp(ports.gossip_port()) },
         { "ports": [tcp(ports.http)] },
     ]);
-    let mut egress = vec![json!({ "to": [nodes] }), json!({ "ports": tcp_and_udp(DNS_PORT) })];
-    for url in spec.origins.iter().flat_map(|origin| std::iter::once(&origin.url).chain(&origin.warm_caches)) {
-        egress.extend(to_url(url, &desired.id.namespace));
+    let urls = spec.origins.iter().flat_map(|origin| std::iter::once(&origin.url).chain(&origin.warm_caches)).cloned();
+    let urls = urls.chain(desired.load_servers.iter().map(|server| format!("tcp://{server}")));
+    let mut egress = to_nodes_and_dns(desired);
+    if !desired.operator.forbids_egress {
+        egress.extend(urls.flat_map(|url| to_url(&url, &desired.id.namespace)));
+        egress.extend(spec.network.egress.rules.iter().map(|rule| json!(rule)));
     }
-    for server in desired.load_servers {
-        egress.extend(to_url(&format!("tcp://{server}"), &desired.id.namespace));
-    }
-    policy(desired, Child::NetworkPolicy, &nodes, &ingress, &egress.into())
+    policy(desired, Child::NetworkPolicy, &nodes, &ingress, spec.network.egress.enabled.then_some(egress))
 }
 
 /// Renders the invalidation pod's policy. Egress is unrestricted, because the operator knows neither the database's
@@ -44,20 +45,32 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
 pub fn of_invalidation(desired: &DesiredState<'_>) -> Value {
     let pod = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
     let ingress = json!([{ "ports": [tcp(desired.cluster.spec.ports.http)] }]);
-    policy(desired, Child::InvalidationPolicy, &pod, &ingress, &json!([{}]))
+    let egress = if desired.operator.forbids_egress { to_nodes_and_dns(desired) } else { vec![json!({})] };
+    policy(desired, Child::InvalidationPolicy, &pod, &ingress, Some(egress))
 }
 
-fn policy(desired: &DesiredState<'_>, child: Child, pods: &Value, ingress: &Value, egress: &Value) -> Value {
+fn to_nodes_and_dns(desired: &DesiredState<'_>) -> Vec<Value> {
+    let nodes = json!({ "to": [{ "podSelector": { "matchLabels": desired.id.labels() } }] });
+    std::iter::once(nodes).chain(DNS_PORTS.map(|port| json!({ "ports": tcp_and_udp(port) }))).collect()
+}
+
+fn policy(
+    desired: &DesiredState<'_>,
+    child: Child,
+    pods: &Value,
+    ingress: &Value,
+    egress: Option<Vec<Value>>,
+) -> Value {
+    let mut spec = json!({ "podSelector": pods["podSelector"], "policyTypes": ["Ingress"], "ingress": ingress });
+    if let Some(egress) = egress {
+        spec["policyTypes"] = json!(["Ingress", "Egress"]);
+        spec["egress"] = egress.into();
+    }
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
         "metadata": desired.id.metadata(child),
-        "spec": {
-            "podSelector": pods["podSelector"],
-            "policyTypes": ["Ingress", "Egress"],
-            "ingress": ingress,
-            "egress": egress,
-        },
+        "spec": spec,
     })
 }
 

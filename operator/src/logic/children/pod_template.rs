@@ -26,6 +26,7 @@ use crate::{
     crd::{CacheClusterSpec, Mode, Resources, Zones},
     logic::{
         names::{CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, ZONE_ANNOTATION, ZONE_LABEL},
+        program_pod::FILE_MODE,
         quantity,
     },
 };
@@ -34,10 +35,8 @@ use crate::{
 const LOST_NODE_SECONDS: i64 = 30;
 /// CPU request of a node if the spec has neither request nor limit.
 pub const DEFAULT_CPU: &str = "50m";
-/// User and group that the process runs as.
-const USER: i64 = 65_532;
-/// Makes mounted files readable only by their owner and group.
-const FILE_MODE: i32 = 0o440;
+/// The image's group, which may write to the volumes unless the platform assigns another (rule O38, user IDs).
+const GROUP: i64 = 65_532;
 const CONFIG_VOLUME: &str = "config";
 const ZONE_FILE: &str = "zone";
 /// Name of the volume claim for snapshots.
@@ -85,9 +84,7 @@ fn pod(desired: &DesiredState<'_>) -> PodSpec {
         share_process_namespace: Some(true),
         security_context: Some(PodSecurityContext {
             run_as_non_root: Some(true),
-            run_as_user: Some(USER),
-            run_as_group: Some(USER),
-            fs_group: Some(USER),
+            fs_group: (desired.cluster.spec.storage.is_some() && !desired.assigns_groups).then_some(GROUP),
             seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".to_owned(), localhost_profile: None }),
             ..PodSecurityContext::default()
         }),
@@ -253,17 +250,15 @@ fn volume(desired: &DesiredState<'_>) -> Volume {
     }
 }
 
-/// Lists the user-provided Secrets as (volume name, mount path, Secret name).
-fn user_secrets<'a>(
-    desired: &DesiredState<'a>,
-) -> impl Iterator<Item = (&'static str, &'static str, &'a str)> + use<'a> {
+/// Lists the Secrets of the spec's fields as (volume name, mount path, Secret name).
+fn user_secrets(desired: &DesiredState<'_>) -> impl Iterator<Item = (&'static str, &'static str, String)> + use<> {
     let spec = &desired.cluster.spec;
-    let users = spec.auth.as_ref().map(|auth| ("users", config_map::USERS_FOLDER, auth.secret_name.as_str()));
-    let tls = spec.tls.as_ref().map(|tls| ("tls", config_map::TLS_FOLDER, tls.secret_name.as_str()));
-    let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.as_deref());
+    let users = spec.auth.as_ref().map(|auth| ("users", config_map::USERS_FOLDER, desired.id.users_secret(auth)));
+    let tls = spec.tls.as_ref().map(|tls| ("tls", config_map::TLS_FOLDER, desired.id.tls_secret(tls)));
+    let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.clone());
     let storage = storage.map(|secret| ("storage-key", config_map::DATA_KEY.0, secret));
-    let database = spec.loads().map(|loads| ("loads", loads::DATABASE_FOLDER, loads.secret_name.as_str()));
-    let warm_caches = spec.loads().and_then(|loads| loads.warm_caches_secret_name.as_deref());
+    let database = spec.loads().map(|loads| ("loads", loads::DATABASE_FOLDER, loads.secret_name.clone()));
+    let warm_caches = spec.loads().and_then(|loads| loads.warm_caches_secret_name.clone());
     let warm_caches = warm_caches.map(|secret| ("warm-caches", loads::WARM_CACHES_FOLDER, secret));
     [users, tls, storage, database, warm_caches].into_iter().flatten()
 }
@@ -272,7 +267,7 @@ fn secret_volumes(desired: &DesiredState<'_>) -> impl Iterator<Item = Volume> {
     user_secrets(desired).map(|(name, _, secret)| Volume {
         name: name.to_owned(),
         secret: Some(SecretVolumeSource {
-            secret_name: Some(secret.to_owned()),
+            secret_name: Some(secret),
             default_mode: Some(FILE_MODE),
             ..SecretVolumeSource::default()
         }),

@@ -3,7 +3,7 @@
 //!
 //! - Only the operator may lower the replicas of a cache's `StatefulSet` (rule O7, leader and live reads).
 //! - Only the operator may set the label that excludes a pod from the disruption budget.
-//! - The operator may change or delete only those Secrets, volume claims and workloads that have its label.
+//! - The operator may delete only objects that have its label, and change only such Secrets and volume claims.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,10 @@ struct Policy {
 
 /// The policies with their bindings.
 pub(super) fn policies(install: &Install) -> Vec<Value> {
-    let is_operator = format!("request.userInfo.username == 'system:serviceaccount:{}:{MANAGER}'", install.namespace);
+    let is_operator = format!(
+        "request.userInfo.username == 'system:serviceaccount:{}:{}'",
+        install.namespace, install.service_account
+    );
     let is_managed = format!("oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == '{MANAGER}'");
     let is_handed_over = |object: &str| format!("{object}.metadata.?labels[?'{HANDED_OVER_LABEL}'].hasValue()");
     let rule = |group: &str, operations: &[&str], resources: &[&str]| json!({ "apiGroups": [group], "apiVersions": ["v1"], "operations": operations, "resources": resources });
@@ -55,7 +58,9 @@ pub(super) fn policies(install: &Install) -> Vec<Value> {
             name: "mizuya-the-operator-changes-only-caches",
             resources: json!([
                 rule("", &["UPDATE", "DELETE"], &["secrets", "persistentvolumeclaims"]),
-                rule("apps", &["DELETE"], &["statefulsets", "daemonsets"]),
+                rule("", &["DELETE"], &["services", "serviceaccounts"]),
+                rule("apps", &["DELETE"], &["statefulsets", "daemonsets", "deployments"]),
+                rule("policy", &["DELETE"], &["poddisruptionbudgets"]),
                 rule("networking.k8s.io", &["DELETE"], &["networkpolicies"]),
             ]),
             condition: is_operator,

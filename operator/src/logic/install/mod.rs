@@ -14,6 +14,9 @@ use super::{names::MANAGER, program_pod};
 pub struct Install {
     /// Namespace that the operator runs in.
     pub namespace: String,
+    /// Name of the Deployment, its NetworkPolicy and its roles.
+    pub name: String,
+    pub service_account: String,
     /// Image of the operator.
     pub image: String,
     /// Default node image. If `None`, the operator derives it from its own image.
@@ -26,6 +29,8 @@ impl Default for Install {
     fn default() -> Self {
         Self {
             namespace: "mizuya-system".to_owned(),
+            name: MANAGER.to_owned(),
+            service_account: MANAGER.to_owned(),
             image: "localhost/mizuya/operator:dev".to_owned(),
             node_image: None,
             watch_namespace: None,
@@ -78,7 +83,7 @@ fn service_account(install: &Install) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": { "name": MANAGER, "namespace": install.namespace, "labels": labels() },
+        "metadata": { "name": install.service_account, "namespace": install.namespace, "labels": labels() },
         "automountServiceAccountToken": false,
     })
 }
@@ -89,7 +94,7 @@ fn network_policy(install: &Install) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
-        "metadata": { "name": MANAGER, "namespace": install.namespace, "labels": labels() },
+        "metadata": { "name": install.name, "namespace": install.namespace, "labels": labels() },
         "spec": {
             "podSelector": { "matchLabels": labels() },
             "policyTypes": ["Ingress", "Egress"],
@@ -108,7 +113,7 @@ fn deployment(install: &Install) -> Value {
     if let Some(namespace) = &install.watch_namespace {
         env.push(json!({ "name": "WATCH_NAMESPACE", "value": namespace }));
     }
-    let mut pod = program_pod::spec(CONTAINER, &install.image, MANAGER, 8080);
+    let mut pod = program_pod::spec(CONTAINER, &install.image, &install.service_account, 8080);
     pod["containers"][0]["env"] = json!(env);
     // An idle operator needs far less. But under CPU contention a pod gets only its request, and with 20m each step of
     // a rolling restart took 20 seconds.
@@ -116,7 +121,7 @@ fn deployment(install: &Install) -> Value {
     json!({
         "apiVersion": "apps/v1",
         "kind": "Deployment",
-        "metadata": { "name": MANAGER, "namespace": install.namespace, "labels": labels() },
+        "metadata": { "name": install.name, "namespace": install.namespace, "labels": labels() },
         "spec": {
             "replicas": 1,
             "selector": { "matchLabels": labels() },

@@ -22,8 +22,10 @@ fn rules_for_clusters() -> Vec<Value> {
         rule(&[GROUP], &["cacheclusters/finalizers"], &["update"]),
         // A `StatefulSet` is replaced when its volume claims change (rule O16).
         rule(&["apps"], &["statefulsets", "daemonsets", "deployments"], &removable),
-        rule(&[""], &["services", "configmaps"], &child),
-        rule(&[""], &["serviceaccounts"], &removable),
+        rule(&[""], &["configmaps"], &child),
+        rule(&[""], &["services", "serviceaccounts"], &removable),
+        // To learn whether the platform assigns the pods' group (rule O38, user IDs).
+        rule(&[""], &["namespaces"], &["get"]),
         rule(&["networking.k8s.io"], &["networkpolicies"], &removable),
         rule(&["policy"], &["poddisruptionbudgets"], &removable),
         // An admission policy limits changes of Secrets and claims to those of caches.
@@ -49,7 +51,7 @@ fn binding(kind: &str, name: &str, namespace: Option<&str>, install: &Install) -
         "kind": format!("{kind}Binding"),
         "metadata": metadata,
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name },
-        "subjects": [{ "kind": "ServiceAccount", "name": MANAGER, "namespace": install.namespace }],
+        "subjects": [{ "kind": "ServiceAccount", "name": install.service_account, "namespace": install.namespace }],
     })
 }
 
@@ -69,7 +71,7 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
         rule(&[""], &["pods"], &["get"]),
     ];
     let own = Some(install.namespace.as_str());
-    let own_name = format!("{MANAGER}-itself");
+    let own_name = format!("{}-itself", install.name);
     let mut rules = rules_for_clusters();
     let (kind, watched) = match &install.watch_namespace {
         None => {
@@ -80,8 +82,8 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
         Some(namespace) => ("Role", Some(namespace.as_str())),
     };
     vec![
-        role(kind, MANAGER, watched, &rules),
-        binding(kind, MANAGER, watched, install),
+        role(kind, &install.name, watched, &rules),
+        binding(kind, &install.name, watched, install),
         role("Role", &own_name, own, &rules_for_itself),
         binding("Role", &own_name, own, install),
     ]

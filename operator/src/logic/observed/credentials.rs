@@ -31,6 +31,10 @@ impl NamedSecret {
         files.retain(|name, _| !name.starts_with('.'));
         Self { version, files }
     }
+
+    pub fn resource_version(&self) -> &str {
+        self.version.rsplit(' ').next().unwrap_or_default()
+    }
 }
 
 /// Facts derived from a cluster's user-provided Secrets.
@@ -120,8 +124,13 @@ pub fn missing(field: &str, name: &str, content: &str) -> String {
 fn auth_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<String> {
     const CONTENT: &str = "the name of each user as a key, and the user's password as its value";
     const FIELD: &str = "auth.secretName";
-    let name = &spec.auth.as_ref()?.secret_name;
-    let Some(secret) = secret else { return Some(missing(FIELD, name, CONTENT)) };
+    let given = spec.auth.as_ref()?.secret_name.as_deref();
+    let Some(secret) = secret else {
+        return Some(
+            given.map_or("the password is not generated yet".to_owned(), |name| missing(FIELD, name, CONTENT)),
+        );
+    };
+    let name = given.unwrap_or("with the generated password");
     if secret.files.is_empty() {
         return Some(format!("{FIELD}: the Secret {name} is empty, or all its keys begin with a dot: add {CONTENT}"));
     }
@@ -137,10 +146,12 @@ fn auth_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option
 fn tls_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<String> {
     const FIELD: &str = "tls.secretName";
     let spec = spec.tls.as_ref()?;
-    let name = &spec.secret_name;
+    let given = spec.secret_name.as_deref();
     let Some(secret) = secret else {
-        return Some(missing(FIELD, name, "tls.crt and tls.key, for example by cert-manager"));
+        let missing = |name| missing(FIELD, name, "tls.crt and tls.key, for example by cert-manager");
+        return Some(given.map_or("the certificate is not issued yet".to_owned(), missing));
     };
+    let name = given.unwrap_or("with the issued certificate");
     let clients =
         if spec.require_client_certificate { ClientCertificates::Required } else { ClientCertificates::Ignored };
     let problem = tls::server(&secret.files, clients).err()?;
@@ -212,8 +223,9 @@ mod tests {
 
     #[test]
     fn a_secret_that_nodes_could_not_use_is_named_with_what_it_lacks() {
-        let auth = Some(Auth { secret_name: "users".to_owned(), ..Auth::default() });
-        let tls = Some(Tls { secret_name: "cert".to_owned(), require_client_certificate: true, ..Tls::default() });
+        let auth = Some(Auth { secret_name: Some("users".to_owned()), ..Auth::default() });
+        let tls =
+            Some(Tls { secret_name: Some("cert".to_owned()), require_client_certificate: true, ..Tls::default() });
         let spec = CacheClusterSpec { auth, tls, ..CacheClusterSpec::default() };
         let signed = rcgen::generate_simple_self_signed(["cache".to_owned()]).unwrap();
         let certificate = signed.cert.pem();
@@ -261,7 +273,7 @@ mod tests {
 
     #[test]
     fn keys_that_nodes_skip_change_nothing() {
-        let auth = Some(Auth { secret_name: "users".to_owned(), ..Auth::default() });
+        let auth = Some(Auth { secret_name: Some("users".to_owned()), ..Auth::default() });
         let spec = CacheClusterSpec { auth, ..CacheClusterSpec::default() };
         let credentials = |files| Credentials::new(&spec, Some(&secret(files)), None, None);
         assert_eq!(credentials(&[("app", "x"), (".metadata", "y")]), credentials(&[("app", "x")]));

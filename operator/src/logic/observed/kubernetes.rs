@@ -21,7 +21,7 @@ use std::{
 use k8s_openapi::{
     api::{
         apps::v1::{DaemonSet, StatefulSet, StatefulSetStatus},
-        core::v1::{Container, Pod},
+        core::v1::{Container, Pod, ResourceRequirements},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::{
@@ -38,7 +38,10 @@ use mizuya_wire::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision, secrets::OwnSecret};
+use super::{
+    client_secrets::DueSecret, credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision,
+    secrets::OwnSecret,
+};
 use crate::{
     crd::{
         CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, RetentionPolicy, SizingStatus,
@@ -49,8 +52,8 @@ use crate::{
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{
-            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION,
-            TEMPLATE_VERSION_ANNOTATION, controller_uid,
+            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, RESOURCES_ANNOTATION, STOPPED_REPLICAS_ANNOTATION,
+            SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION, controller_uid,
         },
         quantity,
         volumes::{self, Claim},
@@ -78,8 +81,10 @@ pub struct KubernetesState {
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// Replaces the `StatefulSet` with `placement.perNode`. Its pods get ordinals in the order of their names.
     pub daemon_set: Option<DaemonSet>,
-    /// The existing Secrets that the operator manages for this cluster.
+    /// The existing Secrets with the nodes' certificates.
     pub secrets: BTreeMap<Child, OwnSecret>,
+    /// The Secrets for clients that are missing or outdated.
+    pub due_secrets: BTreeMap<Child, DueSecret>,
     /// The pods of the `StatefulSet`, by ordinal. If it was deleted with `--cascade=orphan`, the pods that its
     /// successor will adopt.
     pub pods: BTreeMap<u32, PodState>,
@@ -90,6 +95,8 @@ pub struct KubernetesState {
     pub volume_claims: Vec<Claim>,
     /// The revisions from [`Self::revisions_to_read`] that could be read, by name.
     pub revisions: BTreeMap<String, Revision>,
+    /// The platform gives the pods their `fsGroup` (rule O38, user IDs). Only read for a spec with `storage`.
+    pub assigns_groups: bool,
 }
 
 impl KubernetesState {
@@ -130,10 +137,12 @@ impl KubernetesState {
             disruption_budget,
             daemon_set,
             secrets: BTreeMap::new(),
+            due_secrets: BTreeMap::new(),
             pods,
             zones,
             volume_claims: Vec::new(),
             revisions: BTreeMap::new(),
+            assigns_groups: false,
         })
     }
 
@@ -400,10 +409,11 @@ impl KubernetesState {
         file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
-    /// The spec with the `resources` and `memory.maxMemory` that are in effect. `None` without a `StatefulSet` or
-    /// `DaemonSet`.
+    /// The spec with the `resources` and `memory.maxMemory` that were last applied. A policy may have given the
+    /// template other resources. `None` without a `StatefulSet` or `DaemonSet`.
     pub fn spec_with_current_resources(&self) -> Option<CacheClusterSpec> {
-        let current = self.current_container()?.resources.clone()?;
+        let applied = self.workload_annotation(RESOURCES_ANNOTATION).and_then(|json| serde_json::from_str(json).ok());
+        let current: ResourceRequirements = applied.or_else(|| self.current_container()?.resources.clone())?;
         let mut requests = current.requests.unwrap_or_default();
         let limits = current.limits.unwrap_or_default();
         // The default must not look like a request that the user wrote.

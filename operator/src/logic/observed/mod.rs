@@ -2,6 +2,7 @@
 //!
 //! The operator keeps no state between reconciles: a new operator process continues from what it observes here.
 
+pub mod client_secrets;
 pub mod credentials;
 pub mod diagnosis;
 pub mod exited_processes;

@@ -27,7 +27,8 @@ pub struct OwnSecret {
     pub stage: Stage,
     /// The value of the annotation that has started the last rotation.
     pub rotated_at: Option<String>,
-    pub client_files: ClientFiles,
+    /// The TLS files for connecting to a node.
+    pub client_files: HiddenFiles,
 }
 
 /// A certificate's validity period, as Unix times in seconds.
@@ -49,13 +50,13 @@ pub enum Stage {
     Switched,
 }
 
-/// The TLS files for connecting to a node. `Debug` hides their content.
+/// Entries of a Secret. `Debug` hides their content.
 #[derive(Clone, Default)]
-pub struct ClientFiles(pub Arc<Files>);
+pub struct HiddenFiles(pub Arc<Files>);
 
-impl fmt::Debug for ClientFiles {
+impl fmt::Debug for HiddenFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClientFiles")
+        f.write_str("HiddenFiles")
     }
 }
 
@@ -89,7 +90,7 @@ impl OwnSecret {
             can_issue: authority.is_some_and(|authority| has_key(CA_KEY, authority)),
             stage,
             rotated_at,
-            client_files: ClientFiles(Arc::new(client_files.into())),
+            client_files: HiddenFiles(Arc::new(client_files.into())),
         }
     }
 }

@@ -5,10 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_wire::admin::{Intent as WireIntent, MemberState, StatusReply};
+use mizuya_wire::{
+    Reason,
+    admin::{Intent as WireIntent, MemberState, StatusReply},
+};
 
-use super::operation::Operation;
-use crate::logic::{children::disruption_budget::Budget, observed::Observed};
+use super::{operation::Operation, progress::ClusterProgress};
+use crate::logic::{children::disruption_budget::Budget, names::ZERO_REFUSED_ANNOTATION, observed::Observed};
 
 /// Returns the budget for `replicas` pods. `None` for a single pod or `placement.perNode`, where a budget would only
 /// block upgrades of Kubernetes nodes.
@@ -43,16 +46,31 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
     }
 }
 
-/// Whether Kubernetes already enforces the budget of 0, and no eviction granted under an earlier budget is still
-/// pending. Always true for a single pod, which has no budget.
+fn is_zero_refused(observed: &Observed) -> bool {
+    let annotations = observed.kubernetes.disruption_budget.as_ref().and_then(|it| it.metadata.annotations.as_ref());
+    annotations.is_some_and(|annotations| annotations.contains_key(ZERO_REFUSED_ANNOTATION))
+}
+
+/// Adds a warning to the progress while a policy keeps the budget from being 0.
+pub fn with_refusal(observed: &Observed, progress: ClusterProgress) -> ClusterProgress {
+    if !is_zero_refused(observed) {
+        return progress;
+    }
+    let warning = "a policy forbids a disruption budget of 0, so kubectl drain is not held back, and may take a second \
+                   pod down. To prevent that, exempt this cache's PodDisruptionBudget from the policy";
+    progress.followed_by("Also", &ClusterProgress::in_progress(Reason::Forbidden, warning))
+}
+
+/// Whether Kubernetes already enforces the budget of 0, or a policy forbids that, and no eviction granted under an
+/// earlier budget is still pending. Always true for a single pod, which has no budget.
 pub fn is_zero_and_enforced(observed: &Observed) -> bool {
     let Some(budget) = &observed.kubernetes.disruption_budget else {
         return observed.kubernetes.current_replicas() <= 1;
     };
     let Some(status) = &budget.status else { return false };
-    observed.kubernetes.current_max_unavailable() == Some(0)
+    let is_zero = observed.kubernetes.current_max_unavailable() == Some(0) && status.disruptions_allowed == 0;
+    (is_zero || is_zero_refused(observed))
         && status.observed_generation.is_some()
         && status.observed_generation == budget.metadata.generation
-        && status.disruptions_allowed == 0
         && status.disrupted_pods.as_ref().is_none_or(BTreeMap::is_empty)
 }

@@ -8,6 +8,7 @@
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
 //! | Why has a cache one pod more than `replicas`? | [`surge`] |
 //! | When are certificates and keys replaced? | [`rotation`] |
+//! | When does the connection Secret change? | [`client_secrets`] |
 //! | How are volumes added, enlarged and deleted? | [`volume_changes`] |
 //! | How does `environment` change? | [`environment`] |
 //! | When does a pod get new resources without a restart? | [`in_place`] |
@@ -25,6 +26,7 @@ pub mod adoption;
 pub mod cancelled_operations;
 pub mod capacity;
 pub mod child_writes;
+pub mod client_secrets;
 pub mod disruption_budget;
 pub mod environment;
 pub mod in_place;
@@ -61,7 +63,7 @@ use pod_problems::pod_problem;
 use progress::ClusterProgress;
 use remaining_work::{remaining_work, template_has_changed};
 use step::{KubernetesWrite, NodeCall, Step};
-use zone_annotations::zone_annotations;
+use zone_annotations::{late_zones, zone_annotations};
 
 use super::{
     children::{DesiredState, RenderError, config_map},
@@ -147,6 +149,11 @@ pub fn plan(observed: &Observed) -> Plan {
     if plan.invalid_spec.is_none() || kubernetes.has_workload() {
         plan.steps.splice(0..0, rotation::steps(observed));
     }
+    if let Some(generating) = client_secrets::generating(observed) {
+        plan.progress = generating;
+        plan.invalid_spec = None;
+    }
+    plan.steps.splice(0..0, client_secrets::steps(observed, &plan.progress));
     if let Some(rotating) = rotation::progress(observed) {
         plan.progress = if plan.progress == ClusterProgress::Complete {
             rotating
@@ -154,11 +161,12 @@ pub fn plan(observed: &Observed) -> Plan {
             plan.progress.followed_by("Also", &rotating)
         };
     }
-    // Last, so that a failure blocks no other step.
+    plan.progress = disruption_budget::with_refusal(observed, plan.progress);
     let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });
     plan.steps.extend(correction.map(Step::from));
     if !kubernetes.cluster.spec.paused {
         plan.steps.extend(volume_changes::steps(observed, &plan.progress));
+        plan.steps.extend(late_zones(observed));
     }
     plan.report_ended(observed);
     plan
@@ -372,6 +380,7 @@ impl Plan {
             hash_seed: observed.hash_seed(),
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
+            assigns_groups: kubernetes.assigns_groups,
             users: &observed.credentials.users,
             load_servers: &observed.credentials.load_servers,
             operator: &observed.operator,

@@ -209,7 +209,9 @@ fn removal_hint(observed: &Observed, ordinal: u32) -> String {
     }
     let is_last = ordinal > 0 && ordinal + 1 == observed.kubernetes.current_replicas();
     if is_last && observed.kubernetes.is_clustered() && observed.nodes.serve_every_key() {
-        format!("; or lower replicas to {ordinal} to continue without this pod")
+        let field =
+            if observed.kubernetes.autoscaled_replicas().is_some() { "autoscaling.maxReplicas" } else { "replicas" };
+        format!("; or lower {field} to {ordinal} to continue without this pod")
     } else {
         String::new()
     }

@@ -3,7 +3,7 @@
 /// Pairs of a message substring and its remedy.
 const KNOWN: [(&str, &str); 9] = [
     ("must specify", "the ResourceQuota requires requests and limits: set them in spec.resources"),
-    ("exceeded quota", "raise this ResourceQuota, or lower spec.resources or replicas"),
+    ("exceeded quota", "raise this ResourceQuota, or lower spec.resources or the number of nodes"),
     (" usage per ", "change spec.resources or the namespace's LimitRange"),
     ("limit to request ratio", "change spec.resources or the namespace's LimitRange"),
     ("no PriorityClass", "create the PriorityClass, or correct spec.placement.priorityClassName"),

@@ -66,7 +66,8 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
     let spec = &kubernetes.cluster.spec;
     let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
     let budget = memory_budget_of(spec);
-    let current_budget = kubernetes.template_memory_budget().filter(|current| budget < *current)?;
+    let current_budget =
+        Some(memory_budget_of(&kubernetes.spec_with_current_resources()?)).filter(|it| budget < *it)?;
     let nodes = match kubernetes.desired_replicas() {
         0 if spec.storage.is_none() => return None,
         0 => kubernetes.stopped_replicas().unwrap_or_else(|| kubernetes.current_replicas()),

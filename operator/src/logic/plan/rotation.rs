@@ -21,6 +21,7 @@ use super::{
     step::{KubernetesWrite, SecretChange, Step},
 };
 use crate::logic::{
+    children::secrets::RENEW_BEFORE_SECONDS,
     names::{Child, ROTATED_AT_ANNOTATION},
     observed::{
         Observed,
@@ -28,10 +29,8 @@ use crate::logic::{
     },
 };
 
-const DAY_SECONDS: i64 = 24 * 3600;
-/// How long before its expiry a certificate is renewed, and a CA rotated.
-const RENEW_BEFORE_SECONDS: i64 = 30 * DAY_SECONDS;
-const ROTATE_BEFORE_SECONDS: i64 = 365 * DAY_SECONDS;
+/// How long before its expiry a CA is rotated.
+const ROTATE_BEFORE_SECONDS: i64 = 365 * 24 * 3600;
 
 /// The writes of Secrets that are due.
 pub fn steps(observed: &Observed) -> Vec<Step> {

@@ -39,6 +39,7 @@ impl Step {
         match self {
             Self::Kubernetes(write) => match write {
                 KubernetesWrite::WriteSecret { .. }
+                | KubernetesWrite::WriteClientSecret(_)
                 | KubernetesWrite::PatchClaim { .. }
                 | KubernetesWrite::ApplyChild { changed_field: None, .. }
                 | KubernetesWrite::AnnotateZone { .. }
@@ -52,12 +53,34 @@ impl Step {
                 | KubernetesWrite::EvictPod { .. }
                 | KubernetesWrite::ResizePod { .. }
                 | KubernetesWrite::FinishResize { .. }
+                | KubernetesWrite::OutdateForZone { .. }
                 | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
             },
             // The report is already based on a live read (rule O28, ended processes).
             Self::Node(NodeCall::ReportEnded(_)) => false,
             Self::Node(_) => true,
         }
+    }
+
+    /// Whether later steps may rely on this one (rule O39, failed steps). A roll needs its budget and its settings, but
+    /// no Service for clients.
+    pub fn is_prerequisite(&self) -> bool {
+        match self {
+            Self::Kubernetes(
+                KubernetesWrite::ApplyChild { child, .. } | KubernetesWrite::DeleteChild { child, .. },
+            ) => child.is_needed_by_nodes(),
+            Self::Kubernetes(
+                KubernetesWrite::WriteClientSecret(_)
+                | KubernetesWrite::AnnotateZone { .. }
+                | KubernetesWrite::CorrectScale { .. },
+            ) => false,
+            _ => true,
+        }
+    }
+
+    /// Whether the step is skipped after a prerequisite has failed.
+    pub fn needs_earlier_steps(&self) -> bool {
+        self.is_prerequisite() && self.applied_child().is_none()
     }
 
     /// Returns the child that the step creates or changes.
@@ -69,7 +92,7 @@ impl Step {
     pub fn metric_label(&self) -> &'static str {
         match self {
             Self::Kubernetes(write) => match write {
-                KubernetesWrite::WriteSecret { .. } => "write_secret",
+                KubernetesWrite::WriteSecret { .. } | KubernetesWrite::WriteClientSecret(_) => "write_secret",
                 KubernetesWrite::PatchClaim { .. } => "patch_claim",
                 KubernetesWrite::DeleteClaim { .. } => "delete_claim",
                 KubernetesWrite::ApplyChild { .. } => "apply_child",
@@ -81,6 +104,7 @@ impl Step {
                 KubernetesWrite::ResizePod { .. } => "resize_pod",
                 KubernetesWrite::FinishResize { .. } => "finish_resize",
                 KubernetesWrite::AnnotateZone { .. } => "annotate_zone",
+                KubernetesWrite::OutdateForZone { .. } => "outdate_for_zone",
                 KubernetesWrite::RemoveHandedOverLabel { .. } => "remove_handed_over_label",
                 KubernetesWrite::RefreshFiles { .. } => "refresh_files",
             },
@@ -99,6 +123,8 @@ pub enum KubernetesWrite {
         /// `None` if the Secret does not exist.
         resource_version: Option<String>,
     },
+    /// Create or change one of the observed [due Secrets](crate::logic::observed::KubernetesState::due_secrets).
+    WriteClientSecret(Child),
     /// Change a volume claim by a strategic merge patch.
     PatchClaim { claim: String, patch: Value },
     /// Delete a volume claim, and with it the volume.
@@ -146,6 +172,8 @@ pub enum KubernetesWrite {
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone { pod: String, uid: String, zone: String },
+    /// Make a roll replace a pod whose node started before its zone was written (rule O13, zones).
+    OutdateForZone { pod: String, uid: String },
     /// Change an annotation of a pod, so that the kubelet updates its mounted files immediately.
     RefreshFiles {
         pod: String,

@@ -82,6 +82,9 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
         KubernetesWrite::FinishResize { pod, .. } => {
             Some(Event::normal("PodResized", format!("{pod} was resized in place, without a restart")))
         }
+        KubernetesWrite::OutdateForZone { pod, .. } => {
+            Some(Event::warning("ZoneWasLate", format!("{pod} started without its zone, and will be replaced")))
+        }
         KubernetesWrite::EvictPod { pod, .. } => {
             Some(Event::normal("PodRestarted", format!("{pod} restarts{}", keys_meanwhile(reconciled.observed, pod))))
         }

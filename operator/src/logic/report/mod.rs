@@ -26,7 +26,7 @@ use crate::crd::CacheClusterStatus;
 pub struct ApplyOutcome {
     /// Steps that succeeded.
     pub done: Vec<Step>,
-    /// The first step that failed. Of the later steps, only child writes are executed.
+    /// The first step that failed.
     pub failure: Option<Failure>,
 }
 

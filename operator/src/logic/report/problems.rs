@@ -46,7 +46,7 @@ fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
 /// reconciles.
 fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
-    let secret = &observed.kubernetes.cluster.spec.tls.as_ref()?.secret_name;
+    let secret = observed.id().tls_secret(observed.kubernetes.cluster.spec.tls.as_ref()?);
     Some(ProblemStatus {
         code: Reason::CertificateExpired.to_string(),
         subject: format!("Secret {secret}"),

@@ -10,7 +10,7 @@ use crate::{
     crd::{DEFAULT_REPLICAS, Mode, SizingStatus},
     logic::{
         autoscale::{self, CpuUsage, SizingGoal, Usage},
-        observed::{Observed, node_sizes::Size},
+        observed::{KubernetesState, Observed, node_sizes::Size},
         plan::{capacity::ClusterSize, progress::ClusterProgress},
     },
 };
@@ -18,7 +18,7 @@ use crate::{
 /// A node counts as full from this percentage of its budget on.
 const FULL_PERCENT: u64 = 95;
 
-/// Recomputes the recommendation, unless the size is changing or a node is missing.
+/// Recomputes the recommendation, unless the size is changing or a member is missing.
 pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
@@ -32,9 +32,15 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     }
     let is_steady = matches!(plan.progress, ClusterProgress::Complete | ClusterProgress::Blocked { .. });
     let usage = observed.nodes.newest_reply().filter(|_| is_steady).and_then(|reply| usage(observed, reply));
-    let decided =
-        usage.and_then(|usage| Some(autoscale::decide(previous, goal(observed, usage.nodes)?, &usage, observed.now)));
-    decided.or_else(|| previous.cloned())
+    let decide = |usage: Usage<'_>| {
+        let mut previous = previous.cloned();
+        // A size that was never reached is no reason to keep asking for it.
+        if let Some(previous) = previous.as_mut().filter(|_| usage.nodes < kubernetes.current_replicas()) {
+            previous.needed_replicas = usage.nodes as i32;
+        }
+        Some(autoscale::decide(previous.as_ref(), goal(observed, usage.nodes)?, &usage, observed.now))
+    };
+    usage.and_then(decide).or_else(|| previous.cloned())
 }
 
 fn goal(observed: &Observed, nodes: u32) -> Option<SizingGoal> {
@@ -49,9 +55,16 @@ fn goal(observed: &Observed, nodes: u32) -> Option<SizingGoal> {
     })
 }
 
-/// Collects the autoscaler's input. Returns `None` unless every pod is an active member with all its replicas in sync.
+/// Returns the number of pods, without the last ones if they can't run, for example because of a quota.
+fn running_size(kubernetes: &KubernetesState) -> u32 {
+    let runs = |ordinal: &u32| kubernetes.pods.get(ordinal).is_some_and(|pod| pod.running);
+    (0..kubernetes.current_replicas()).rfind(runs).map_or(0, |last| last + 1)
+}
+
+/// Collects the autoscaler's input. Returns `None` unless each of those pods is an active member with all its replicas
+/// in sync.
 fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
-    let nodes = observed.kubernetes.current_replicas();
+    let nodes = Some(running_size(&observed.kubernetes)).filter(|nodes| *nodes > 0)?;
     let totals = |member: &MemberSummary| {
         let is_active = member.reachable && member.state() == MemberState::Active && member.replicas_syncing == 0;
         member.totals.filter(|totals| is_active && totals.max_bytes > 0).map(scaled_to_full_budget)

@@ -7,8 +7,8 @@ use mizuya_wire::{quorum::Consistency, settings::parse_duration};
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
     crd::{
-        CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, LoadsStatus, OperatorStatus, PlannedChange,
-        Ports, QuorumStatus, ReplicasFrom,
+        Binding, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, LoadsStatus, OperatorStatus,
+        PlannedChange, Ports, QuorumStatus, ReplicasFrom,
     },
     logic::{
         children,
@@ -44,7 +44,8 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete && !plan.is_stopped());
     let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
-    let OperatorFacts { namespace, node_image, reads_nodes } = observed.operator.clone();
+    let OperatorFacts { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress } =
+        observed.operator.clone();
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {
         observed_generation: reconciled.generation(),
@@ -60,6 +61,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
         volume_size: kubernetes.current_volume_size().map(|size| size.0.clone()),
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
+        binding: Some(Binding { name: Child::Connection.name(&id.name) }),
         origins: id.origin_urls(&kubernetes.cluster.spec),
         ports: firewall_ports(ports),
         cluster_id,
@@ -71,7 +73,13 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         progress: progress(reconciled),
         plan: if kubernetes.cluster.spec.paused { planned_changes(reconciled) } else { Vec::new() },
         certificates: certificates(reconciled).or_else(|| previous.certificates.clone()),
-        operator: Some(OperatorStatus { namespace, node_image, reads_nodes }),
+        operator: Some(OperatorStatus {
+            namespace,
+            node_image,
+            reads_nodes,
+            forbids_external_services,
+            forbids_egress,
+        }),
         drain: drain(reconciled),
         transfer: reconciled.observed.nodes.newest_reply().and_then(|reply| reply.transfer).map(quantity::progress),
         restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),

@@ -100,3 +100,17 @@ fn a_cache_stays_ready_when_the_operator_writes_the_autoscalers_size_to_a_spec_w
     assert_eq!(unready_reasons_while_growing(&mut world), [""; 0]);
     assert_eq!(world.steps(&["scale to"]), ["scale to 4"]);
 }
+
+#[test]
+fn the_autoscaler_keeps_deciding_while_a_new_pod_cannot_run() {
+    let mut world = full(3, |_| 0.3);
+    world.kubernetes.without_room.insert(3);
+    unready_reasons_while_growing(&mut world);
+    world.run(400);
+    let stalled = condition(world.cluster.status.as_ref().unwrap(), "Stalled");
+    assert!(stalled.message.contains("lower autoscaling.maxReplicas to 3"), "{stalled:?}");
+    world.nodes.miss_ratio = Some(|_| 0.05);
+    world.run_until_rest(120);
+    assert_eq!(world.kubernetes.pods.len(), 3);
+    assert_eq!(condition(world.cluster.status.as_ref().unwrap(), "Ready").status, "True");
+}

@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_operator::{
-    crd::{Auth, CacheClusterSpec, Network},
+    crd::{Auth, CacheClusterSpec, Network, ServiceType},
     logic::{
         children::pod_template::NEWEST_VERSION,
         names::{Child, TEMPLATE_VERSION_ANNOTATION},
@@ -63,7 +63,7 @@ fn only_the_clients_that_are_named_can_connect() {
 #[test]
 fn a_secret_that_cannot_be_used_stops_the_operator_and_the_message_says_how_to_fix_it() {
     let mut world = World::settled(3);
-    world.edit(|spec| spec.auth = Some(Auth { secret_name: "users".into(), ..Auth::default() }));
+    world.edit(|spec| spec.auth = Some(Auth { secret_name: Some("users".into()), ..Auth::default() }));
     world.credentials = Credentials::new(&world.cluster.spec, None, None, None);
     let (_, decided) = world.decide();
     assert_eq!((decided.steps.len(), reason(&decided.progress)), (0, "ConfigRefused"));
@@ -88,7 +88,7 @@ fn a_secret_that_cannot_be_used_stops_the_operator_and_the_message_says_how_to_f
 #[test]
 fn the_budget_follows_the_copies_although_the_spec_is_refused() {
     let mut world = World::settled(3);
-    world.edit(|spec| spec.auth = Some(Auth { secret_name: "users".into(), ..Auth::default() }));
+    world.edit(|spec| spec.auth = Some(Auth { secret_name: Some("users".into()), ..Auth::default() }));
     world.credentials = Credentials::new(&world.cluster.spec, None, None, None);
     world.nodes.copies.insert(0, vec![0]);
     world.reconcile(usize::MAX);
@@ -250,4 +250,20 @@ fn a_webhook_that_changes_the_image_does_not_make_a_new_operator_restart_pods() 
     annotations[TEMPLATE_VERSION_ANNOTATION] = json!("0");
     let version = |image| world.observe().kubernetes.template_version(image);
     assert_eq!((version("node:1"), version("node:2")), (0, NEWEST_VERSION));
+}
+
+#[test]
+fn the_operators_flags_refuse_external_services_and_open_no_egress() {
+    let origins = serde_json::from_str(r#"[{"name": "api", "url": "https://api.example.com", "port": 8081}]"#).unwrap();
+    let mut world = World::settled_with(CacheClusterSpec { origins, ..CacheClusterSpec::default() });
+    let opens = |world: &World| world.kubernetes.children[&Child::NetworkPolicy].to_string().contains(r#""port":443"#);
+    assert!(opens(&world));
+    world.operator.forbids_egress = true;
+    world.operator.forbids_external_services = true;
+    world.run_until_rest(30);
+    assert!(!opens(&world));
+    world.edit(|spec| spec.network.egress.rules = serde_json::from_str("[{}]").unwrap());
+    assert!(world.decide().1.invalid_spec.unwrap().contains("--forbid-egress"));
+    world.edit(|spec| spec.service.r#type = ServiceType::NodePort);
+    assert!(world.decide().1.invalid_spec.unwrap().contains("--forbid-external-services"));
 }

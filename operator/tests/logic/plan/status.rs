@@ -243,7 +243,7 @@ fn a_certificate_that_has_expired_is_a_problem() {
         let files = files.map(|(name, text)| (name.to_owned(), text.into_bytes())).into();
         let secret = NamedSecret { version: "certificate 1".into(), files };
         let mut world = World::settled(3);
-        world.edit(|spec| spec.tls = Some(Tls { secret_name: "certificate".into(), ..Tls::default() }));
+        world.edit(|spec| spec.tls = Some(Tls { secret_name: Some("certificate".into()), ..Tls::default() }));
         world.credentials = Credentials::new(&world.cluster.spec, None, Some(&secret), None);
         assert_eq!(world.reconcile(usize::MAX).invalid_spec, None);
         let degraded = condition(world.cluster.status.as_ref().unwrap(), "Degraded");

@@ -26,6 +26,7 @@ fn cluster_in_zones(placement: Placement, nodes: KubernetesNodes) -> World {
     if world.operator.reads_nodes {
         let zones = [("machine-0", "a"), ("machine-1", "b"), ("machine-2", "c")];
         world.zones = zones.map(|(machine, zone)| (machine.to_owned(), zone.to_owned())).into();
+        world.nodes.zones = (0..).zip(world.zones.values().cloned()).collect();
     }
     world.run_until_rest(120);
     world
@@ -88,9 +89,10 @@ fn without_the_right_to_read_kubernetes_nodes_zones_come_from_a_label_or_are_off
     let label = Placement { zone_label: Some("example.com/zone".to_owned()), ..Placement::default() };
     for nodes in [KubernetesNodes::Forbidden, KubernetesNodes::Readable] {
         let mut world = cluster_in_zones(label.clone(), nodes);
+        world.nodes.zones.clear();
         let field = Some("metadata.labels['example.com/zone']".to_owned());
         assert_eq!(zone_field(&world), (field.clone(), "PodsWithoutZone".to_owned()));
-        world.nodes.zone = "a".to_owned();
+        world.nodes.zones = (0..3).map(|ordinal| (ordinal, "a".to_owned())).collect();
         assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (field, "SingleZone".to_owned())));
     }
     let world =
@@ -110,4 +112,17 @@ fn copies_are_not_said_to_be_in_different_zones_if_they_cannot_be() {
     assert_eq!(zone_field(&world).1, "SingleZone");
     world.kubernetes.pods.clear();
     assert_eq!(zone_field(&world).1, "NoZonesYet");
+}
+
+#[test]
+fn a_pod_whose_node_started_without_its_zone_is_replaced_once() {
+    let mut world = cluster_in_zones(Placement::default(), KubernetesNodes::Readable);
+    let uids = |world: &World| world.kubernetes.pods.values().map(|pod| pod.uid.clone()).collect::<Vec<_>>();
+    let before = uids(&world);
+    world.nodes.zones.remove(&1);
+    world.run(2);
+    world.nodes.zones.insert(1, "b".to_owned());
+    world.run_until_rest(120);
+    assert_eq!(world.steps(&["outdate"]), [format!("outdate {NAME}-1")]);
+    assert_eq!(uids(&world).iter().zip(&before).map(|(new, old)| new == old).collect::<Vec<_>>(), [true, false, true]);
 }

@@ -90,10 +90,7 @@ larger:
     nodeSelector:
       example.com/pool: cache
     securityContext:
-      fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: larger
@@ -134,7 +131,7 @@ larger:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:
@@ -254,10 +251,7 @@ loads:
         readOnly: true
     enableServiceLinks: false
     securityContext:
-      fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: shop
@@ -294,7 +288,7 @@ loads:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:
@@ -320,11 +314,11 @@ loads:
               path: zone
     - name: users
       secret:
-        defaultMode: 288
+        defaultMode: 292
         secretName: shop-users
     - name: loads
       secret:
-        defaultMode: 288
+        defaultMode: 292
         secretName: shop-reader
 majority:
   metadata:
@@ -416,10 +410,7 @@ majority:
         readOnly: true
     enableServiceLinks: false
     securityContext:
-      fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: majority
@@ -456,7 +447,7 @@ majority:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:
@@ -573,9 +564,7 @@ persistent:
     enableServiceLinks: false
     securityContext:
       fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: persistent
@@ -612,7 +601,7 @@ persistent:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:
@@ -636,6 +625,179 @@ persistent:
                 apiVersion: v1
                 fieldPath: metadata.annotations['cache.mizuya.dev/zone']
               path: zone
+production:
+  metadata:
+    annotations:
+      cache.mizuya.dev/settings: e2f4911afed894b2
+    labels:
+      app.kubernetes.io/component: node
+      app.kubernetes.io/instance: production
+      app.kubernetes.io/managed-by: mizuya-operator
+      app.kubernetes.io/name: mizuya
+  spec:
+    affinity:
+      podAntiAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: node
+              app.kubernetes.io/instance: production
+          topologyKey: kubernetes.io/hostname
+    automountServiceAccountToken: false
+    containers:
+    - args:
+      - --config
+      - /etc/mizuya/settings.yaml
+      env:
+      - name: POD_NAME
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
+      - name: MIZUYA_NAME
+        value: $(POD_NAME).production-peers.$(POD_NAMESPACE).svc
+      - name: MIZUYA_ZONE_FILE
+        value: /etc/mizuya/zone
+      image: node:1
+      imagePullPolicy: IfNotPresent
+      livenessProbe:
+        failureThreshold: 6
+        httpGet:
+          path: /healthz
+          port: 8080
+        periodSeconds: 5
+        timeoutSeconds: 5
+      name: node
+      ports:
+      - containerPort: 3320
+        name: redis
+        protocol: TCP
+      - containerPort: 3322
+        name: peer
+        protocol: TCP
+      - containerPort: 3322
+        name: gossip
+        protocol: UDP
+      - containerPort: 8080
+        name: http
+        protocol: TCP
+      readinessProbe:
+        failureThreshold: 3
+        httpGet:
+          path: /readyz
+          port: 8080
+        periodSeconds: 1
+        timeoutSeconds: 5
+      resources:
+        limits:
+          memory: 1Gi
+        requests:
+          cpu: 500m
+          memory: 1Gi
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      startupProbe:
+        failureThreshold: 60
+        httpGet:
+          path: /healthz
+          port: 8080
+        periodSeconds: 1
+        timeoutSeconds: 5
+      volumeMounts:
+      - mountPath: /etc/mizuya
+        name: config
+        readOnly: true
+      - mountPath: /etc/mizuya-users
+        name: users
+        readOnly: true
+      - mountPath: /etc/mizuya-tls
+        name: tls
+        readOnly: true
+    enableServiceLinks: false
+    securityContext:
+      runAsNonRoot: true
+      seccompProfile:
+        type: RuntimeDefault
+    serviceAccountName: production
+    shareProcessNamespace: true
+    terminationGracePeriodSeconds: 300
+    tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 30
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 30
+    topologySpreadConstraints:
+    - labelSelector:
+        matchLabels:
+          app.kubernetes.io/component: node
+          app.kubernetes.io/instance: production
+          app.kubernetes.io/managed-by: mizuya-operator
+          app.kubernetes.io/name: mizuya
+      maxSkew: 1
+      topologyKey: topology.kubernetes.io/zone
+      whenUnsatisfiable: ScheduleAnyway
+    - labelSelector:
+        matchLabels:
+          app.kubernetes.io/component: node
+          app.kubernetes.io/instance: production
+          app.kubernetes.io/managed-by: mizuya-operator
+          app.kubernetes.io/name: mizuya
+      maxSkew: 1
+      topologyKey: kubernetes.io/hostname
+      whenUnsatisfiable: ScheduleAnyway
+    volumes:
+    - name: config
+      projected:
+        defaultMode: 292
+        sources:
+        - configMap:
+            items:
+            - key: settings.yaml
+              path: settings.yaml
+            name: production-settings
+        - secret:
+            items:
+            - key: ca.crt
+              path: security/ca.crt
+            - key: tls.crt
+              path: security/tls.crt
+            - key: tls.key
+              path: security/tls.key
+            - key: gossip.key
+              path: security/gossip.key
+            name: production-security
+        - downwardAPI:
+            items:
+            - fieldRef:
+                apiVersion: v1
+                fieldPath: metadata.annotations['cache.mizuya.dev/zone']
+              path: zone
+    - name: users
+      secret:
+        defaultMode: 292
+        secretName: production-password
+    - name: tls
+      secret:
+        defaultMode: 292
+        secretName: production-client-tls
 quickstart:
   metadata:
     annotations:
@@ -726,10 +888,7 @@ quickstart:
         readOnly: true
     enableServiceLinks: false
     securityContext:
-      fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: quickstart
@@ -766,7 +925,7 @@ quickstart:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:
@@ -880,10 +1039,7 @@ two-nodes:
         readOnly: true
     enableServiceLinks: false
     securityContext:
-      fsGroup: 65532
-      runAsGroup: 65532
       runAsNonRoot: true
-      runAsUser: 65532
       seccompProfile:
         type: RuntimeDefault
     serviceAccountName: two-nodes
@@ -920,7 +1076,7 @@ two-nodes:
     volumes:
     - name: config
       projected:
-        defaultMode: 288
+        defaultMode: 292
         sources:
         - configMap:
             items:

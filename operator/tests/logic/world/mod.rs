@@ -21,7 +21,7 @@ use kubernetes::{Kubernetes, Phase};
 use mizuya_operator::{
     crd::{CacheCluster, CacheClusterSpec, Resources},
     logic::{
-        names::{Child, Identity, MANAGER, ROTATED_AT_ANNOTATION},
+        names::{Child, Identity, LATE_ZONE_REVISION, MANAGER, ROTATED_AT_ANNOTATION},
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
             diagnosis::{Subject, Warning},
@@ -107,6 +107,7 @@ impl World {
                 node_image: "node:1".into(),
                 namespace: "mizuya-system".into(),
                 reads_nodes: false,
+                ..OperatorFacts::default()
             },
             story: Vec::new(),
             silent: BTreeMap::new(),
@@ -228,9 +229,11 @@ impl World {
             pods: self.kubernetes.pod_states(&self.nodes),
             zones: self.zones.clone(),
             daemon_set: None,
+            due_secrets: BTreeMap::new(),
             secrets: self.kubernetes.secrets.observed.clone(),
             volume_claims: self.kubernetes.claims.values().cloned().collect(),
             revisions: self.kubernetes.revisions.clone(),
+            assigns_groups: false,
         };
         let to_read = kubernetes.revisions_to_read();
         kubernetes.revisions.retain(|name, _| to_read.contains(name));
@@ -337,6 +340,7 @@ impl World {
                 self.kubernetes.children.entry(change.target()).or_insert_with(metadata);
                 format!("secret {change:?}")
             }
+            KubernetesWrite::WriteClientSecret(child) => format!("secret {child:?}"),
             KubernetesWrite::PatchClaim { claim, patch } => self.kubernetes.patch_claim(claim, patch)?,
             KubernetesWrite::DeleteClaim { claim, uid } => self.kubernetes.delete_claim(claim, uid)?,
             KubernetesWrite::ApplyChild { child, manifest, .. } => {
@@ -378,6 +382,10 @@ impl World {
                 self.kubernetes.finish_resize(pod, uid, revision)?
             }
             KubernetesWrite::RemoveHandedOverLabel { pod, .. } => format!("return {pod} to the budget"),
+            KubernetesWrite::OutdateForZone { pod, .. } => {
+                self.kubernetes.pods.get_mut(&Kubernetes::ordinal(pod))?.revision = LATE_ZONE_REVISION.into();
+                format!("outdate {pod}")
+            }
             KubernetesWrite::RefreshFiles { pod, value, .. } => self.kubernetes.refresh(pod, value),
             KubernetesWrite::AnnotateZone { pod, zone, .. } => self.kubernetes.annotate_zone(pod, zone),
         };

@@ -64,8 +64,8 @@ pub struct Nodes {
     pub protected_percent: u64,
     /// The reduction of their budgets that the nodes report.
     pub budget_cut_percent: u64,
-    /// Zone of all members.
-    pub zone: String,
+    /// The zones that members have read, by ordinal.
+    pub zones: BTreeMap<u32, String>,
 }
 
 fn member_name(ordinal: u32) -> String {
@@ -372,7 +372,7 @@ impl Nodes {
             drained,
             epoch: self.epoch,
             totals: Some(self.totals(member)),
-            zone: self.zone.clone(),
+            zone: self.zones.get(&ordinal).cloned().unwrap_or_default(),
             ..MemberSummary::default()
         }
     }

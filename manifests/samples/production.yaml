@@ -1,0 +1,27 @@
+# A cache for production: a generated password and certificate, CPU of its own, sessions that are evicted last, and one
+# pod on each Kubernetes node. Applications find address, password and CA in the Secret production-connection.
+apiVersion: cache.mizuya.dev/v1alpha1
+kind: CacheCluster
+metadata:
+  name: production
+spec:
+  replicas: 3
+  auth: {}
+  tls: {}
+  resources:
+    requests:
+      cpu: 500m
+    limits:
+      memory: 1Gi
+  rules:
+    - prefix: "session:"
+      evictLast: true
+  placement:
+    affinity:
+      podAntiAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                app.kubernetes.io/instance: production
+                app.kubernetes.io/component: node

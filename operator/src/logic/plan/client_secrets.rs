@@ -1,0 +1,28 @@
+//! Decides when the Secrets for clients are written (rule O40, Secrets for clients).
+
+use mizuya_wire::Reason;
+
+use super::{
+    progress::ClusterProgress,
+    step::{KubernetesWrite, Step},
+};
+use crate::logic::{names::Child, observed::Observed};
+
+/// Returns the writes that are due. An existing connection Secret changes only when the nodes accept what it says.
+pub fn steps(observed: &Observed, progress: &ClusterProgress) -> Vec<Step> {
+    let kubernetes = &observed.kubernetes;
+    let is_served = *progress == ClusterProgress::Complete && observed.credentials.are_confirmed(&kubernetes.cluster);
+    let is_stopped = *progress == ClusterProgress::Complete && kubernetes.pods.is_empty();
+    let due = kubernetes.due_secrets.iter().filter(|(child, secret)| {
+        **child != Child::Connection || is_served || is_stopped || secret.resource_version.is_none()
+    });
+    due.map(|(child, _)| KubernetesWrite::WriteClientSecret(*child).into()).collect()
+}
+
+/// Returns the progress while the nodes can't have their password or certificate, because the operator has yet to
+/// generate it.
+pub fn generating(observed: &Observed) -> Option<ClusterProgress> {
+    let is_due = observed.kubernetes.due_secrets.keys().any(|child| *child != Child::Connection);
+    (is_due && observed.credentials.problem.is_some())
+        .then(|| ClusterProgress::in_progress(Reason::Creating, "generating the password or certificate for clients"))
+}
