@@ -602,6 +602,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::coordinator::a_leaving_coordinator_stays_until_another_member_has_its_last_commit",
     ),
     mutant(
+        "handover_ignores_broken_links",
+        "scenarios::planned_changes::a_member_that_restarts_beside_a_broken_link_takes_no_key_with_it",
+    ),
+    mutant(
         "member_exits_with_unanswered_forwards",
         "scenarios::planned_changes::no_write_fails_when_its_former_primary_exits_at_once",
     ),

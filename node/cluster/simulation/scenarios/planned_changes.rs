@@ -177,6 +177,29 @@ fn no_write_fails_when_its_former_primary_exits_at_once() {
     }
 }
 
+/// The writes during the cut leave some partitions with one in-sync copy, which is on the leaving member.
+#[test]
+fn a_member_that_restarts_beside_a_broken_link_takes_no_key_with_it() {
+    for (leaving, cut, third) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
+        let (mut cluster, _) = cluster_with_keys(1710);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.cut_link_between(leaving, cut);
+        let mut set = |key: &u32| cluster.ask(third, &format!("SET key{key} 1")) == Reply::OK;
+        let written: Vec<_> = (0..60).filter(&mut set).collect();
+        assert!(written.len() > 50, "{written:?}");
+        cluster.begin_leave(leaving, Intent::Restart);
+        cluster.run_for(4000);
+        cluster.finish_leave(leaving);
+        cluster.run_for(1000);
+        cluster.crash(leaving);
+        cluster.run_for(8000);
+        for key in written {
+            let reply = cluster.ask(third, &format!("GET key{key}"));
+            assert_eq!(reply, Reply::Bulk("1".into()), "{leaving} leaves, and doesn't reach {cut}");
+        }
+    }
+}
+
 pub(super) fn restart(cluster: &mut Cluster, host: usize) {
     cluster.begin_leave(host, Intent::Restart);
     cluster.wait_until_handed_over(host);

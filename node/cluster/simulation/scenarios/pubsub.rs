@@ -30,12 +30,16 @@ impl Cluster {
     fn cut_link(&mut self) -> [usize; 3] {
         let third = self.nodes.coordinator().unwrap();
         let [one, other] = [1, 2].map(|offset| (third + offset) % 3);
+        self.cut_link_between(one, other);
+        [one, other, third]
+    }
+
+    pub(super) fn cut_link_between(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             self.world.network.block(from, to, Cut::Everything);
             self.break_stream(from, to);
         }
         self.run_for(3000);
-        [one, other, third]
     }
 
     fn pubsub(&self) -> &PubSub {

@@ -33,6 +33,9 @@ const NEVER_SEEN: u32 = 5;
 /// Time without a lease after which this member counts as cut off. The others need about as long to fail over.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 
+/// A link that is silent for a shorter time may belong to a member that has just paused or resumed.
+const BROKEN_AFTER: Duration = Duration::from_secs(1);
+
 /// The failure detector's verdict about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -48,6 +51,8 @@ pub(crate) struct Reachability {
     detector: BTreeMap<MemberName, (Generation, Verdict)>,
     /// Since when too few voters have heard each member for it to hold a lease.
     lease_lost: BTreeMap<(MemberName, Generation), Millis>,
+    /// Since when each member has lacked a link that a handover needs.
+    link_lost: BTreeMap<MemberId, Millis>,
     /// When this node became a member or a voter, and peers began to send it heartbeats.
     listens_since: Millis,
     /// When the current set of voters was committed here.
@@ -66,6 +71,7 @@ impl Reachability {
             heartbeats: Heartbeats::default(),
             detector: BTreeMap::new(),
             lease_lost: BTreeMap::new(),
+            link_lost: BTreeMap::new(),
             listens_since: now,
             voters_since: now,
             quorum_reachable_since: None,
@@ -210,6 +216,32 @@ impl Reachability {
     /// Returns the live members whose heartbeats don't arrive here.
     pub(super) fn silent(&self, topology: &Topology, now: Millis) -> Vec<MemberId> {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
+    }
+
+    /// Returns the members that run, but have no link to this member or to one that is leaving (rule U5, handover).
+    /// Returns none unless a member is leaving.
+    pub(super) fn behind_broken_links(&mut self, topology: &Topology, now: Millis) -> BTreeSet<MemberId> {
+        let is_leaving = |member: &&Member| matches!(member.state, MemberState::Leaving(_));
+        // `None` if this member gets no report from `listener`.
+        let hears = |listener: &Member, other: &Member| {
+            if listener.name == self.own_name {
+                return Some(self.reaches(other, now));
+            }
+            let reports = topology.hears_all(&listener.name) && self.reaches(listener, now);
+            reports.then(|| self.heartbeats.hears(&listener.name, other.id))
+        };
+        let lacks_link = |member: &&Member| {
+            let is_cut_from = |leaving: &Member| {
+                !self.reaches(member, now)
+                    || !is_leaving(member) && [hears(leaving, member), hears(member, leaving)].contains(&Some(false))
+            };
+            topology.live().filter(is_leaving).any(is_cut_from)
+                && topology.voters().any(|voter| voter.id != member.id && hears(voter, member) == Some(true))
+        };
+        let since = |member: &Member| (member.id, self.link_lost.get(&member.id).copied().unwrap_or(now));
+        self.link_lost = topology.live().filter(lacks_link).map(since).collect();
+        let lasts = |since: Millis| now >= since + BROKEN_AFTER && !mutant!("handover_ignores_broken_links");
+        self.link_lost.iter().filter(|(_, since)| lasts(**since)).map(|(id, _)| *id).collect()
     }
 
     /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.

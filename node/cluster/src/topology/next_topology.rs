@@ -104,6 +104,9 @@ pub struct CoordinatorInput {
     /// Members that have just started. They acknowledge no topology until the leases that their previous generation may
     /// have confirmed have expired (rule W7, leases), so a partition handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
+    /// Members that run, but can't reach the coordinator or a leaving member. A handover with one would block the whole
+    /// topology (rule T2, commits).
+    pub behind_broken_links: BTreeSet<MemberId>,
     /// `None` if the cluster has no volumes.
     pub restore: Option<Restore>,
     /// What live members have kept of their earlier memberships (rule S1, restored snapshots). Filled only while some

@@ -181,8 +181,10 @@ impl Next<'_> {
         wanted: &mut Vec<MemberId>,
         capacity: &mut Capacity<'_>,
     ) {
+        let out_of_reach = self.out_of_reach(partition);
         // A departing member is only wanted if it has to keep its copy.
-        let at_home = wanted.iter().filter(|id| self.topology.stays(**id) || !homes.contains(id)).count();
+        let at_home = wanted.iter().filter(|id| self.topology.stays(**id) || !homes.contains(id));
+        let at_home = at_home.filter(|id| !out_of_reach.contains(id)).count();
         let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
         let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
         let down = down.count();
@@ -208,19 +210,26 @@ impl Next<'_> {
                 }
                 _ => (Purpose::Spare, Limit::AllEntries(BUILD_BELOW)),
             };
-            if let Some(member) = self.keep_stand_in(partition, wanted, purpose) {
+            let excluded = [&wanted[..], &out_of_reach].concat();
+            if let Some(member) = self.keep_stand_in(partition, &excluded, purpose) {
                 wanted.push(member);
             } else if present >= needed.max(at_home + down) {
                 return;
-            } else if let Some(member) = capacity.choose(&self.topology, partition, wanted, limit) {
+            } else if let Some(member) = capacity.choose(&self.topology, partition, &excluded, limit) {
                 self.start_build(partition, member, purpose, capacity);
                 wanted.push(member);
             } else {
-                let has_candidate = capacity.choose(&self.topology, partition, wanted, Limit::None).is_some();
+                let has_candidate = capacity.choose(&self.topology, partition, &excluded, Limit::None).is_some();
                 self.topology.partitions[partition].lacks_memory |= has_candidate;
                 return;
             }
         }
+    }
+
+    /// Returns the members to which the partition's primary can't send a copy before it leaves.
+    fn out_of_reach(&self, partition: usize) -> Vec<MemberId> {
+        let leaves = self.topology.partitions[partition].primary().is_some_and(|id| self.is_leaving(id));
+        self.input.behind_broken_links.iter().copied().filter(|_| leaves).collect()
     }
 
     /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.
@@ -269,7 +278,8 @@ impl Next<'_> {
         let needed = copies_to_stay(&self.topology);
         let assignment = &self.topology.partitions[partition];
         let leaves = |id: MemberId| self.is_leaving(id);
-        let Some(primary) = assignment.primary() else { return false };
+        let is_linked = |id: &MemberId| !self.input.behind_broken_links.contains(id);
+        let Some(primary) = assignment.primary().filter(is_linked) else { return false };
         let staying = assignment.in_sync().filter(|id| !leaves(*id)).count();
         let first_choice = wanted.first().copied();
         if first_choice == Some(primary) || (leaves(primary) && staying < needed && !assignment.lacks_memory) {
@@ -278,9 +288,9 @@ impl Next<'_> {
         // A leaving member doesn't wait for the ideal successor.
         let successor = assignment
             .in_sync()
-            .find(|id| Some(*id) == first_choice)
+            .find(|id| Some(*id) == first_choice && is_linked(id))
             .or(first_choice.filter(|id| assignment.holds(*id) && mutant!("partition_is_handed_to_an_incomplete_copy")))
-            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id)))
+            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id) && is_linked(id)))
             .filter(|id| !self.input.recently_started.contains(id));
         let Some(at) = successor.and_then(|id| assignment.copies.iter().position(|copy| copy.member == id)) else {
             return false;
