@@ -2,7 +2,8 @@
 //!
 //! 1. hands its primaries over to in-sync replicas, as long as that makes progress, and keeps serving;
 //! 2. in a pod, waits until 5 s after the signal, because new connections still arrive until then;
-//! 3. closes client connections between two commands (see `client/draining.rs`), and waits for long commands;
+//! 3. closes client connections between two commands (see `client/draining.rs`), and waits for long commands and
+//!    replies;
 //! 4. announces that it has left, writes a snapshot if it has a volume, and exits.
 //!
 //! A second signal makes it exit immediately.
@@ -26,6 +27,8 @@ const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit of a script, with a margin.
 const LONGEST_COMMAND: Duration = Duration::from_secs(65);
+/// How long the clients of other nodes may take to read the long replies that this node holds.
+const LONGEST_REPLY: Duration = Duration::from_secs(30);
 /// How long each announcement may take: first over the streams, then by gossip.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval for the shutdown's progress.
@@ -109,6 +112,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     until(commands_end.min(Instant::now() + 2 * LONGEST_COMMAND), || server.client_port().has_finished_commands())
         .await;
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
+    until(commands_end.min(Instant::now() + LONGEST_REPLY), || !engine.node().admin().holds_long_replies()).await;
     // The node may also have joined while its clients were draining.
     until_drained(&engine, limits).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));

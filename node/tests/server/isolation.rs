@@ -283,7 +283,38 @@ fn a_script_that_is_not_executed_has_written_nothing() {
     }
 }
 
-const MANY_KEYS: &str = "for i = 1, 3000 do redis.call('SET', 'many' .. i, i) end return 1";
+#[test]
+fn a_move_to_a_full_collection_leaves_the_source_its_ttl() {
+    let cluster = Cluster::new(1).with(|settings| Settings { max_memory: (16 << 20).into(), ..settings }).started();
+    let client = &mut cluster.client(1);
+    let element = |n: usize| n.to_string() + &"x".repeat(100_000);
+    for (add, moves) in [("RPUSH", ["LMOVE", "a", "b", "LEFT", "LEFT"].as_slice()), ("SADD", &["SMOVE", "a", "b", ""])]
+    {
+        last(client, "DEL a b");
+        let refused = (0..).map(element).find(|element| call(client, &[add, "b", element]).text.starts_with('-'));
+        let refused = refused.unwrap();
+        call(client, &[add, "a", &refused]);
+        last(client, "EXPIRE a 1000");
+        let moves: Vec<_> = moves.iter().map(|word| if word.is_empty() { &refused[..] } else { word }).collect();
+        assert!(call(client, &moves).text.starts_with('-'));
+        assert!(number(&last(client, "TTL a")) > 900, "{add}");
+    }
+}
+
+#[test]
+fn a_client_reads_long_replies_to_their_end_after_their_primary_was_told_to_stop() {
+    let mut cluster = Cluster::new(3).started();
+    let client = &mut cluster.client(1);
+    let (keys, value) = ((0..30).map(|n| format!("key{n}")).collect::<Vec<_>>(), "x".repeat(500_000));
+    keys.iter().for_each(|key| _ = call(client, &["SET", key, &value]));
+    client.send_all(&keys.iter().map(|key| vec!["GET".to_owned(), key.clone()]).collect::<Vec<_>>());
+    cluster.terminate(2);
+    sleep(Duration::from_secs(4));
+    keys.iter().for_each(|key| assert!(client.receive().text.len() > 100, "{key}"));
+    assert!(cluster.exited(2).success());
+}
+
+const MANY_KEYS: &str = "for i = 1, 3000 do assert(redis.call('SET', 'many' .. i, i)) end return 1";
 
 #[test]
 fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {

@@ -66,6 +66,11 @@ impl AdminApi<'_> {
         LeaveProgress { gone: progress.gone && !owes_replies, ..progress }
     }
 
+    /// Whether clients of other members have yet to read long replies that this member holds (rule M1, long replies).
+    pub fn holds_long_replies(self) -> bool {
+        self.node.shared.outboxes.have_buffered_replies()
+    }
+
     /// Counts the keys that would be lost with this member, because no remaining member has an in-sync copy (rule L2,
     /// shutdown).
     pub fn unreplicated_keys(self) -> u64 {

@@ -172,13 +172,11 @@ impl Steps<'_> {
 
     async fn move_member(&mut self) -> CommandResult {
         let [_, source, target, member] = *self.args else { return Err(unexpected_reply()) };
-        if !self.has_elements(b"scard", source, target).await? {
-            return Ok(Reply::Integer(0));
-        }
+        let Some(expiry) = self.check_move(b"scard", source, target).await? else { return Ok(Reply::Integer(0)) };
         self.commit_last(source)?;
         let removed = self.call(&[b"srem", source, member]).await?;
         if removed == Reply::Integer(1) {
-            self.add_or_put_back(&[b"sadd", target, member], &[b"sadd", source, member]).await?;
+            self.add_or_put_back(&[b"sadd", target, member], &[b"sadd", source, member], expiry).await?;
         }
         Ok(removed)
     }
@@ -191,13 +189,11 @@ impl Steps<'_> {
         let adds_left = ends.last().is_none_or(|end| end.eq_ignore_ascii_case(b"left"));
         let (pop, put_back) = if takes_left { (b"lpop", b"lpush") } else { (b"rpop", b"rpush") };
         let push = if adds_left { b"lpush" } else { b"rpush" };
-        if !self.has_elements(b"llen", source, target).await? {
-            return Ok(Reply::Nil);
-        }
+        let Some(expiry) = self.check_move(b"llen", source, target).await? else { return Ok(Reply::Nil) };
         self.commit_last(source)?;
         let popped = self.call(&[pop, source]).await?;
         if let Reply::Bulk(item) = &popped {
-            self.add_or_put_back(&[push, target, item], &[put_back, source, item]).await?;
+            self.add_or_put_back(&[push, target, item], &[put_back, source, item], expiry).await?;
         }
         Ok(popped)
     }
@@ -222,21 +218,28 @@ impl Steps<'_> {
         Ok(())
     }
 
-    /// Whether `source` has elements. If it has, fails if `target` is of another type. `length` is the command that
-    /// counts elements, such as `LLEN`.
-    async fn has_elements(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<bool, Reply> {
-        let parts = vec![
-            self.router.part(self.database, &[length, source])?,
-            self.router.part(self.database, &[length, target])?,
-        ];
-        let [source, target] = self.router.scatter(parts).await.try_into().map_err(|_| unexpected_reply())?;
-        Ok(source.into_result()? != Reply::Integer(0) && target.into_result().map(|_| true)?)
+    /// Returns the `PEXPIRETIME` of `source`, or `None` if it has no elements. If it has, fails if `target` is of
+    /// another type. `length` is the command that counts elements, such as `LLEN`.
+    async fn check_move(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<Option<i64>, Reply> {
+        let reads = [[length, source], [b"pexpiretime", source], [length, target]];
+        let parts = reads.iter().map(|args| self.router.part(self.database, args)).collect::<Result<_, _>>()?;
+        let [source, expiry, target] = self.router.scatter(parts).await.try_into().map_err(|_| unexpected_reply())?;
+        if source.into_result()? == Reply::Integer(0) {
+            return Ok(None);
+        }
+        target.into_result()?;
+        let Reply::Integer(expiry) = expiry.into_result()? else { return Err(unexpected_reply()) };
+        Ok(Some(expiry))
     }
 
-    async fn add_or_put_back(&mut self, add: &Args<'_>, put_back: &Args<'_>) -> CommandResult {
+    async fn add_or_put_back(&mut self, add: &Args<'_>, put_back: &Args<'_>, expiry: i64) -> CommandResult {
         let added = self.call(add).await;
         if added.is_err() {
             self.call(put_back).await?;
+            // The source has lost its TTL if the element was its last.
+            if expiry > 0 {
+                self.call(&[b"pexpireat", put_back[1], expiry.to_string().as_bytes(), b"nx"]).await?;
+            }
         }
         added
     }

@@ -64,6 +64,10 @@ impl Outboxes {
         self.by_peer.read().values().any(|outbox| outbox.has_unsent_messages())
     }
 
+    pub(crate) fn have_buffered_replies(&self) -> bool {
+        self.by_peer.read().values().any(|outbox| outbox.has_buffered_replies())
+    }
+
     /// Queues a message, or drops it if no stream to the peer is open. Senders that need a reply retry.
     pub(crate) fn send(&self, to: &MemberName, message: Message, effects: &mut Effects) {
         let lane = message.lane();
