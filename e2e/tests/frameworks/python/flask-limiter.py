@@ -1,9 +1,12 @@
 """Flask-Limiter with each of its strategies."""
 
+import os
+
 from check import URL, check, finish, unique, until
 from flask import Flask
 from flask_limiter import Limiter
 from flask_limiter.util import get_remote_address
+from redis import ResponseError
 
 
 def statuses(strategy, limit, requests):
@@ -50,8 +53,13 @@ def storage_answers_and_is_reset():
     client = app.test_client()
     assert limiter.storage.check()
     assert [client.get("/").status_code for _ in range(2)] == [200, 429]
-    limiter.reset()
-    assert client.get("/").status_code == 200
+    # The reset calls KEYS in a script, which only the default level runs without isolation.
+    is_refused = os.environ.get("ISOLATION", "auto") != "auto"
+    try:
+        limiter.reset()
+    except ResponseError as error:
+        assert is_refused and "can't be isolated" in str(error), error
+    assert client.get("/").status_code == (429 if is_refused else 200)
 
 
 finish()
