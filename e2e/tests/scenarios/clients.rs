@@ -37,7 +37,7 @@ fn clients_get_an_error_instead_of_an_unisolated_script_with_strict_isolation() 
         cache.apply(&json!({ "replicas": 1, "isolation": "strict" })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(cache.pod_uid(&pods[0]).await? == before, "the change of the level has replaced the pod");
-        let script = "for i = 1, 3000 do redis.call('SET', i, i) end";
+        let script = "for i = 1, 3000 do assert(redis.call('SET', i, i)) end";
         let service = cache.service_address().await?;
         let reply = client("redis-cli", service, &["EVAL", script, "0"]).await?;
         ensure!(reply.starts_with("CROSSSLOT not executed"), "{reply}");

@@ -172,6 +172,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "recipients_are_chosen_before_the_commit",
         "scenarios::commits::a_client_that_subscribes_before_the_commit_gets_the_scripts_message",
     ),
+    mutant("script_runs_past_a_failed_write", "scenarios::isolation::a_long_script_ends_at_the_write_that_fails"),
     mutant(
         "command_overtakes_pending_deletions",
         "scenarios::isolation::a_script_sees_its_own_deletions_and_sends_them_together",

@@ -318,7 +318,34 @@ fn a_script_with_many_round_trips_is_isolated_as_long_as_they_are_quick() {
     let (mut cluster, [a, b, _]) = cluster_with_keys(1060);
     cluster.world.network.extra_delay[0][1] = 2;
     for (tag, ending) in [(a, Ending::Isolated), (b, Ending::TooLarge)] {
-        cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tredis.call('INCR','{{{tag}}}'..i)end 0"));
+        cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tredis.call('GET','{{{tag}}}'..i)end 0"));
         assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, ending), 1);
     }
+}
+
+#[test]
+fn a_script_with_many_round_trips_stays_isolated_when_a_primary_pauses() {
+    let (mut cluster, [a, b, _]) = cluster_with_keys(1061);
+    cluster.pause(1, 850);
+    let reads = format!("redis.call('GET','{a}')redis.call('GET','{b}')for\ti=1,250\tdo\tredis.call('GET','{a}')end");
+    cluster.ask(0, &format!("EVAL {reads} 0"));
+    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+}
+
+/// Magento cleans a tag like this if it keeps a set of all pages.
+#[test]
+fn a_script_that_alternates_two_writes_on_3000_keys_is_isolated() {
+    let (mut cluster, [_, b, c]) = cluster_with_keys(1062);
+    let writes = format!("for\ti=1,3000\tdo\tredis.call('DEL','{c}'..i)redis.call('SADD','{b}',i)end");
+    assert_eq!(cluster.ask(0, &format!("EVAL {writes}\treturn\tredis.call('SCARD','{b}') 0")), Reply::Integer(3000));
+    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+}
+
+#[test]
+fn a_long_script_ends_at_the_write_that_fails() {
+    let (mut cluster, [a, b, c]) = cluster_with_keys(1063);
+    cluster.ask(0, &format!("SADD {c} member"));
+    let writes = format!("for\ti=1,200\tdo\tredis.call('INCR','{b}')redis.call('INCR',i==100\tand'{c}'or'{a}')end");
+    assert!(cluster.ask(0, &format!("EVAL {writes} 0")).starts_with("WRONGTYPE"));
+    assert_eq!([a, b].map(|key| cluster.ask(0, &format!("INCRBY {key} 0"))), [99, 100].map(Reply::Integer));
 }

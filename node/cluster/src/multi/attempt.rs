@@ -31,6 +31,7 @@ pub(super) const MAX_KEYS: usize = 1024;
 pub(super) const MAX_KEYS_OF_SCRIPT: usize = 10_240;
 const MAX_ROUND_TRIPS: usize = 2048;
 /// Beyond this many round trips, an attempt must also stay within a time that fits into the lease of its first lock.
+/// The slowest round trip doesn't count, because a primary that pauses once says nothing about the command's size.
 const MAX_SLOW_ROUND_TRIPS: usize = 200;
 const MAX_DURATION: Duration = Duration::from_millis(800);
 
@@ -90,8 +91,9 @@ pub(super) struct Attempt {
     keys: KeySet,
     max_keys: usize,
     round_trips: usize,
-    /// When the first `Run` was sent.
-    began: Option<Millis>,
+    /// When the first and the latest round were sent.
+    sent: Option<(Millis, Millis)>,
+    slowest_round: Duration,
     executor: Arc<Executor>,
 }
 
@@ -106,7 +108,8 @@ impl Attempt {
             keys: KeySet::default(),
             max_keys,
             round_trips: 0,
-            began: None,
+            sent: None,
+            slowest_round: Duration::ZERO,
             executor,
         }
     }
@@ -118,6 +121,10 @@ impl Attempt {
             Some(CommitPart::new(*partition, participant.needs_commit?, stage))
         };
         self.participants.iter().filter_map(part).collect()
+    }
+
+    pub(super) fn round_trips(&self) -> usize {
+        self.round_trips
     }
 
     pub(super) fn has_written_in(&self, partition: Partition) -> bool {
@@ -153,7 +160,10 @@ impl Attempt {
         }
         if calls.iter().any(|(_, keys)| !keys.is_empty()) {
             self.round_trips += 1;
-            let is_slow = now >= *self.began.get_or_insert(now) + MAX_DURATION;
+            let (first, latest) = self.sent.unwrap_or((now, now));
+            self.sent = Some((first, now));
+            self.slowest_round = self.slowest_round.max(Duration::from_millis(now.since(latest)));
+            let is_slow = now >= first + MAX_DURATION + self.slowest_round;
             if self.round_trips > if is_slow { MAX_SLOW_ROUND_TRIPS } else { MAX_ROUND_TRIPS } {
                 self.fail(Failure::TooLarge(Limit::RoundTrips));
             }

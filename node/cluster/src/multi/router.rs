@@ -75,6 +75,8 @@ pub(super) struct Router {
     pub(super) isolation: Isolation,
     /// A write or a commit may have taken effect.
     pub(super) has_written: bool,
+    /// A write that a script had not waited for has failed, so later attempts wait for each (rule C6, scripts).
+    pub(super) awaits_each_write: bool,
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
     permissions: Option<Bytes>,
@@ -93,6 +95,7 @@ impl Router {
             attempt: None,
             isolation,
             has_written: false,
+            awaits_each_write: false,
             has_keyspace_events,
             rules,
             permissions,

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
 use mizuya_store::{
     commands::{
-        Access, Args, Database, borrow_args,
+        Access, Args, Database, Route, borrow_args,
         command_table::Command,
-        copy_args, partition,
+        copy_args,
         request::{Script, size_of_args},
+        route,
         script::{Arguments, Calls, access_of, declared_access, no_script},
     },
     resp::{Declined, Reply},
@@ -17,7 +18,7 @@ use mizuya_store::{
 
 use super::{
     attempt::{Failure, Limit},
-    keys,
+    keys::{self, Scatter},
     router::{ABORTED, CommandResult, Router},
 };
 use crate::{
@@ -32,9 +33,12 @@ const MAX_TIME: Duration = Duration::from_secs(5);
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
 /// How long an isolated script, whose attempt may hold locks, waits for a concurrency slot.
 const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
-/// Limits of the deletions that are sent together.
-const MAX_PENDING_KEYS: usize = 1000;
+/// Limits of the writes that are sent together.
+const MAX_PENDING_ARGUMENTS: usize = 1000;
 const MAX_PENDING_BYTES: usize = 256 << 10;
+/// An isolated script waits for each write during this many round trips, so that a short script needs no second attempt
+/// to see an error.
+const AWAITED_ROUND_TRIPS: usize = 32;
 /// `COUNT` of a script's `SCAN` that names none. With Redis' default of 10, most time would go into round trips.
 const SCAN_COUNT: [Bytes; 2] = [Bytes::from_static(b"count"), Bytes::from_static(b"1000")];
 /// TTL in seconds of a script that `EVAL` stores in the hidden map. Some applications generate a new script for each
@@ -107,7 +111,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     });
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
-    let mut pending = None;
+    let mut pending = PendingWrites::default();
     let mut input = Ok(Reply::OK);
     loop {
         let before = lua.work();
@@ -120,7 +124,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                 }
                 // As in a single partition, an aborted script leaves no writes behind.
                 let reply = ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())))?;
-                send_deletions(router, pending).await?;
+                pending.send(router).await?;
                 return Ok(reply);
             }
             ScriptProgress::Paused => None,
@@ -173,7 +177,6 @@ struct ScriptCommand {
     database: Database,
     command: &'static Command,
     args: Vec<Bytes>,
-    bytes: usize,
 }
 
 impl ScriptCommand {
@@ -182,44 +185,39 @@ impl ScriptCommand {
         if command.name == "scan" && args.len().is_multiple_of(2) && !has_count() {
             args.extend(SCAN_COUNT);
         }
-        Self { database, command, bytes: size_of_args(&args), args }
+        Self { database, command, args }
     }
 
-    /// Whether the command deletes keys, and can fail only with a cluster error, which the script wouldn't see.
-    fn is_safe_deletion(&self, router: &Router) -> bool {
+    fn is_deletion(&self) -> bool {
         matches!(self.command.name, "del" | "unlink")
-            && self.args[1..].iter().all(|key| partition(key, router.executor.partitions).is_ok())
     }
 
-    fn can_absorb(&self, later: &Self) -> bool {
-        self.database == later.database
-            && self.args.len() + later.args.len() <= MAX_PENDING_KEYS
-            && self.bytes + later.bytes <= MAX_PENDING_BYTES
+    /// Whether the script may continue before the command has run. A deletion fails only with a cluster error, which
+    /// the script wouldn't see. Another write may fail in any way, but an attempt can start over.
+    fn may_be_delayed(&self, router: &Router) -> bool {
+        let is_long = router.attempt.as_ref().is_some_and(|attempt| attempt.round_trips() >= AWAITED_ROUND_TRIPS);
+        let is_write = self.command.access == Access::Write && !self.command.is_publish();
+        (self.is_deletion() || is_write && is_long && !router.awaits_each_write)
+            && matches!(
+                route(self.command, &borrow_args(&self.args), router.executor.partitions),
+                Ok(Route::Partition(_) | Route::Split(..))
+            )
     }
 
-    /// Adds a deletion whose reply is unused to `pending`. Any other command is executed, after the pending deletions
-    /// (rule C6, scripts). `Ok` is the reply that the script sees, which may be an error. `Err` aborts the script.
+    /// Adds a write whose reply is unused to `pending`. Any other command is executed, after the pending writes (rule
+    /// C6, scripts). `Ok` is the reply that the script sees, which may be an error. `Err` aborts the script.
     async fn execute_or_delay(
         self,
         router: &mut Router,
         reply_use: ReplyUse,
-        pending: &mut Option<Self>,
+        pending: &mut PendingWrites,
     ) -> CommandResult {
-        if reply_use == ReplyUse::Used || !self.is_safe_deletion(router) {
-            send_deletions(router, pending.take_if(|_| !mutant!("command_overtakes_pending_deletions"))).await?;
-            return self.execute(router).await;
+        if reply_use == ReplyUse::Unused && self.may_be_delayed(router) {
+            return pending.add(self, router).await.map(|()| Reply::OK);
         }
-        match pending {
-            Some(earlier) if earlier.can_absorb(&self) => {
-                earlier.bytes += self.bytes;
-                earlier.args.extend(self.args.into_iter().skip(1));
-            }
-            _ => send_deletions(router, pending.replace(self)).await?,
+        if !mutant!("command_overtakes_pending_deletions") {
+            pending.send(router).await?;
         }
-        Ok(Reply::OK)
-    }
-
-    async fn execute(self, router: &mut Router) -> CommandResult {
         match keys::execute(router, self.database, self.command, &self.args).await.unwrap_or_else(|error| error) {
             _ if router.has_failed() => Err(ABORTED),
             Reply::Declined(Declined::TooLarge) => {
@@ -231,7 +229,48 @@ impl ScriptCommand {
     }
 }
 
-async fn send_deletions(router: &mut Router, deletions: Option<ScriptCommand>) -> Result<(), Reply> {
-    let Some(deletions) = deletions else { return Ok(()) };
-    deletions.execute(router).await?.into_result().map(drop)
+/// The writes that a script has not waited for. They are sent in one round.
+#[derive(Default)]
+struct PendingWrites {
+    writes: Vec<ScriptCommand>,
+    arguments: usize,
+    bytes: usize,
+}
+
+impl PendingWrites {
+    async fn add(&mut self, write: ScriptCommand, router: &mut Router) -> Result<(), Reply> {
+        let (arguments, bytes) = (write.args.len() - 1, size_of_args(&write.args));
+        if self.arguments + arguments > MAX_PENDING_ARGUMENTS || self.bytes + bytes > MAX_PENDING_BYTES {
+            self.send(router).await?;
+        }
+        self.arguments += arguments;
+        self.bytes += bytes;
+        match self.writes.last_mut() {
+            Some(last) if last.is_deletion() && write.is_deletion() && last.database == write.database => {
+                last.args.extend(write.args.into_iter().skip(1));
+            }
+            _ => self.writes.push(write),
+        }
+        Ok(())
+    }
+
+    /// Fails with the first error, which aborts the script. An attempt is then repeated, so that the script sees the
+    /// error at its command.
+    async fn send(&mut self, router: &mut Router) -> Result<(), Reply> {
+        let mut parts = Vec::new();
+        for ScriptCommand { database, command, args } in std::mem::take(self).writes {
+            let borrowed = borrow_args(&args);
+            let route = route(command, &borrowed, router.executor.partitions)?;
+            parts.extend(Scatter::of(route, database, &args).into_iter().flat_map(|scatter| scatter.parts));
+        }
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let Some(error) = router.scatter(parts).await.into_iter().find(Reply::is_error) else { return Ok(()) };
+        if !router.has_failed() && !router.awaits_each_write && !mutant!("script_runs_past_a_failed_write") {
+            router.awaits_each_write = true;
+            router.fail(Failure::NotNow);
+        }
+        Err(error)
+    }
 }
