@@ -604,7 +604,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "handover_ignores_broken_links",
-        "scenarios::planned_changes::a_member_that_restarts_beside_a_broken_link_takes_no_key_with_it",
+        "scenarios::planned_changes::any_member_restarts_beside_a_broken_link_and_every_key_stays_available",
     ),
     mutant(
         "member_exits_with_unanswered_forwards",

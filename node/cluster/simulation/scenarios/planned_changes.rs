@@ -177,26 +177,47 @@ fn no_write_fails_when_its_former_primary_exits_at_once() {
     }
 }
 
-/// The writes during the cut leave some partitions with one in-sync copy, which is on the leaving member.
+/// Writes during the cut leave some partitions with one in-sync copy. The other partitions keep one across the cut.
 #[test]
-fn a_member_that_restarts_beside_a_broken_link_takes_no_key_with_it() {
-    for (leaving, cut, third) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
-        let (mut cluster, _) = cluster_with_keys(1710);
-        cluster.faults.no_automatic_restarts = true;
-        cluster.cut_link_between(leaving, cut);
-        let mut set = |key: &u32| cluster.ask(third, &format!("SET key{key} 1")) == Reply::OK;
-        let written: Vec<_> = (0..60).filter(&mut set).collect();
-        assert!(written.len() > 50, "{written:?}");
-        cluster.begin_leave(leaving, Intent::Restart);
-        cluster.run_for(4000);
-        cluster.finish_leave(leaving);
-        cluster.run_for(1000);
-        cluster.crash(leaving);
-        cluster.run_for(8000);
-        for key in written {
-            let reply = cluster.ask(third, &format!("GET key{key}"));
-            assert_eq!(reply, Reply::Bulk("1".into()), "{leaving} leaves, and doesn't reach {cut}");
+fn any_member_restarts_beside_a_broken_link_and_every_key_stays_available() {
+    for members in [3, 4] {
+        let links = (0..members).flat_map(|one| (0..one).map(move |other| (one, other)));
+        for ((one, other), leaving) in links.flat_map(|link| (0..members).map(move |leaving| (link, leaving))) {
+            // The first three members vote.
+            let leaves_a_quorum = one == 3 || [one, other, 3].contains(&leaving);
+            for writes in [0, 4, 30].into_iter().filter(|_| leaves_a_quorum) {
+                let case =
+                    format!("{leaving} of {members} restarts after {writes} writes; {one} doesn't reach {other}");
+                let cluster = Cluster::healthy(ClusterSpec { members, ..ClusterSpec::THREE_NODES }, 1710);
+                restart_beside_a_broken_link(cluster, (one, other), leaving, writes, &case);
+            }
         }
+    }
+}
+
+fn restart_beside_a_broken_link(mut cluster: Cluster, link: (usize, usize), leaving: usize, writes: i64, case: &str) {
+    const KEYS: i64 = 30;
+    let client = (0..).find(|host| ![link.0, link.1].contains(host)).unwrap();
+    cluster.faults.no_automatic_restarts = true;
+    cluster.run_for(1000);
+    (0..KEYS).for_each(|key| _ = cluster.ask(client, &format!("SET key{key} 1")));
+    cluster.cut_link_between(link.0, link.1);
+    (0..writes).for_each(|key| _ = cluster.ask(client, &format!("SET key{key} 1")));
+    cluster.begin_leave(leaving, Intent::Restart);
+    cluster.run_for(5000);
+    cluster.finish_leave(leaving);
+    cluster.run_for(1000);
+    cluster.crash(leaving);
+    cluster.run_for(3000);
+    cluster.start(leaving);
+    cluster.run_for(8000);
+    for key in 0..KEYS {
+        assert_eq!(
+            cluster.ask(client, &format!("GET key{key}")),
+            Reply::Bulk("1".into()),
+            "{case}\n{}",
+            cluster.trace()
+        );
     }
 }
 

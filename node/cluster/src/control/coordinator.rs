@@ -178,7 +178,6 @@ impl Coordinator {
         let now = cx.now();
         local.received_requests.drop_old(now);
         let down = local.reachability.down(topology, local.handshakes, now);
-        let behind_broken_links = local.reachability.behind_broken_links(topology, now);
         // The coordinator removes itself only if another voter can take over, or the cluster's state would be lost.
         let own_name = cx.own_name();
         let mut others = topology.voters().filter(|member| member.name != *own_name);
@@ -205,7 +204,7 @@ impl Coordinator {
             memory: self.memory.0.clone(),
             allows_eviction: local.missing.policy.allows_eviction,
             recently_started: local.handshakes.recently_started(topology, config.timing.longest_lease, now),
-            behind_broken_links,
+            broken_links: local.reachability.broken_links.clone(),
             max_voters: config.max_voters,
             votes_may_move: now >= local.reachability.voters_since + config.timing.longest_lease
                 || mutant!("votes_move_at_once"),

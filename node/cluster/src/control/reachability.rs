@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    topology::{Epoch, Topology, view::View},
+    topology::{Epoch, Topology, next_topology::BrokenLinks, view::View},
 };
 
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
@@ -51,8 +51,9 @@ pub(crate) struct Reachability {
     detector: BTreeMap<MemberName, (Generation, Verdict)>,
     /// Since when too few voters have heard each member for it to hold a lease.
     lease_lost: BTreeMap<(MemberName, Generation), Millis>,
-    /// Since when each member has lacked a link that a handover needs.
-    link_lost: BTreeMap<MemberId, Millis>,
+    /// Since when the first member of each pair has not heard the second, which another member hears.
+    silent_links: BTreeMap<(MemberId, MemberId), Millis>,
+    pub(super) broken_links: BrokenLinks,
     /// When this node became a member or a voter, and peers began to send it heartbeats.
     listens_since: Millis,
     /// When the current set of voters was committed here.
@@ -71,7 +72,8 @@ impl Reachability {
             heartbeats: Heartbeats::default(),
             detector: BTreeMap::new(),
             lease_lost: BTreeMap::new(),
-            link_lost: BTreeMap::new(),
+            silent_links: BTreeMap::new(),
+            broken_links: BrokenLinks::default(),
             listens_since: now,
             voters_since: now,
             quorum_reachable_since: None,
@@ -160,10 +162,11 @@ impl Reachability {
         needed == 0 || topology.live().filter(|member| self.reaches(member, now)).count() >= needed
     }
 
-    /// Updates `without_lease` and `quorum_reachable_since`.
+    /// Updates `without_lease`, `quorum_reachable_since` and `broken_links`.
     pub(super) fn watch_quorum(&mut self, topology: &Topology, view: &View, now: Millis) {
         self.without_lease = if view.has_lease(now) { None } else { self.without_lease.or(Some(now)) };
         self.listen(topology, now);
+        self.watch_links(topology, now);
     }
 
     /// Restarts the period for which this member must hear a quorum before it declares any member down.
@@ -191,10 +194,10 @@ impl Reachability {
     }
 
     /// The member that proposes topologies now: of the reachable voters, the one that joined first (rule T5, the
-    /// coordinator).
+    /// coordinator). Voters with a broken link come last (rule T15, broken links).
     pub(crate) fn coordinator<'a>(&self, topology: &'a Topology, now: Millis) -> Option<&'a MemberName> {
-        let mut voters = topology.live().filter(|member| member.has_vote);
-        voters.find(|member| self.reaches(member, now)).map(|member| &member.name)
+        let voters = topology.live().filter(|member| member.has_vote && self.reaches(member, now));
+        voters.min_by_key(|member| self.broken_links.affect(member.id)).map(|member| &member.name)
     }
 
     /// Whether this member has only just joined, so that an earlier voter may seem unreachable although it coordinates.
@@ -218,30 +221,37 @@ impl Reachability {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
     }
 
-    /// Returns the members that run, but have no link to this member or to one that is leaving (rule U5, handover).
-    /// Returns none unless a member is leaving.
-    pub(super) fn behind_broken_links(&mut self, topology: &Topology, now: Millis) -> BTreeSet<MemberId> {
-        let is_leaving = |member: &&Member| matches!(member.state, MemberState::Leaving(_));
-        // `None` if this member gets no report from `listener`.
+    /// Updates `broken_links` and `silent_links`.
+    fn watch_links(&mut self, topology: &Topology, now: Millis) {
+        let listeners = topology.live().filter(|member| topology.hears_all(&member.name) && self.reaches(member, now));
+        let listeners: Vec<_> = listeners.collect();
         let hears = |listener: &Member, other: &Member| {
             if listener.name == self.own_name {
-                return Some(self.reaches(other, now));
+                self.reaches(other, now)
+            } else {
+                self.heartbeats.hears(&listener.name, other.id)
             }
-            let reports = topology.hears_all(&listener.name) && self.reaches(listener, now);
-            reports.then(|| self.heartbeats.hears(&listener.name, other.id))
         };
-        let lacks_link = |member: &&Member| {
-            let is_cut_from = |leaving: &Member| {
-                !self.reaches(member, now)
-                    || !is_leaving(member) && [hears(leaving, member), hears(member, leaving)].contains(&Some(false))
+        let mut broken = BrokenLinks::default();
+        let mut silent = BTreeMap::new();
+        for member in topology.live().filter(|_| !mutant!("handover_ignores_broken_links")) {
+            let others = || listeners.iter().filter(|listener| listener.id != member.id);
+            // A member that can't hold a lease is declared down instead.
+            let runs = || {
+                others().any(|listener| hears(listener, member))
+                    && leases_prove_service(topology)
+                    && self.may_have_lease(topology, member, now)
             };
-            topology.live().filter(is_leaving).any(is_cut_from)
-                && topology.voters().any(|voter| voter.id != member.id && hears(voter, member) == Some(true))
-        };
-        let since = |member: &Member| (member.id, self.link_lost.get(&member.id).copied().unwrap_or(now));
-        self.link_lost = topology.live().filter(lacks_link).map(since).collect();
-        let lasts = |since: Millis| now >= since + BROKEN_AFTER && !mutant!("handover_ignores_broken_links");
-        self.link_lost.iter().filter(|(_, since)| lasts(**since)).map(|(id, _)| *id).collect()
+            for listener in others().filter(|listener| !hears(listener, member) && runs()) {
+                let link = (listener.id, member.id);
+                let since = self.silent_links.get(&link).copied().unwrap_or(now);
+                silent.insert(link, since);
+                broken.lasting.extend((now >= since + BROKEN_AFTER).then_some(link));
+                broken.unreached.extend((listener.name == self.own_name).then_some(member.id));
+            }
+        }
+        self.silent_links = silent;
+        self.broken_links = broken;
     }
 
     /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.
@@ -296,22 +306,29 @@ impl Reachability {
             {
                 return true;
             }
+            // A voter that has just started hears nobody at first.
+            let is_settled = |since: &Millis| now >= *since + self.timing.heartbeat * MISSED_HEARTBEATS;
+            let may_serve = leases_prove_service(topology) && !lease_lost.is_some_and(is_settled);
             match self.detector.get(&member.name) {
                 // The suspicion may predate the last message on a stream, or stem from a time when this member was cut
                 // off.
                 Some((generation, verdict)) if *generation == member.generation => {
                     let is_silent = last_heard.is_none_or(|at| now >= at + suspicion);
-                    // Leases prove nothing below a majority quorum, where other voters may always have confirmed one,
-                    // or with a quorum of 1, which needs none.
-                    let proves_something = topology.quorum > 1 && topology.needs_majority();
-                    let may_serve = proves_something && self.may_have_lease(topology, member, now);
                     *verdict == Verdict::Down
                         && (is_silent && !may_serve || mutant!("old_verdict_removes_a_member_that_others_hear"))
                 }
-                _ => now >= last_heard.unwrap_or_default().max(self.listens_since) + suspicion * NEVER_SEEN,
+                _ => {
+                    !may_serve && now >= last_heard.unwrap_or_default().max(self.listens_since) + suspicion * NEVER_SEEN
+                }
             }
         };
         let others = topology.live().filter(|member| member.name != self.own_name);
         others.filter(is_down).map(|member| (member.name.clone(), member.generation)).collect()
     }
+}
+
+/// Leases prove nothing below a majority quorum, where other voters may always have confirmed one, or with a quorum of
+/// 1, which needs none.
+fn leases_prove_service(topology: &Topology) -> bool {
+    topology.quorum > 1 && topology.needs_majority()
 }

@@ -228,8 +228,10 @@ impl Next<'_> {
 
     /// Returns the members to which the partition's primary can't send a copy before it leaves.
     fn out_of_reach(&self, partition: usize) -> Vec<MemberId> {
-        let leaves = self.topology.partitions[partition].primary().is_some_and(|id| self.is_leaving(id));
-        self.input.behind_broken_links.iter().copied().filter(|_| leaves).collect()
+        let primary = self.topology.partitions[partition].primary().filter(|id| self.is_leaving(*id));
+        let Some(primary) = primary else { return Vec::new() };
+        let members = self.topology.live().map(|member| member.id);
+        members.filter(|id| self.input.broken_links.separate(primary, *id)).collect()
     }
 
     /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.
@@ -278,8 +280,8 @@ impl Next<'_> {
         let needed = copies_to_stay(&self.topology);
         let assignment = &self.topology.partitions[partition];
         let leaves = |id: MemberId| self.is_leaving(id);
-        let is_linked = |id: &MemberId| !self.input.behind_broken_links.contains(id);
-        let Some(primary) = assignment.primary().filter(is_linked) else { return false };
+        let Some(primary) = assignment.primary() else { return false };
+        let is_linked = |id: &MemberId| self.input.broken_links.allow_handover(primary, *id);
         let staying = assignment.in_sync().filter(|id| !leaves(*id)).count();
         let first_choice = wanted.first().copied();
         if first_choice == Some(primary) || (leaves(primary) && staying < needed && !assignment.lacks_memory) {
