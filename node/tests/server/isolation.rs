@@ -291,7 +291,7 @@ fn a_move_to_a_full_collection_leaves_the_source_its_ttl() {
     for (add, moves) in [("RPUSH", ["LMOVE", "a", "b", "LEFT", "LEFT"].as_slice()), ("SADD", &["SMOVE", "a", "b", ""])]
     {
         last(client, "DEL a b");
-        let refused = (0..).map(element).find(|element| call(client, &[add, "b", element]).text.starts_with('-'));
+        let refused = (0..999).map(element).find(|element| call(client, &[add, "b", element]).text.starts_with('-'));
         let refused = refused.unwrap();
         call(client, &[add, "a", &refused]);
         last(client, "EXPIRE a 1000");
@@ -306,11 +306,15 @@ fn a_client_reads_long_replies_to_their_end_after_their_primary_was_told_to_stop
     let mut cluster = Cluster::new(3).started();
     let client = &mut cluster.client(1);
     let (keys, value) = ((0..30).map(|n| format!("key{n}")).collect::<Vec<_>>(), "x".repeat(500_000));
-    keys.iter().for_each(|key| _ = call(client, &["SET", key, &value]));
+    for key in &keys {
+        call(client, &["SET", key, &value]);
+    }
     client.send_all(&keys.iter().map(|key| vec!["GET".to_owned(), key.clone()]).collect::<Vec<_>>());
     cluster.terminate(2);
     sleep(Duration::from_secs(4));
-    keys.iter().for_each(|key| assert!(client.receive().text.len() > 100, "{key}"));
+    for key in &keys {
+        assert!(client.receive().text.len() > 100, "{key}");
+    }
     assert!(cluster.exited(2).success());
 }
 
