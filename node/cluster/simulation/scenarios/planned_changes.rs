@@ -197,7 +197,7 @@ fn any_member_restarts_beside_a_broken_link_and_every_key_stays_available() {
 
 fn restart_beside_a_broken_link(mut cluster: Cluster, link: (usize, usize), leaving: usize, writes: i64, case: &str) {
     const KEYS: i64 = 30;
-    let client = (0..).find(|host| ![link.0, link.1].contains(host)).unwrap();
+    let client = (0..3).find(|host| ![link.0, link.1].contains(host)).unwrap();
     cluster.faults.no_automatic_restarts = true;
     cluster.run_for(1000);
     (0..KEYS).for_each(|key| _ = cluster.ask(client, &format!("SET key{key} 1")));
