@@ -134,7 +134,8 @@ fn pod_loss_of_all_pods_at_once_is_reported() {
         let pods = cache.pod_names().await?;
         tokio::try_join!(cache.kill_pod(&pods[0]), cache.kill_pod(&pods[1]))?;
         // The pod that restarts first may report the other one as missing before that.
-        let reports_loss = |degraded: &Condition| degraded.message.contains("the cache started empty");
+        let reports_loss =
+            |degraded: &Condition| degraded.status == "True" && degraded.message.contains("the cache started empty");
         cache.wait_for("the loss", READY_LIMIT, |object| condition(object, "Degraded").filter(reports_loss)).await?;
         cache.wait_for_recovery(2, READY_LIMIT).await
     });
