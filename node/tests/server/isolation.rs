@@ -305,7 +305,8 @@ fn a_move_to_a_full_collection_leaves_the_source_its_ttl() {
 fn a_client_reads_long_replies_to_their_end_after_their_primary_was_told_to_stop() {
     let mut cluster = Cluster::new(3).started();
     let client = &mut cluster.client(1);
-    let (keys, value) = ((0..30).map(|n| format!("key{n}")).collect::<Vec<_>>(), "x".repeat(500_000));
+    let keys: Vec<_> = (0..30).map(|n| format!("key{n}")).collect();
+    let value = "x".repeat(500_000);
     for key in &keys {
         call(client, &["SET", key, &value]);
     }

@@ -164,7 +164,7 @@ fn no_write_fails_when_its_former_primary_exits_at_once() {
             while !progress(&cluster).gone {
                 write(&mut cluster);
             }
-            // What the process has sent still arrives.
+            // The pause lets messages in flight arrive before the crash.
             cluster.pause(leaving, 1000);
             cluster.run_for(200);
             cluster.crash(leaving);

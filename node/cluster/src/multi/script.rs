@@ -239,7 +239,8 @@ struct PendingWrites {
 
 impl PendingWrites {
     async fn add(&mut self, write: ScriptCommand, router: &mut Router) -> Result<(), Reply> {
-        let (arguments, bytes) = (write.args.len() - 1, size_of_args(&write.args));
+        let arguments = write.args.len() - 1;
+        let bytes = size_of_args(&write.args);
         if self.arguments + arguments > MAX_PENDING_ARGUMENTS || self.bytes + bytes > MAX_PENDING_BYTES {
             self.send(router).await?;
         }
