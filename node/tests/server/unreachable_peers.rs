@@ -23,6 +23,10 @@ fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_onc
     assert!(message.contains("getent hosts no-such-host.invalid"), "{message}");
     let reason = network.status(1).not_ready_because;
     assert!(reason.contains("no-such-host.invalid"), "{reason}");
+    // Lettuce fails for good on a reply that lacks the node itself.
+    for subcommand in ["NODES", "SLOTS", "SHARDS"] {
+        network.client(1).expect(&[(&format!("CLUSTER {subcommand}"), "-LOADING the node is not a member")]);
+    }
 }
 
 #[test]

@@ -51,3 +51,8 @@ pub(crate) fn stream_broke(partition: Partition) -> Reply {
         partition.0
     ))
 }
+
+/// The error of a node that no committed topology names.
+pub fn not_a_member() -> Reply {
+    Reply::error("LOADING the node is not a member of a cluster yet; see /readyz for the reason")
+}

@@ -69,7 +69,7 @@ use self::{
     primary::Primary, undo::Undo,
 };
 pub use crate::replica::{
-    errors::{not_begun, outcome_unknown},
+    errors::{not_a_member, not_begun, outcome_unknown},
     primary::ServeFrom,
 };
 use crate::{events::Events, origin::Origin};

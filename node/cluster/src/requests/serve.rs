@@ -19,7 +19,7 @@ use crate::{
     call::CallContext,
     origin::Origin,
     problems,
-    replica::errors::{awaits_holder, copies_behind, not_begun, still_locked},
+    replica::errors::{awaits_holder, copies_behind, not_a_member, not_begun, still_locked},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -227,9 +227,7 @@ impl Requests {
 fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
     let routing = cx.shared.view.routing();
     let Some(topology) = &routing.topology else {
-        return Reply::Error(
-            "LOADING the node is not a member of a cluster yet; see /readyz for the reason".to_owned(),
-        );
+        return not_a_member();
     };
     if cx.shared.view.has_lease(cx.now()) {
         if cx.shared.partitions.is_growing_too_fast() {

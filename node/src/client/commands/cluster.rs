@@ -6,6 +6,7 @@ use std::{fmt::Write, sync::Arc};
 use bytes::Bytes;
 use mizuya_cluster::{
     membership::member::{Member, MemberId, MemberName, MemberState},
+    replica::not_a_member,
     topology::{Assignment, ClusterId, Copy, SyncState, Topology},
 };
 use mizuya_store::{
@@ -47,13 +48,17 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     let committed = context.engine.node().routing().topology.clone();
     let View { topology, own } = &View::new(context, committed.clone());
     let topology = topology.as_deref();
+    // Clients look for this node in the reply, and take an empty one for a cluster without slots.
+    let if_member = |reply: &dyn Fn(&Topology) -> Reply| {
+        topology.filter(|topology| topology.named(own).is_some()).map_or_else(not_a_member, reply)
+    };
     match &subcommand(args)[..] {
         "info" => Reply::Verbatim(info(committed.as_deref())),
         "keyslot" => Reply::Integer(slot(&args[2]).into()),
         "myid" => Reply::text(&node_id(topology.map_or(ClusterId(0), |topology| topology.cluster), own)),
-        "nodes" => Reply::Verbatim(topology.map(|topology| nodes(topology, own)).unwrap_or_default()),
-        "shards" => Reply::Array(topology.map(shards).unwrap_or_default()),
-        "slots" => Reply::Array(topology.map(slots).unwrap_or_default()),
+        "nodes" => if_member(&|topology| Reply::Verbatim(nodes(topology, own))),
+        "shards" => if_member(&|topology| Reply::Array(shards(topology))),
+        "slots" => if_member(&|topology| Reply::Array(slots(topology))),
         _ => help("CLUSTER", HELP),
     }
 }
