@@ -162,6 +162,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "owner_that_is_down_may_commit",
         "scenarios::commits::an_owner_that_was_declared_down_reports_no_false_success",
     ),
+    mutant(
+        "reads_are_not_prefetched",
+        "scenarios::isolation::a_script_that_reads_1000_keys_over_slow_links_is_isolated",
+    ),
+    mutant(
+        "prefetched_read_misses_a_write",
+        "scenarios::isolation::a_script_that_reads_1000_keys_over_slow_links_is_isolated",
+    ),
     mutant("owner_is_never_asked", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
     mutant("inquiry_has_no_relay", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
     mutant(

@@ -318,9 +318,22 @@ fn a_script_with_many_round_trips_is_isolated_as_long_as_they_are_quick() {
     let (mut cluster, [a, b, _]) = cluster_with_keys(1060);
     cluster.world.network.extra_delay[0][1] = 2;
     for (tag, ending) in [(a, Ending::Isolated), (b, Ending::TooLarge)] {
-        cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tredis.call('GET','{{{tag}}}'..i)end 0"));
+        cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tlocal\tn=redis.call('INCR','{{{tag}}}'..i)end 0"));
         assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, ending), 1);
     }
+}
+
+/// Magento collects garbage like this. Here the script also writes each key that it has read, and reads it again.
+#[test]
+fn a_script_that_reads_1000_keys_over_slow_links_is_isolated() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(1064);
+    let key = format!("'{{{b}}}'..i");
+    cluster.ask(0, &format!("EVAL for\ti=2,1000,2\tdo\tredis.call('SET',{key},1)end 0"));
+    let counts = format!("local\tn=0\tfor\ti=1,1000\tdo\tn=n+redis.call('EXISTS',{key})");
+    let fills =
+        format!("if(i<10)then\tredis.call('SET',{key},1)n=n+1000*redis.call('EXISTS',{key})end\tend\treturn\tn");
+    assert_eq!(cluster.ask(0, &format!("EVAL {counts}{fills} 0")), Reply::Integer(9500));
+    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::TooLarge), 0);
 }
 
 #[test]

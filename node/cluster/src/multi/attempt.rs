@@ -17,7 +17,7 @@ use mizuya_store::{
     version::PartitionEpoch,
 };
 
-use super::mailbox::Outgoing;
+use super::{mailbox::Outgoing, prefetch::Read};
 use crate::{
     executor::{
         Executor,
@@ -88,6 +88,8 @@ pub(super) struct Attempt {
     pub(super) bytes: usize,
     /// The partitions from which a command such as `RENAME` has moved a value.
     pub(super) sources: BTreeSet<Partition>,
+    /// The reads of its scripts that another attempt could prefetch.
+    pub(super) reads: Vec<Read>,
     keys: KeySet,
     max_keys: usize,
     round_trips: usize,
@@ -105,6 +107,7 @@ impl Attempt {
             failure: None,
             bytes: 0,
             sources: BTreeSet::new(),
+            reads: Vec::new(),
             keys: KeySet::default(),
             max_keys,
             round_trips: 0,

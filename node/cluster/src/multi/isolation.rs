@@ -39,6 +39,10 @@ use crate::{
 /// Pause between attempts while a partition is being handed over (rule X9, handovers).
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// A script that takes too many round trips is repeated with its reads prefetched, if the attempt has found this many
+/// more reads. Otherwise the script waits for something else.
+const MIN_SCOUTED_READS: usize = 100;
+
 /// The work that runs atomically.
 #[derive(Clone, Copy)]
 pub(super) enum Body<'a> {
@@ -108,6 +112,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     let mut deadline = router.clock() + MAX_QUEUE_WAIT;
     let mut refused: BTreeMap<Partition, KeySet> = BTreeMap::new();
     let mut retried_since = None;
+    router.scouted.clear();
     loop {
         // Primaries decline the calls of an ID that no member has.
         let owner = router.mailbox.lock().member.unwrap_or(MemberId(0));
@@ -120,7 +125,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
         let reply = if router.has_failed() { Reply::Nil } else { body.run(router).await.unwrap_or_else(|error| error) };
         let result = finish(router, reply).await;
         router.mailbox.lock().release_locks();
-        router.attempt = None;
+        let reads = router.attempt.take().map(|mut attempt| std::mem::take(&mut attempt.reads)).unwrap_or_default();
         let now = router.clock().now;
         retried_since = Some(now);
         let contended = match result {
@@ -129,6 +134,15 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
                 return Ok(reply);
             }
             Err(Failure::Final(reply)) => return Ok(reply),
+            Err(Failure::TooLarge(Limit::RoundTrips))
+                if router.scouted.len() < MAX_KEYS
+                    && reads.len() >= router.scouted.len() + MIN_SCOUTED_READS
+                    && !mutant!("reads_are_not_prefetched") =>
+            {
+                router.scouted = reads;
+                deadline = now + MAX_QUEUE_WAIT;
+                None
+            }
             Err(Failure::TooLarge(limit)) => return Err(limit),
             Err(Failure::Conflict(_)) if mutant!("retry_takes_no_locks_first") => {
                 router.sleep_until(now + Duration::from_millis(1)).await;

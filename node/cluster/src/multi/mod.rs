@@ -12,6 +12,7 @@
 //! | [`key_listing`] | `SCAN`, `KEYS` and `RANDOMKEY`, without the keys that the user may not read |
 //! | [`olric_lock`] | waits for a lock of `DM.LOCK` |
 //! | [`keys`] | any key command, in whichever partitions it needs |
+//! | [`prefetch`] | reads the keys of a long script in one round |
 //! | [`script`] | `EVAL`, and the hidden map of scripts |
 //! | [`steps`] | the commands of a transaction |
 //! | [`isolation`] | locks, retries and commits (rules X1 to X10, isolation) |
@@ -28,6 +29,7 @@ mod key_listing;
 mod keys;
 mod mailbox;
 mod olric_lock;
+mod prefetch;
 mod router;
 mod script;
 mod steps;

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use super::{
     attempt::{Attempt, Failure, Limit},
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
+    prefetch::Read,
 };
 use crate::{
     executor::{
@@ -61,6 +62,7 @@ pub struct TaskContext {
 }
 
 /// A command for one partition.
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) partition: Partition,
     pub(super) database: Database,
@@ -77,6 +79,8 @@ pub(super) struct Router {
     pub(super) has_written: bool,
     /// A write that a script had not waited for has failed, so later attempts wait for each (rule C6, scripts).
     pub(super) awaits_each_write: bool,
+    /// The reads of an attempt that took too many round trips, which later attempts prefetch.
+    pub(super) scouted: Vec<Read>,
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
     permissions: Option<Bytes>,
@@ -96,6 +100,7 @@ impl Router {
             isolation,
             has_written: false,
             awaits_each_write: false,
+            scouted: Vec::new(),
             has_keyspace_events,
             rules,
             permissions,

@@ -19,7 +19,8 @@ use mizuya_store::{
 use super::{
     attempt::{Failure, Limit},
     keys::{self, Scatter},
-    router::{ABORTED, CommandResult, Router},
+    prefetch::{Prefetched, Read},
+    router::{ABORTED, CommandResult, Part, Router},
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
@@ -112,6 +113,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut pending = PendingWrites::default();
+    let mut prefetched = Prefetched::read(router).await;
     let mut input = Ok(Reply::OK);
     loop {
         let before = lua.work();
@@ -150,7 +152,10 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                         }
                         check_killed(slow.as_deref())?;
                         let call = ScriptCommand::new(calls.database, command, args);
-                        call.execute_or_delay(router, reply_use, &mut pending).await?
+                        match call.take_prefetched(router, &mut prefetched) {
+                            Some(reply) => reply,
+                            None => call.execute_or_delay(router, reply_use, &mut pending).await?,
+                        }
                     }
                     Err(reply) => reply,
                 }
@@ -190,6 +195,30 @@ impl ScriptCommand {
 
     fn is_deletion(&self) -> bool {
         matches!(self.command.name, "del" | "unlink")
+    }
+
+    /// Returns the reply to a read that was prefetched, and notes the read for the next attempt. For a write, drops the
+    /// replies that it may change.
+    fn take_prefetched(&self, router: &mut Router, prefetched: &mut Prefetched) -> Option<Reply> {
+        let attempt = router.attempt.as_mut()?;
+        let args = borrow_args(&self.args);
+        let mut keys = self.command.keys_in(&args);
+        // `FETCH` may grant a fill lease.
+        if self.command.access == Access::Write || self.command.is_fetch() {
+            if !mutant!("prefetched_read_misses_a_write") {
+                prefetched.invalidate(keys.copied());
+            }
+            return None;
+        }
+        let (Some(key), None) = (keys.next(), keys.next()) else { return None };
+        let Ok(Route::Partition(partition)) = route(self.command, &args, router.executor.partitions) else {
+            return None;
+        };
+        let part = Part { partition, database: self.database, args: self.args.clone() };
+        let read = Read { key: Bytes::copy_from_slice(key), part };
+        let reply = prefetched.take(&read);
+        attempt.reads.push(read);
+        reply
     }
 
     /// Whether the script may continue before the command has run. A deletion fails only with a cluster error, which
