@@ -185,14 +185,11 @@ impl<'a> CallContext<'a> {
         self.shared.outboxes.send(to, message, self.effects);
     }
 
-    /// Returns a connected member that may pass a message on to `target` (rule F3, relays). Any number is a valid
-    /// `choice`.
-    pub(crate) fn relay_to(&self, target: &MemberName, choice: usize) -> Option<MemberName> {
-        let routing = self.shared.view.routing();
-        let members = routing.topology.as_ref()?.live().filter(|member| member.state != MemberState::Joining);
-        let others = members.map(|member| &member.name).filter(|name| *name != self.own_name() && *name != target);
-        let others: Vec<_> = others.filter(|name| self.shared.outboxes.outbox(name).is_connected()).collect();
-        others.get(choice % others.len().max(1)).map(|name| (*name).clone())
+    /// Returns the member that can forward a command to `target` (rule F3, relayed commands).
+    pub(crate) fn relay_to(&self, target: &MemberName) -> Option<MemberName> {
+        let relay = self.shared.outboxes.relays.lock().relay_to(target)?.clone();
+        let state = self.shared.view.routing().topology.as_ref()?.named(&relay)?.state;
+        (state.is_live() && state != MemberState::Joining).then_some(relay)
     }
 
     pub(crate) fn schedule_send(&mut self, to: &MemberName, partition: Partition) {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use bytes::Bytes;
 use mizuya_store::{entries::Discarded, resp::Reply};
 
-use crate::{membership::member::MemberName, origin::RequestId, topology::Topology};
+use crate::{membership::member::MemberName, message::Lane, origin::RequestId, topology::Topology};
 
 /// Work, in nanoseconds, after which the thread yields to its other clients.
 pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
@@ -16,7 +16,8 @@ pub struct Effects {
     pub replies: Vec<(RequestId, Reply)>,
     /// Progress of long replies, which are fetched in pieces.
     pub long_replies: Vec<(RequestId, LongReply)>,
-    /// Peers that have messages waiting: see [`PeersApi::take_messages`](crate::api::PeersApi::take_messages).
+    /// Peers that have messages waiting: see [`PeersApi::take_messages`](crate::api::PeersApi::take_messages). Call
+    /// [`PeersApi::wake_relays`](crate::api::PeersApi::wake_relays) before reading this field or the next.
     pub wake: Vec<MemberName>,
     /// Peers that have messages of the control lane waiting: see
     /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
@@ -54,8 +55,11 @@ impl Effects {
         add_once(&mut self.wake, peer);
     }
 
-    pub(crate) fn wake_peer_for_control(&mut self, peer: &MemberName) {
-        add_once(&mut self.wake_control, peer);
+    pub(crate) fn wake_lane(&mut self, peer: &MemberName, lane: Lane) {
+        match lane {
+            Lane::Control => add_once(&mut self.wake_control, peer),
+            Lane::Data => self.wake_peer(peer),
+        }
     }
 
     /// Returns the peers that have messages waiting in either lane.

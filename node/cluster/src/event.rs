@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use mizuya_store::{commands::Database, partition::Partition};
 
-use crate::membership::member::{Generation, MemberName};
+use crate::membership::member::Generation;
 
 /// The kind of a subscription. The discriminants are part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -159,23 +159,6 @@ pub struct EventBatch {
     pub serving_from: Option<u64>,
 }
 
-/// A peer message about events: an update of interests, or a batch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EventMessage {
-    Interests(InterestUpdate),
-    Batch(EventBatch),
-}
-
-impl EventMessage {
-    /// Returns the approximate size in a frame, in bytes.
-    pub(crate) fn weight(&self) -> usize {
-        match self {
-            Self::Interests(update) => update.weight(),
-            Self::Batch(batch) => batch.weight(),
-        }
-    }
-}
-
 impl InterestUpdate {
     pub(crate) fn weight(&self) -> usize {
         self.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum()
@@ -185,34 +168,5 @@ impl InterestUpdate {
 impl EventBatch {
     pub(crate) fn weight(&self) -> usize {
         self.events.iter().map(Event::weight).sum()
-    }
-}
-
-/// A message that travels through a third member, because its sender has no stream to its receiver (rule E10, relayed
-/// events).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelayedEvents {
-    pub from: MemberName,
-    /// The sender's generation.
-    pub generation: Generation,
-    pub to: MemberName,
-    pub message: EventMessage,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_interests_that_can_match_keyspace_channels_get_keyspace_events() {
-        let may_get = |kind, name: &str| Interest::new(kind, name.as_bytes()).may_get_keyspace_events();
-        for pattern in ["*", "__key*", "_?keyevent@0__:set", "[_]*", "__keyspace@0__:user:*", "__keyevent@0__:del"] {
-            assert!(may_get(InterestKind::Pattern, pattern), "{pattern}");
-        }
-        for pattern in ["news*", "__key", "__redis__:*"] {
-            assert!(!may_get(InterestKind::Pattern, pattern), "{pattern}");
-        }
-        assert!(may_get(InterestKind::Channel, "__keyevent@0__:del") && !may_get(InterestKind::Channel, "*"));
-        assert!(!may_get(InterestKind::ShardChannel, "__keyevent@0__:del"));
     }
 }

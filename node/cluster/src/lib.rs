@@ -86,6 +86,8 @@ use crate::{
     effects::Effects,
     events::Events,
     executor::Executor,
+    membership::member::MemberName,
+    message::Path,
     partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
@@ -247,7 +249,7 @@ impl Node {
         self.protection().tick(self.members(), clock, effects);
         self.shared.outboxes.tick(clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
-        self.choose_event_relays(clock.now, effects);
+        self.relay_events(effects);
         self.events().tick(&self.shared.view, self.shared.config.timing.suspicion, clock.now, effects);
         self.answer_publishers(clock.now, effects);
     }
@@ -332,24 +334,13 @@ impl Node {
         }
     }
 
-    /// Finds a relay for each live member to which this member has no stream (rule E10, relayed events).
-    fn choose_event_relays(&self, now: Millis, effects: &mut Effects) {
-        let routing = self.shared.view.routing();
-        let Some(topology) = routing.topology.as_ref().filter(|_| self.events().is_used()) else { return };
-        let outbox = |name| self.shared.outboxes.outbox(name);
-        let mut unreachable = Vec::new();
-        for member in topology.live().filter(|member| Some(member.id) != routing.me && !outbox(&member.name).is_open())
-        {
-            let control = self.control.lock();
-            let reachability = &control.reachability;
-            let relay = events::choose_relay(topology, |relay| {
-                Some(relay.id) != routing.me
-                    && self.shared.outboxes.outbox(&relay.name).is_open()
-                    && reachability.heartbeats.hears(&relay.name, member.id)
-            });
-            unreachable.push((member.name.clone(), relay));
+    /// Tells the events which members are reached through a relay (rule E10, relayed events).
+    fn relay_events(&self, effects: &mut Effects) {
+        if self.events().is_used() {
+            let outboxes = &self.shared.outboxes;
+            let is_relayed = |name: &MemberName| outboxes.outbox(name).path() == Some(Path::Relayed);
+            self.events().set_relayed(outboxes.names().into_iter().filter(is_relayed).collect(), effects);
         }
-        self.events().set_unreachable(unreachable, now, effects);
     }
 
     fn confirm_interests(&self, clock: Clock, effects: &mut Effects) {

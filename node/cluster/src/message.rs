@@ -15,7 +15,8 @@
 //! | handing a partition over | `Usage` |
 //! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
 //! | ending an isolated command | `Inquiry` |
-//! | pub/sub and other events | `Interests`, `Events`, [`RelayedEvents`] |
+//! | pub/sub and other events | `Interests`, `Events` |
+//! | passing a broken link | `RelayWanted`, `RelayOffered`, [`Relayed`] |
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ use mizuya_store::{
 use mizuya_wire::admin::Totals;
 
 use crate::{
-    event::{EventBatch, EventMessage, InterestUpdate, RelayedEvents},
+    event::{EventBatch, InterestUpdate},
     flat::{Appends, Confirms},
     forward_batch::{ForwardBatch, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName, MemberState, ProtocolRange},
@@ -304,23 +305,36 @@ pub enum Message {
         key: Option<Bytes>,
     },
     /// From a primary to the owner of an attempt whose lease has run out. The owner sends `Release`, unless it is
-    /// committing (rule X8, leases). Any other member passes the message on.
+    /// committing (rule X8, leases).
     Inquiry {
         partition: Partition,
         attempt: AttemptId,
     },
     Interests(InterestUpdate),
     Events(EventBatch),
-    RelayedEvents(Box<RelayedEvents>),
+    /// Asks whether the receiver is connected to this member (rule T15, relays).
+    RelayWanted(MemberName),
+    /// The response to `RelayWanted`, if the sender is connected to this member.
+    RelayOffered(MemberName),
+    Relayed(Box<Relayed>),
 }
 
-impl From<EventMessage> for Message {
-    fn from(message: EventMessage) -> Self {
-        match message {
-            EventMessage::Interests(update) => Self::Interests(update),
-            EventMessage::Batch(batch) => Self::Events(batch),
-        }
-    }
+/// A message that travels through a third member, because its sender has no stream to its receiver (rule T15, relays).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Relayed {
+    pub from: MemberName,
+    /// The sender's generation.
+    pub generation: Generation,
+    pub to: MemberName,
+    pub message: Message,
+}
+
+/// How messages travel to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Path {
+    Direct,
+    /// Through a third member (rule T15, relays).
+    Relayed,
 }
 
 /// Which of the two streams to a peer carries a message.
@@ -345,9 +359,28 @@ impl Message {
             | Self::Accepted { .. }
             | Self::Committed { .. }
             | Self::TopologyWanted
+            | Self::RelayWanted(_)
+            | Self::RelayOffered(_)
             | Self::Request(_) => mutant!("heartbeats_wait_behind_data", Lane::Control, Lane::Data),
+            Self::Relayed(relayed) => relayed.message.lane(),
             _ => Lane::Data,
         }
+    }
+
+    /// Whether the message may be wrapped in [`Relayed`], which can be lost or reordered unnoticed. Commands and their
+    /// replies can't tolerate that, so the relay forwards them like its own (rule F3, relayed commands).
+    pub(crate) fn may_be_relayed(&self) -> bool {
+        !matches!(
+            self,
+            Self::ForwardBatch(_)
+                | Self::Replies(_)
+                | Self::Forward(_)
+                | Self::Forwarded { .. }
+                | Self::Fetch { .. }
+                | Self::RelayWanted(_)
+                | Self::RelayOffered(_)
+                | Self::Relayed(_)
+        )
     }
 
     /// Returns the message's approximate size in a frame, in bytes. Keys and values are counted, topologies are
@@ -370,7 +403,7 @@ impl Message {
             Self::NearCacheInvalidation { key: Some(key), .. } => key.len(),
             Self::Interests(update) => update.weight(),
             Self::Events(batch) => batch.weight(),
-            Self::RelayedEvents(relayed) => relayed.message.weight(),
+            Self::Relayed(relayed) => relayed.message.weight(),
             Self::Propose(topology) | Self::Committed { topology, .. } => topology.partitions.len() * 24,
             Self::ProposeChange(difference) => difference.changed.len() * 24,
             _ => 0,

@@ -61,13 +61,16 @@ pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<
     }
     // A primary that was recently heard from should have a stream; a silent one is left to the failure detector. But a
     // new non-voting member can't expect to hear from every member.
+    let is_new = clock.now < control.started + NEW_FOR;
+    // A new node's streams usually open soon, and a relay is slow.
+    let has_relay = |owner: &Member| !is_new && shared.outboxes.relays.lock().relay_to(&owner.name).is_some();
     let seems_up = |owner: &Member| {
         let reachability = &control.reachability;
-        let is_new = clock.now < control.started + NEW_FOR;
         reachability.reaches(owner, clock.now) || (is_new && reachability.is_up(topology, owner, clock.now))
     };
-    let has_no_stream =
-        |owner: &&Member| owner.id != me && owner.state.is_live() && !shared.outboxes.outbox(&owner.name).is_open();
+    let has_no_stream = |owner: &&Member| {
+        owner.id != me && owner.state.is_live() && !shared.outboxes.outbox(&owner.name).is_open() && !has_relay(owner)
+    };
     let mut primaries = topology.partitions.iter().filter_map(Assignment::primary).filter_map(|id| topology.member(id));
     match primaries.find(has_no_stream) {
         Some(owner) if without_lease == 0 && seems_up(owner) => {

@@ -38,6 +38,8 @@ const PARTITIONS: u16 = 16;
 struct Net {
     nodes: Vec<(Node, MemberName, Generation)>,
     cut: BTreeSet<(usize, usize)>,
+    /// Without relays, a cut link leaves no path.
+    has_relays: bool,
     clock: Clock,
 }
 
@@ -61,7 +63,12 @@ impl Net {
             let generation = Generation(7 + number as u64);
             (Node::new(config(name, &names, live, generation), clock), name.clone(), generation)
         };
-        let mut net = Self { nodes: names.iter().enumerate().map(start).collect(), cut: BTreeSet::new(), clock };
+        let mut net = Self {
+            nodes: names.iter().enumerate().map(start).collect(),
+            cut: BTreeSet::new(),
+            has_relays: true,
+            clock,
+        };
         for (from, to) in net.pairs() {
             let (_, peer, generation) = &net.nodes[to];
             let node = &net.nodes[from].0;
@@ -105,7 +112,7 @@ impl Net {
         let (receiver, to, _) = &self.nodes[to];
         let messages = take_all(sender, to, 1 << 20, self.clock);
         let carried = messages.len();
-        for message in messages {
+        for message in messages.into_iter().filter(|it| self.has_relays || !matches!(it, Message::RelayOffered(_))) {
             let mut next = Some(message);
             while let Some(message) = next {
                 next = receiver.peers().receive(name, *generation, message, self.clock, 1, effects);
@@ -313,6 +320,7 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     net.until("whole", |net| short(net) == 0);
     // The last member still reaches the first, so it is not down, but its replicas of the first member's partitions
     // receive nothing.
+    net.has_relays = false;
     net.cut.insert((0, 2));
     net.nodes[0].0.peers().stream_down(&c, net.clock, &mut Effects::default());
     assert_eq!(net.set(0, net.held_by(0, 2)), Reply::OK);
@@ -333,6 +341,7 @@ fn a_primary_that_cannot_reach_the_coordinator_tells_it_of_a_lost_copy_through_a
     let mut net = Net::new(3, MemberQuorum::Auto);
     let a = net.nodes[0].1.clone();
     let partition = net.held_by(1, 0);
+    net.has_relays = false;
     net.cut.insert((1, 0));
     net.nodes[1].0.peers().stream_down(&a, net.clock, &mut Effects::default());
     assert_eq!(net.set(1, partition), Reply::OK);

@@ -305,6 +305,7 @@ impl Engine {
         for connection in self.replies.deliver(&mut effects) {
             self.node.requests().connection_closed(connection, &mut effects);
         }
+        self.node.peers().wake_relays(&mut effects);
         if !effects.wake.is_empty() {
             self.links.wake(&effects.wake, Lane::Data);
         }

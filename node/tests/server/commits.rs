@@ -99,3 +99,43 @@ fn delayed_deletions_give_the_replies_of_redis() {
         assert_eq!(found, expected, "{script}");
     }
 }
+
+mod as_root {
+    use mizuya_testkit::root::Split;
+
+    use super::*;
+
+    /// Node 1 coordinates, and serves the clients. Node 2 stops before its streams to node 3 have timed out.
+    #[test]
+    #[ignore = "needs root"]
+    fn a_node_that_stops_beside_a_cut_link_loses_no_key_and_leaves_no_half_move() {
+        let mut cluster = Cluster::new(3).started();
+        let is_over = AtomicBool::new(false);
+        let rename = |mut client: Client, number: usize| {
+            let mut moved = Vec::new();
+            while !is_over.load(Ordering::Relaxed) {
+                let names = ["from", "to"].map(|name| format!("{name}:{number}:{}", moved.len()));
+                let is_set = call(&mut client, &["SET", &names[0], "value"]) == "+OK";
+                moved.push(is_set.then(|| (call(&mut client, &["RENAME", &names[0], &names[1]]), names)));
+                sleep(Duration::from_millis(20));
+            }
+            moved.into_iter().flatten().collect::<Vec<_>>()
+        };
+        let moves = scope(|threads| {
+            let clients = (0..16).map(|number| (cluster.client(1), number));
+            let movers: Vec<_> =
+                clients.map(|(client, number)| threads.spawn(move || rename(client, number))).collect();
+            sleep(Duration::from_millis(500));
+            let _split = Split::between(&cluster, 2, &[3]);
+            cluster.stop(2);
+            is_over.store(true, Ordering::Relaxed);
+            movers.into_iter().flat_map(|mover| mover.join().unwrap()).collect::<Vec<_>>()
+        });
+        let mut client = cluster.client(1);
+        for (reply, names) in moves {
+            let exists = names.each_ref().map(|name| call(&mut client, &["EXISTS", name]));
+            let expected = if reply.contains("not executed") { [":1", ":0"] } else { [":0", ":1"] };
+            assert_eq!(exists, expected, "{names:?}: {reply}");
+        }
+    }
+}

@@ -178,7 +178,10 @@ impl Cluster {
     }
 
     /// Executes a node's effects: sends messages, writes to disk, answers clients, or restarts the node.
-    pub(crate) fn apply_effects(&mut self, host: usize, effects: Effects) {
+    pub(crate) fn apply_effects(&mut self, host: usize, mut effects: Effects) {
+        if let Some(process) = self.nodes.process(host) {
+            process.node.peers().wake_relays(&mut effects);
+        }
         let world = &mut self.world;
         for notice in &effects.notices {
             world.log(|| format!("node-{host}: {}", notice.text));

@@ -26,6 +26,7 @@ use super::{
     planned_changes_lose_nothing,
 };
 use crate::{
+    nodes::host_of,
     nodes::{Nodes, Process},
     spec::FaultModel,
     world::{Statistics, Violation},
@@ -102,6 +103,9 @@ impl Monitor {
         statistics: &mut Statistics,
     ) -> Option<Violation> {
         match message {
+            Message::Relayed(relayed) if relayed.generation == process.generation => {
+                return self.message_sent(process, from, host_of(&relayed.to), &relayed.message, statistics);
+            }
             Message::Appends(appends) => {
                 let routing = process.node.routing();
                 let topology = routing.topology.as_ref()?;

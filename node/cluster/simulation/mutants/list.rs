@@ -100,7 +100,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::pubsub::a_subscriber_is_closed_as_soon_as_a_stream_to_its_node_ends",
     ),
     mutant(
-        "events_are_not_relayed",
+        "messages_are_not_relayed",
         "scenarios::pubsub::subscribers_on_both_sides_of_a_cut_link_get_every_message_through_a_relay",
     ),
     mutant(
@@ -171,7 +171,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::isolation::a_script_that_reads_1000_keys_over_slow_links_is_isolated",
     ),
     mutant("owner_is_never_asked", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
-    mutant("inquiry_has_no_relay", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
+    mutant(
+        "successor_may_lack_a_commit",
+        "scenarios::commits::a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move",
+    ),
+    mutant(
+        "commit_in_doubt_fails_after_a_handover",
+        "scenarios::commits::a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move",
+    ),
     mutant(
         "handover_waits_for_a_dead_owner",
         "scenarios::commits::a_handover_does_not_wait_for_an_owner_that_has_crashed",
@@ -611,8 +618,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::coordinator::a_leaving_coordinator_stays_until_another_member_has_its_last_commit",
     ),
     mutant(
-        "handover_ignores_broken_links",
-        "scenarios::planned_changes::any_member_restarts_beside_a_broken_link_and_every_key_stays_available",
+        "handover_gives_up_before_a_relay_is_found",
+        "scenarios::planned_changes::a_leaving_member_outwaits_the_timeout_of_a_silent_stream",
     ),
     mutant(
         "member_exits_with_unanswered_forwards",

@@ -3,7 +3,11 @@
 use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::{failures::hosts_of, isolation::cluster_with_keys, request_of_scenario, transactions::words};
-use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
+use crate::{
+    cluster::Cluster,
+    spec::ClusterSpec,
+    world::{Cut, PARTITIONS},
+};
 
 impl Cluster {
     /// Submits these commands to a node as one batch. Their replies go to [`Cluster::answers`].
@@ -70,9 +74,12 @@ fn a_batch_whose_stream_breaks_repeats_only_reads_that_no_write_has_followed() {
 #[test]
 fn a_batch_waits_for_an_earlier_command_that_is_being_relayed() {
     let (mut cluster, [_, key, _]) = cluster_with_keys(1360);
-    cluster.world.network.extra_delay[0][2] = 600;
+    cluster.world.network.block(0, 1, Cut::Streams);
     cluster.break_stream(0, 1);
+    cluster.run_for(250);
+    cluster.world.network.extra_delay[0][2] = 600;
     cluster.begin_batch(0, &[format!("APPEND {key} a")]);
+    cluster.unblock(0, 1, Cut::Streams);
     cluster.run_for(500);
     cluster.begin_batch(0, &[format!("APPEND {key} b")]);
     cluster.run_until_answers(2);

@@ -13,7 +13,7 @@ use crate::{
     cluster::Cluster,
     spec::{ClusterSpec, Variation},
     workload::pubsub::PubSub,
-    world::PARTITIONS,
+    world::{Cut, PARTITIONS},
 };
 
 /// Each of these milliseconds after the start of a command gets a fault. The commands here end earlier.
@@ -156,6 +156,38 @@ fn a_handover_does_not_wait_for_an_owner_that_has_crashed() {
     cluster.crash(2);
     assert!(cluster.run_until(10_000, |cluster| cluster.nodes.primaries(1) == 0), "{}", cluster.trace());
     assert_eq!(cluster.counts(0, [&b]), [0]);
+}
+
+/// The link drops its packets in one direction or in both, and its streams time out after 2 s. The handover begins
+/// before that.
+#[test]
+fn a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move() {
+    let pairs = || (0..3).flat_map(|one| (0..3).filter(move |other| *other != one).map(move |other| (one, other)));
+    let one_way = pairs().map(|link| vec![link]);
+    let cuts = one_way.chain([(0, 1), (0, 2), (1, 2)].map(|(one, other)| vec![(one, other), (other, one)]));
+    for (cut, (owner, leaving)) in cuts.flat_map(|cut| pairs().map(move |hosts| (cut.clone(), hosts))) {
+        for moment in MOMENTS.step_by(4).take(6) {
+            let case = format!("{leaving} leaves {moment} ms after a move through {owner}; {cut:?} is cut");
+            let (mut cluster, keys) = cluster_with_keys(1730 + moment);
+            let [source, target] = [&keys[3 - owner - leaving], &keys[leaving]];
+            cluster.faults.no_automatic_restarts = true;
+            cluster.run_for(1000);
+            cluster.ask(owner, &format!("SET {source} 1"));
+            cluster.begin(owner, &words(&format!("RENAME {source} {target}")));
+            cluster.run_for(moment);
+            cut.iter().for_each(|(from, to)| cluster.world.network.block(*from, *to, Cut::Streams));
+            cluster.begin_leave(leaving, Intent::Restart);
+            cluster.run_for(2000);
+            let (one, other) = cut[0];
+            cluster.break_stream(one, other);
+            cluster.break_stream(other, one);
+            cluster.wait_until_handed_over(leaving);
+            cluster.run_for(3000);
+            let reply = cluster.answers.pop().expect("a reply");
+            let expected = if reply.promises_no_effect() { [1, 0] } else { [0, 1] };
+            assert_eq!(cluster.counts(owner, [source, target]), expected, "{case}: {reply:?}\n{}", cluster.trace());
+        }
+    }
 }
 
 #[test]

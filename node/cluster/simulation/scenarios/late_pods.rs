@@ -332,9 +332,10 @@ fn a_drain_waits_if_a_large_partition_fits_nowhere() {
     let mut held = 0;
     for seed in 0..20 {
         let mut cache = Cache::new(Layout { members: 4, pages: 0, ..Layout::HALF_FULL }, seed);
-        cache.write_tags(if seed % 2 == 0 { SESSION } else { PAGE }, 2, 26);
-        // A node that has both tags is evicting already.
-        if cache.cluster.nodes.processes().any(|process| process.node.memory().bytes() < 100_000) {
+        let prefix = if seed % 2 == 0 { SESSION } else { PAGE };
+        cache.write_tags(prefix, 1, 26);
+        // A node that has both tags would be evicting already.
+        if !cache.write_tag_to_empty_nodes(prefix, 26) {
             continue;
         }
         cache.cluster.drain(3);

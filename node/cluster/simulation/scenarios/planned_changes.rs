@@ -1,6 +1,9 @@
 //! Nodes join, restart and depart, and settings change, while clients work.
 
+use std::time::Duration;
+
 use mizuya_cluster::{
+    LeaveLimits,
     membership::member::{Intent, MemberState},
     message::TopologyChange,
     topology::LiveSettings,
@@ -13,7 +16,7 @@ use crate::{
     cluster::Cluster,
     nodes::name_of,
     spec::{ClusterSpec, Variation},
-    world::PARTITIONS,
+    world::{Cut, PARTITIONS},
 };
 
 #[test]
@@ -183,9 +186,7 @@ fn any_member_restarts_beside_a_broken_link_and_every_key_stays_available() {
     for members in [3, 4] {
         let links = (0..members).flat_map(|one| (0..one).map(move |other| (one, other)));
         for ((one, other), leaving) in links.flat_map(|link| (0..members).map(move |leaving| (link, leaving))) {
-            // The first three members vote.
-            let leaves_a_quorum = one == 3 || [one, other, 3].contains(&leaving);
-            for writes in [0, 4, 30].into_iter().filter(|_| leaves_a_quorum) {
+            for writes in [0, 4, 30] {
                 let case =
                     format!("{leaving} of {members} restarts after {writes} writes; {one} doesn't reach {other}");
                 let cluster = Cluster::healthy(ClusterSpec { members, ..ClusterSpec::THREE_NODES }, 1710);
@@ -218,6 +219,35 @@ fn restart_beside_a_broken_link(mut cluster: Cluster, link: (usize, usize), leav
             "{case}\n{}",
             cluster.trace()
         );
+    }
+}
+
+/// With `wan`, a silent stream times out after 10 s, twice `leave_timeout`.
+#[test]
+fn a_leaving_member_outwaits_the_timeout_of_a_silent_stream() {
+    let wan = Environments::new(Environment::Wan, None);
+    let spec = ClusterSpec { variation: Variation::Environments(wan, wan), ..ClusterSpec::THREE_NODES };
+    for leaving in 0..3 {
+        let mut cluster = Cluster::healthy(spec, 1720);
+        cluster.run_for(5000);
+        let links = [(0, 1), (1, 0)];
+        links.iter().for_each(|(from, to)| cluster.world.network.block(*from, *to, Cut::Streams));
+        let limits = LeaveLimits {
+            began: cluster.clock(leaving).now,
+            leave_timeout: Duration::from_secs(5),
+            grace_period: Duration::from_mins(1),
+            has_volume: false,
+        };
+        cluster.begin_leave(leaving, Intent::Restart);
+        let progress = |cluster: &Cluster| cluster.nodes.node(leaving).unwrap().admin().leave_progress();
+        let stops = |cluster: &Cluster| {
+            progress(cluster).drained || cluster.clock(leaving).now >= limits.deadline(progress(cluster))
+        };
+        if !cluster.run_until(10_000, stops) {
+            links.iter().for_each(|(from, to)| cluster.break_stream(*from, *to));
+        }
+        cluster.wait_until("the node stops", stops);
+        assert!(progress(&cluster).drained, "{}", cluster.trace());
     }
 }
 

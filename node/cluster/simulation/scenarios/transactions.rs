@@ -190,6 +190,7 @@ fn scripts_that_create_large_values_wait_for_eviction() {
     let bytes = |cluster: &Cluster| cluster.nodes.node(primary).unwrap().memory().bytes();
     while cluster.answers.len() < 30 {
         assert!(bytes(&cluster) < MAX_BYTES + (2 << 20), "{} bytes", bytes(&cluster));
+        assert!(cluster.world.violation.is_none(), "{:?}", cluster.world.violation);
         cluster.run_for(1);
     }
     assert!(cluster.answers.iter().all(|reply| *reply == Reply::Integer(1_000_001)), "{:?}", cluster.answers);

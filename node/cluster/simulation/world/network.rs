@@ -243,7 +243,11 @@ impl Network {
 /// Applies `convert` to the deadlines in a chunk. Clocks differ, so they travel as time left, as the server's peer
 /// protocol sends them. Appends carry their sender's clock instead (rule W9, time left).
 pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) -> Millis) {
-    let Message::Chunk(chunk) = message else { return };
+    let chunk = match message {
+        Message::Chunk(chunk) => chunk,
+        Message::Relayed(relayed) => return convert_deadlines(&mut relayed.message, convert),
+        _ => return,
+    };
     for record in &mut chunk.entries {
         if let Some(expires) = record.op.expires_mut() {
             *expires = convert(*expires);

@@ -11,10 +11,8 @@ use crate::{
     call::CallContext,
     control::{Sender, reachability::Verdict},
     effects::Effects,
-    event::{EventMessage, RelayedEvents},
-    events::Path,
     membership::member::{Generation, MemberId, MemberName},
-    message::{Forward, Lane, Message},
+    message::{Forward, Lane, Message, Path, Relayed},
     receiving,
     requests::MIN_PREFETCH_BATCH,
     sending,
@@ -68,13 +66,20 @@ impl PeersApi<'_> {
 
     /// Takes the heartbeats, leases and votes for a peer, which have their own stream (rule T13, heartbeats first).
     pub fn take_control_messages(self, peer: &MemberName) -> Vec<Message> {
-        self.node.shared.outboxes.outbox(peer).take_control()
+        sending::take_control_messages(&self.node.shared, peer)
+    }
+
+    /// Adds to the woken peers those whose streams carry their messages (rule T15, relays).
+    #[inline]
+    pub fn wake_relays(self, effects: &mut Effects) {
+        self.node.shared.outboxes.wake_relays(effects);
     }
 
     /// Whether existing entries for a peer wait for the rate limit. If so, call [`Self::take_messages`] every
     /// [`POLL_INTERVAL`](crate::POLL_INTERVAL) until it returns nothing.
     pub fn is_building_copies_for(self, peer: &MemberName) -> bool {
-        self.node.shared.outboxes.outbox(peer).is_building_copies()
+        let outboxes = &self.node.shared.outboxes;
+        outboxes.behind(peer).iter().chain([peer]).any(|name| outboxes.outbox(name).is_building_copies())
     }
 
     /// Whether copies are being built on this member.
@@ -144,10 +149,32 @@ impl PeersApi<'_> {
         random: u64,
         effects: &mut Effects,
     ) -> Option<Message> {
-        let partitions = &self.node.shared.partitions;
         let mut cx = self.node.call(clock, random, effects);
         match message {
-            Message::Appends(appends) => receiving::receive_appends(from, &appends, &mut cx),
+            Message::Relayed(relayed) => self.receive_relayed(from, relayed, &mut cx),
+            message => self.handle(Sender { name: from, generation }, message, Path::Direct, &mut cx),
+        }
+    }
+
+    /// Handles a relayed message for this member, or passes on one that `peer` has written for another member.
+    fn receive_relayed(self, peer: &MemberName, relayed: Box<Relayed>, cx: &mut CallContext<'_>) -> Option<Message> {
+        if relayed.to != *cx.own_name() {
+            if relayed.from == *peer {
+                self.node.shared.outboxes.pass_on(relayed, cx.effects);
+            }
+            return None;
+        }
+        let Relayed { from, generation, to, message } = *relayed;
+        let message = Some(message).filter(Message::may_be_relayed)?;
+        let message = self.handle(Sender { name: &from, generation }, message, Path::Relayed, cx)?;
+        Some(Message::Relayed(Box::new(Relayed { from, generation, to, message })))
+    }
+
+    fn handle(self, sender: Sender<'_>, message: Message, path: Path, cx: &mut CallContext<'_>) -> Option<Message> {
+        let Sender { name: from, generation } = sender;
+        let partitions = &self.node.shared.partitions;
+        match message {
+            Message::Appends(appends) => receiving::receive_appends(from, &appends, cx),
             Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
                 let is_full = partitions.far_over_budget() && !mutant!("full_member_takes_chunks");
                 if partitions.change(chunk.partition, |replica| {
@@ -165,7 +192,7 @@ impl PeersApi<'_> {
                 let member = self.member_id(from, generation)?;
                 let on_log_capacity =
                     |partition, cx: &mut CallContext<'_>| self.node.requests.on_log_capacity(partition, cx);
-                return receiving::receive_confirms(from, member, &confirms, on_log_capacity, &mut cx)
+                return receiving::receive_confirms(from, member, &confirms, on_log_capacity, cx)
                     .map(Message::Confirms);
             }
             Message::Usage { partition, buckets } => {
@@ -176,73 +203,40 @@ impl PeersApi<'_> {
                 }
             }
             Message::ForwardBatch(batch) => {
-                return self.node.requests.receive_batch(from, &batch, &mut cx).map(Message::ForwardBatch);
+                return self.node.requests.receive_batch(from, &batch, cx).map(Message::ForwardBatch);
             }
-            Message::Replies(replies) => self.node.requests.receive_replies(&replies, &mut cx),
-            Message::Forward(forward) => self.node.requests.receive_forward(from, forward, &mut cx),
-            Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, &mut cx),
+            Message::Replies(replies) => self.node.requests.receive_replies(&replies, cx),
+            Message::Forward(forward) => self.node.requests.receive_forward(from, forward, cx),
+            Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, cx),
             Message::Fetch { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
             Message::NearCacheInvalidation { partition, key } => {
-                self.node.requests.invalidate_near_cache(partition, key.as_ref(), &cx)
+                self.node.requests.invalidate_near_cache(partition, key.as_ref(), cx)
             }
-            Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, &mut cx),
+            Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, cx),
             Message::Interests(update) => {
-                self.receive_events((from.clone(), generation), EventMessage::Interests(update), Path::Direct, &mut cx);
+                let from = (from.clone(), generation);
+                self.node.events().receive_interests(from, &update, &self.node.shared.view, cx.now(), cx.effects);
             }
-            Message::Events(batch) => {
-                self.receive_events((from.clone(), generation), EventMessage::Batch(batch), Path::Direct, &mut cx);
+            Message::Events(batch) if batch.to == self.node.shared.config.identity.generation => {
+                self.node.events().receive_batch((from.clone(), generation), batch, path, cx.now(), cx.effects);
+                self.node.confirm_interests(cx.clock, cx.effects);
+                self.node.answer_publishers(cx.now(), cx.effects);
             }
-            Message::RelayedEvents(relayed) => self.receive_relayed(from, relayed, &mut cx),
-            Message::Chunk(_) | Message::Digests(_) => {}
+            Message::Chunk(_) | Message::Digests(_) | Message::Events(_) => {}
             control => {
                 // Only the data stream brings answers to forwarded commands.
-                if control.lane() == Lane::Data {
+                if control.lane() == Lane::Data && path == Path::Direct {
                     self.node.shared.outboxes.outbox(from).return_stream_up();
                 }
-                self.node.control.lock().receive(Sender { name: from, generation }, control, &mut cx);
+                self.node.control.lock().receive(sender, control, cx);
                 // A request that waited for a topology need not wait for the next tick too.
                 if cx.effects.topology_changed {
                     let _interrupt = self.node.shared.executor.interrupt.request();
-                    self.node.requests.serve_all_queues(&mut cx);
+                    self.node.requests.serve_all_queues(cx);
                 }
             }
         }
         None
-    }
-
-    fn receive_events(
-        self,
-        from: (MemberName, Generation),
-        message: EventMessage,
-        path: Path,
-        cx: &mut CallContext<'_>,
-    ) {
-        let now = cx.now();
-        match message {
-            EventMessage::Interests(update) => {
-                self.node.events().receive_interests(from, &update, &self.node.shared.view, now, cx.effects);
-            }
-            EventMessage::Batch(batch) if batch.to == self.node.shared.config.identity.generation => {
-                self.node.events().receive_batch(from, batch, path, now, cx.effects);
-                self.node.confirm_interests(cx.clock, cx.effects);
-                self.node.answer_publishers(now, cx.effects);
-            }
-            EventMessage::Batch(_) => {}
-        }
-    }
-
-    /// Handles a relayed message for this member, or passes on one that `peer` has written for another member.
-    fn receive_relayed(self, peer: &MemberName, relayed: Box<RelayedEvents>, cx: &mut CallContext<'_>) {
-        if relayed.to == *cx.own_name() {
-            return self.receive_events((relayed.from, relayed.generation), relayed.message, Path::Relayed, cx);
-        }
-        let routing = self.node.shared.view.routing();
-        let receiver = routing.topology.as_ref().and_then(|topology| topology.named(&relayed.to));
-        if let Some(receiver) = receiver.filter(|_| relayed.from == *peer)
-            && self.node.shared.outboxes.outbox(&receiver.name).push_relayed(relayed)
-        {
-            cx.effects.wake_peer(&receiver.name);
-        }
     }
 
     /// Returns the ID of this generation of a member in the committed topology.

@@ -1,14 +1,11 @@
 //! Interests and events (rules E1 and E5, events).
 
-use mizuya_wire::peer::{self as wire, event::Kind, relayed_events::Content};
+use mizuya_wire::peer::{self as wire, event::Kind};
 
 use super::{Malformed, need, partition_in, requests::database_in};
 use crate::{
-    event::{
-        Event, EventBatch, EventMessage, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting,
-        Publication, RelayedEvents,
-    },
-    membership::member::{Generation, MemberName},
+    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
+    membership::member::Generation,
 };
 
 pub(super) fn interests_out(update: InterestUpdate) -> wire::Interests {
@@ -47,26 +44,6 @@ pub(super) fn batch_in(batch: wire::Events) -> Result<EventBatch, Malformed> {
     let wire::Events { to, position, events, is_last, delivered, confirmed, serving_from } = batch;
     let events = events.into_iter().map(event_in).collect::<Result<_, _>>()?;
     Ok(EventBatch { to: Generation(to), position, events, is_last, delivered, confirmed, serving_from })
-}
-
-pub(super) fn relayed_out(RelayedEvents { from, generation, to, message }: RelayedEvents) -> wire::RelayedEvents {
-    let content = match message {
-        EventMessage::Interests(update) => Content::Interests(interests_out(update)),
-        EventMessage::Batch(batch) => Content::Events(batch_out(batch)),
-    };
-    wire::RelayedEvents { from: from.to_string(), generation: generation.0, to: to.to_string(), content: Some(content) }
-}
-
-pub(super) fn relayed_in(relayed: wire::RelayedEvents) -> Result<RelayedEvents, Malformed> {
-    Ok(RelayedEvents {
-        from: MemberName::from(relayed.from.as_str()),
-        generation: Generation(relayed.generation),
-        to: MemberName::from(relayed.to.as_str()),
-        message: match need(relayed.content, "content")? {
-            Content::Interests(update) => EventMessage::Interests(interests_in(update)),
-            Content::Events(batch) => EventMessage::Batch(batch_in(batch)?),
-        },
-    })
 }
 
 fn event_out(event: Event) -> wire::Event {

@@ -25,7 +25,7 @@ use crate::{
     flat::{Appends, Confirms},
     forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName},
-    message::{Hello, MemberReport, Message, Refusal},
+    message::{Hello, MemberReport, Message, Refusal, Relayed},
     topology::{Epoch, memory_map::Size, saved_state::SavedState},
 };
 
@@ -95,7 +95,14 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Forwarded { id, outcome } => Kind::Forwarded(records::forwarded_out(id, outcome)),
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
         Message::Events(batch) => Kind::Events(events::batch_out(batch)),
-        Message::RelayedEvents(relayed) => Kind::RelayedEvents(events::relayed_out(*relayed)),
+        Message::Relayed(relayed) => Kind::Relayed(Box::new(wire::Relayed {
+            from: relayed.from.to_string(),
+            generation: relayed.generation.0,
+            to: relayed.to.to_string(),
+            message: Some(Box::new(to_wire(relayed.message, now))),
+        })),
+        Message::RelayWanted(target) => Kind::RelayWanted(target.to_string()),
+        Message::RelayOffered(target) => Kind::RelayOffered(target.to_string()),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
         Message::Inquiry { partition, attempt } => Kind::Inquiry(wire::Inquiry {
             partition: u32::from(partition.0),
@@ -171,7 +178,9 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         },
         Kind::Interests(update) => Message::Interests(events::interests_in(update)),
         Kind::Events(batch) => Message::Events(events::batch_in(batch)?),
-        Kind::RelayedEvents(relayed) => Message::RelayedEvents(Box::new(events::relayed_in(relayed)?)),
+        Kind::Relayed(relayed) => return relayed_in(*relayed, now),
+        Kind::RelayWanted(target) => Message::RelayWanted(target.as_str().into()),
+        Kind::RelayOffered(target) => Message::RelayOffered(target.as_str().into()),
         Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
         Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
             Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }
@@ -180,6 +189,17 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             Message::NearCacheInvalidation { partition: partition_in(partition)?, key }
         }
     }))
+}
+
+fn relayed_in(relayed: wire::Relayed, now: Millis) -> Result<Option<Message>, Malformed> {
+    let wire::Relayed { from, generation, to, message } = relayed;
+    let message = need(message, "message")?;
+    // Checked before the recursion, whose frames are large.
+    let is_nested = matches!(message.kind, Some(Kind::Relayed(_)));
+    let message = from_wire(*need((!is_nested).then_some(message), "message")?, now)?;
+    let [from, to] = [from, to].map(|name| MemberName::from(name.as_str()));
+    let wrap = |message| Message::Relayed(Box::new(Relayed { from, generation: Generation(generation), to, message }));
+    Ok(message.map(wrap))
 }
 
 fn need<T>(part: Option<T>, name: &'static str) -> Result<T, Malformed> {

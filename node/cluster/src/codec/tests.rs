@@ -14,13 +14,10 @@ use prost::Message as _;
 
 use super::*;
 use crate::{
-    event::{
-        Event, EventBatch, EventMessage, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting,
-        Publication, RelayedEvents,
-    },
+    event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
     forward_batch::ForwardBatch,
     membership::member::{Intent, Member, MemberId, MemberState, Past, ProtocolRange},
-    message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
+    message::{Chunk, Digests, Forward, Forwarded, Relayed, TopologyChange},
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
         copy_report::{CopyId, Demotion},
@@ -190,6 +187,7 @@ fn topology() -> impl Strategy<Value = Topology> {
         empty_since,
         copies,
         former_primary: from.map(MemberId),
+        former_epoch: PartitionEpoch(epoch / 2),
         ..Assignment::default()
     });
     let numbers = any::<(u128, u64, u32, u32, bool)>();
@@ -374,21 +372,28 @@ fn events() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn relayed_events() -> impl Strategy<Value = Message> {
-    (events(), any::<u64>()).prop_map(|(message, generation)| {
-        let message = match message {
-            Message::Interests(update) => EventMessage::Interests(update),
-            Message::Events(batch) => EventMessage::Batch(batch),
-            other => unreachable!("{other:?}"),
-        };
-        let [from, to] = ["from", "to"].map(MemberName::from);
-        Message::RelayedEvents(Box::new(RelayedEvents { from, generation: Generation(generation), to, message }))
-    })
+fn relayed(message: Message, generation: u64) -> Message {
+    let [from, to] = ["from", "to"].map(MemberName::from);
+    Message::Relayed(Box::new(Relayed { from, generation: Generation(generation), to, message }))
+}
+
+fn relays() -> impl Strategy<Value = Message> {
+    prop_oneof![
+        (prop_oneof![control(), data(), events()], any::<u64>()).prop_map(|(message, id)| relayed(message, id)),
+        Just(Message::RelayWanted("target".into())),
+        Just(Message::RelayOffered("target".into())),
+    ]
+}
+
+#[test]
+fn a_message_takes_one_relay_at_most() {
+    let nested = relayed(relayed(Message::TopologyWanted, 1), 2);
+    assert!(from_wire(to_wire(nested, NOW), NOW).is_err());
 }
 
 proptest! {
     #[test]
-    fn every_message_arrives_as_it_was_sent(message in prop_oneof![control(), data(), events(), relayed_events()]) {
+    fn every_message_arrives_as_it_was_sent(message in prop_oneof![control(), data(), events(), relays()]) {
         let sent = to_wire(message.clone(), NOW).encode_to_vec();
         let arrived = wire::Message::decode(Bytes::from(sent)).unwrap();
         prop_assert_eq!(from_wire(arrived, NOW), Ok(Some(message)));

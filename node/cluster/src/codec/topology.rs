@@ -202,6 +202,7 @@ fn assignment_out(assignment: &Assignment) -> wire::Assignment {
         empty_since: Some(assignment.empty_since),
         copies: assignment.copies.iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(|member| member.0),
+        former_epoch: assignment.former_epoch.0,
         reserved_for: assignment.reserved.iter().map(|member| member.0).collect(),
         lacks_memory: assignment.lacks_memory,
     }
@@ -231,6 +232,7 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
         empty_since,
         copies: assignment.copies.into_iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(MemberId),
+        former_epoch: PartitionEpoch(assignment.former_epoch),
         reserved: assignment.reserved_for.into_iter().map(MemberId).collect(),
         lacks_memory: assignment.lacks_memory,
     }

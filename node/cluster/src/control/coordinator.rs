@@ -204,7 +204,6 @@ impl Coordinator {
             memory: self.memory.0.clone(),
             allows_eviction: local.missing.policy.allows_eviction,
             recently_started: local.handshakes.recently_started(topology, config.timing.longest_lease, now),
-            broken_links: local.reachability.broken_links.clone(),
             max_voters: config.max_voters,
             votes_may_move: now >= local.reachability.voters_since + config.timing.longest_lease
                 || mutant!("votes_move_at_once"),

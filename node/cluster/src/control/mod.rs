@@ -48,7 +48,7 @@ mod transition;
 pub(crate) mod volume;
 mod voting;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use mizuya_store::clock::{Clock, Millis};
 
@@ -76,6 +76,7 @@ use crate::{
     effects::{Level, Restart},
     membership::member::{Generation, Intent, Member, MemberName, MemberState},
     message::{Hello, Message, Refusal, TopologyChange},
+    peers::relays::{Links, Question},
     replica::{CopyReports, ReadyReply},
     snapshot::Header,
     topology::{Epoch, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
@@ -230,6 +231,13 @@ impl Control {
             }
             Message::TopologyWanted => self.send_topology(from.name, cx),
             Message::Request(change) => self.requested(from.name, change, cx),
+            Message::RelayWanted(target) if cx.shared.outboxes.is_connected(&target) => {
+                cx.send(from.name, Message::RelayOffered(target));
+            }
+            Message::RelayWanted(_) => {}
+            Message::RelayOffered(target) => {
+                cx.shared.outboxes.relays.lock().offered(from.name, &target, |name| self.stays(name), cx.now());
+            }
             // Data-plane messages are handled by `PeersApi::receive`.
             Message::Appends(_)
             | Message::Chunk(_)
@@ -245,8 +253,33 @@ impl Control {
             | Message::Inquiry { .. }
             | Message::Interests(_)
             | Message::Events(_)
-            | Message::RelayedEvents(_) => {}
+            | Message::Relayed(_) => {}
         }
+    }
+
+    // ---- relays
+
+    /// Looks for a relay to each node that this one needs, but is not connected to (rule T15, relays).
+    fn find_relays(&self, cx: &mut CallContext<'_>) {
+        let Shared { config, outboxes, .. } = cx.shared;
+        let connected = outboxes.connected();
+        let mut unconnected: BTreeSet<MemberName> = match self.voter.committed() {
+            Some(topology) => topology.members.iter().map(|member| member.name.clone()).collect(),
+            None => config.peers.iter().map(|(host, _)| host.as_str().into()).collect(),
+        };
+        let greeting = self.handshakes.hellos().iter().filter(|(_, received)| received.is_fresh(cx.now()));
+        unconnected.extend(greeting.map(|(name, _)| name.clone()));
+        unconnected.retain(|name| name != cx.own_name() && !connected.contains(name));
+        let links = Links { connected, unconnected };
+        let questions = outboxes.relays.lock().search(links, |name| self.stays(name), config.timing.lease, cx.now());
+        for Question { relay, target } in questions {
+            cx.send(&relay, Message::RelayWanted(target));
+        }
+        outboxes.apply_relays(cx.now());
+    }
+
+    fn stays(&self, name: &MemberName) -> bool {
+        self.voter.committed().is_some_and(|topology| topology.named(name).is_some_and(|it| topology.stays(it.id)))
     }
 
     // ---- handshakes
@@ -460,7 +493,7 @@ impl Control {
         }
         let coordinator = self.reachability.coordinator(&topology, cx.now());
         let requests = self.own_requests.take();
-        let open = |name: &MemberName| name == cx.own_name() || cx.shared.outboxes.outbox(name).is_open();
+        let open = |name: &MemberName| name == cx.own_name() || cx.shared.outboxes.outbox(name).path().is_some();
         let to: Vec<&MemberName> = match coordinator.filter(|name| open(name)) {
             Some(coordinator) => vec![coordinator],
             // Without a reachable coordinator, send to all peers: one of them relays the request or stands in.
@@ -510,6 +543,7 @@ impl Control {
             moved.fold(0, u64::wrapping_add),
             &self.missing,
             self.reachability.without_lease,
+            self.reachability.has_silent_link(topology, cx.now()),
             cx,
         );
     }
@@ -596,6 +630,7 @@ impl Control {
 
     pub(crate) fn tick(&mut self, cx: &mut CallContext<'_>) {
         self.handshakes.forget_old_refusals(cx.now());
+        self.find_relays(cx);
         self.say_hello(cx);
         self.greet_unreached_peers(cx);
         self.start_cluster(cx);

@@ -4,7 +4,7 @@ use mizuya_store::{clock::Millis, partition::Partition};
 
 use crate::{
     call::CallContext,
-    membership::member::MemberName,
+    membership::member::{MemberId, MemberName},
     topology::{Assignment, Epoch, Topology, proposer::HandedOver},
 };
 
@@ -13,8 +13,8 @@ use crate::{
 pub(super) struct PendingAccept {
     pub(super) coordinator: MemberName,
     pub(super) epoch: Epoch,
-    /// Partitions whose primary role this member loses.
-    pub(super) handing_over: Vec<Partition>,
+    /// Partitions whose primary role this member loses, each with its successor. A closed cluster has none.
+    pub(super) handing_over: Vec<(Partition, Option<MemberId>)>,
     pub(super) leases_until: Millis,
 }
 
@@ -23,24 +23,26 @@ impl PendingAccept {
     pub(super) fn freeze_partitions(&self, cx: &CallContext<'_>) -> Option<HandedOver> {
         // Freeze no partition while another still has locks, because the lock owner's remaining commands must be able
         // to finish (rule X9, handovers).
-        let is_locked = |partition: &&Partition| !cx.shared.partitions.lock(**partition).close_for_locks(cx.now());
-        if self.handing_over.iter().filter(is_locked).count() > 0 {
+        let is_locked = |partition: &Partition| !cx.shared.partitions.lock(*partition).close_for_locks(cx.now());
+        if self.handing_over.iter().filter(|(partition, _)| is_locked(partition)).count() > 0 {
             return None;
         }
         // Freeze all partitions now, even if the first is not quiescent yet.
-        let frozen = |partition: &Partition| (*partition, cx.shared.partitions.lock(*partition).freeze(cx.now()));
+        let frozen = |&(partition, successor): &(Partition, _)| {
+            (partition, cx.shared.partitions.lock(partition).freeze(successor, cx.now()))
+        };
         let versions: Vec<_> = self.handing_over.iter().map(frozen).collect();
         versions.into_iter().map(|(partition, version)| Some((partition, version?))).collect()
     }
 }
 
 /// Fences the dead primaries that the topology replaces, by rejecting their changes. Returns the partitions whose
-/// primary role this member must hand over.
+/// primary role this member must hand over, each with its successor.
 pub(super) fn prepare_partitions(
     before: Option<&Topology>,
     topology: &Topology,
     cx: &CallContext<'_>,
-) -> Vec<Partition> {
+) -> Vec<(Partition, Option<MemberId>)> {
     let me = cx.shared.config.identity.in_topology(topology).map(|member| member.id);
     let _interrupt = cx.shared.executor.interrupt.request();
     let mut handing_over = Vec::new();
@@ -49,7 +51,7 @@ pub(super) fn prepare_partitions(
         let hands_over = assignment.former_primary.is_some() && assignment.former_primary == me;
         let stops = topology.closed && assignment.primary() == me;
         if hands_over || stops {
-            handing_over.push(partition);
+            handing_over.push((partition, assignment.primary().filter(|_| hands_over)));
             // The handover must not wait for an owner that this topology declares down (rule X9, handovers).
             if let Some(locks) = cx.shared.partitions.lock(partition).locks_mut() {
                 locks.give_up(|attempt| topology.lacks_owner(attempt) && !mutant!("handover_waits_for_a_dead_owner"));

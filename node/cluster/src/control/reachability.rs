@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    topology::{Epoch, Topology, next_topology::BrokenLinks, view::View},
+    topology::{Epoch, Topology, view::View},
 };
 
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
@@ -32,9 +32,6 @@ const NEVER_SEEN: u32 = 5;
 
 /// Time without a lease after which this member counts as cut off. The others need about as long to fail over.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
-
-/// A link that is silent for a shorter time may belong to a member that has just paused or resumed.
-const BROKEN_AFTER: Duration = Duration::from_secs(1);
 
 /// The failure detector's verdict about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +48,6 @@ pub(crate) struct Reachability {
     detector: BTreeMap<MemberName, (Generation, Verdict)>,
     /// Since when too few voters have heard each member for it to hold a lease.
     lease_lost: BTreeMap<(MemberName, Generation), Millis>,
-    /// Since when the first member of each pair has not heard the second, which another member hears.
-    silent_links: BTreeMap<(MemberId, MemberId), Millis>,
-    pub(super) broken_links: BrokenLinks,
     /// When this node became a member or a voter, and peers began to send it heartbeats.
     listens_since: Millis,
     /// When the current set of voters was committed here.
@@ -72,8 +66,6 @@ impl Reachability {
             heartbeats: Heartbeats::default(),
             detector: BTreeMap::new(),
             lease_lost: BTreeMap::new(),
-            silent_links: BTreeMap::new(),
-            broken_links: BrokenLinks::default(),
             listens_since: now,
             voters_since: now,
             quorum_reachable_since: None,
@@ -162,11 +154,10 @@ impl Reachability {
         needed == 0 || topology.live().filter(|member| self.reaches(member, now)).count() >= needed
     }
 
-    /// Updates `without_lease`, `quorum_reachable_since` and `broken_links`.
+    /// Updates `without_lease` and `quorum_reachable_since`.
     pub(super) fn watch_quorum(&mut self, topology: &Topology, view: &View, now: Millis) {
         self.without_lease = if view.has_lease(now) { None } else { self.without_lease.or(Some(now)) };
         self.listen(topology, now);
-        self.watch_links(topology, now);
     }
 
     /// Restarts the period for which this member must hear a quorum before it declares any member down.
@@ -194,10 +185,10 @@ impl Reachability {
     }
 
     /// The member that proposes topologies now: of the reachable voters, the one that joined first (rule T5, the
-    /// coordinator). Voters with a broken link come last (rule T15, broken links).
+    /// coordinator).
     pub(crate) fn coordinator<'a>(&self, topology: &'a Topology, now: Millis) -> Option<&'a MemberName> {
-        let voters = topology.live().filter(|member| member.has_vote && self.reaches(member, now));
-        voters.min_by_key(|member| self.broken_links.affect(member.id)).map(|member| &member.name)
+        let mut voters = topology.live().filter(|member| member.has_vote);
+        voters.find(|member| self.reaches(member, now)).map(|member| &member.name)
     }
 
     /// Whether this member has only just joined, so that an earlier voter may seem unreachable although it coordinates.
@@ -221,37 +212,16 @@ impl Reachability {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
     }
 
-    /// Updates `broken_links` and `silent_links`.
-    fn watch_links(&mut self, topology: &Topology, now: Millis) {
-        let listeners = topology.live().filter(|member| topology.hears_all(&member.name) && self.reaches(member, now));
-        let listeners: Vec<_> = listeners.collect();
-        let hears = |listener: &Member, other: &Member| {
-            if listener.name == self.own_name {
-                self.reaches(other, now)
+    /// Whether a voter doesn't hear a live member, as far as this member knows.
+    pub(super) fn has_silent_link(&self, topology: &Topology, now: Millis) -> bool {
+        let is_silent = |voter: &Member, member: &Member| {
+            if voter.name == self.own_name {
+                !self.reaches(member, now)
             } else {
-                self.heartbeats.hears(&listener.name, other.id)
+                self.reaches(voter, now) && !self.heartbeats.hears(&voter.name, member.id)
             }
         };
-        let mut broken = BrokenLinks::default();
-        let mut silent = BTreeMap::new();
-        for member in topology.live().filter(|_| !mutant!("handover_ignores_broken_links")) {
-            let others = || listeners.iter().filter(|listener| listener.id != member.id);
-            // A member that can't hold a lease is declared down instead.
-            let runs = || {
-                others().any(|listener| hears(listener, member))
-                    && leases_prove_service(topology)
-                    && self.may_have_lease(topology, member, now)
-            };
-            for listener in others().filter(|listener| !hears(listener, member) && runs()) {
-                let link = (listener.id, member.id);
-                let since = self.silent_links.get(&link).copied().unwrap_or(now);
-                silent.insert(link, since);
-                broken.lasting.extend((now >= since + BROKEN_AFTER).then_some(link));
-                broken.unreached.extend((listener.name == self.own_name).then_some(member.id));
-            }
-        }
-        self.silent_links = silent;
-        self.broken_links = broken;
+        topology.voters().any(|voter| topology.live().any(|member| is_silent(voter, member)))
     }
 
     /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.

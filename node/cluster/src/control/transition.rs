@@ -56,8 +56,11 @@ impl Transition<'_> {
             let partition = Partition(number as u16);
             let former = before.map(|before| &before.partitions[number]);
             lost += u64::from(former.is_some_and(|former| assignment.is_emptied_since(former)));
-            let caught_up =
-                |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
+            let caught_up = |version: &Version| ServeFrom::Version {
+                version: *version,
+                epoch: assignment.former_epoch,
+                deadline: cx.now() + HANDOVER_TIMEOUT,
+            };
             let mut replica = cx.shared.partitions.lock(partition);
             let recovered = replica.recovered();
             // An unfinished stand-in is no source, and the coordinator counts its memory as free.

@@ -14,7 +14,6 @@
 
 mod feed;
 mod peer;
-mod relays;
 mod state;
 mod table;
 
@@ -28,16 +27,13 @@ use bytes::Bytes;
 use mizuya_store::{clock::Millis, partition::Partition, resp::Reply};
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::{
-    feed::{AddressedEvent, CatchUp, Recipients},
-    relays::{Path, choose_relay},
-};
+pub(crate) use self::feed::{AddressedEvent, CatchUp, Recipients};
 use self::{peer::Continuity, state::EventsState, table::MAX_MATCHING_WORK};
 use crate::{
     effects::Effects,
     event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestTicket, InterestUpdate, KeyspaceSetting},
     membership::member::{Generation, MemberName},
-    message::Message,
+    message::{Message, Path},
     origin::Origin,
     topology::{Routing, view::View},
 };
@@ -358,27 +354,16 @@ impl Events {
         }
     }
 
-    /// Sets the live members without a stream, each with a member that could relay to it. Call this at every tick.
-    pub(crate) fn set_unreachable(
-        &self,
-        unreachable: Vec<(MemberName, Option<MemberName>)>,
-        now: Millis,
-        effects: &mut Effects,
-    ) {
-        self.state.write().set_unreachable(unreachable, now, effects);
+    /// Sets the members whose messages take a relay. Call this at every tick.
+    pub(crate) fn set_relayed(&self, relayed: BTreeSet<MemberName>, effects: &mut Effects) {
+        self.state.write().set_relayed(relayed, effects);
     }
 
-    pub(crate) fn take_messages(
-        &self,
-        name: &MemberName,
-        own: (&MemberName, Generation),
-        max_bytes: usize,
-        view: &View,
-    ) -> Vec<Message> {
+    pub(crate) fn take_messages(&self, name: &MemberName, max_bytes: usize, view: &View) -> Vec<Message> {
         if !self.is_used() {
             return Vec::new();
         }
-        self.state.write().take_messages(name, own, max_bytes.max(1) as u64, &view.routing())
+        self.state.write().take_messages(name, max_bytes.max(1) as u64, &view.routing())
     }
 
     pub(crate) fn receive_interests(

@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::{feed::Feed, relays::Path, table::InterestTable};
+use super::{feed::Feed, table::InterestTable};
 use crate::{
     event::{Event, EventBatch, InterestKind, InterestUpdate},
     membership::member::{Generation, MemberName, MemberState},
+    message::Path,
 };
 
 /// Delivery is reported to the peer after this many bytes, or else at the next tick.

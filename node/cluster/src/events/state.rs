@@ -11,14 +11,13 @@ use mizuya_store::clock::Millis;
 use super::{
     feed::Feed,
     peer::{Continuity, Peer},
-    relays::{Path, Relays},
     table::InterestTable,
 };
 use crate::{
     effects::Effects,
-    event::{EventMessage, Interest, InterestUpdate, KeyspaceSetting, RelayedEvents},
+    event::{Interest, InterestUpdate, KeyspaceSetting},
     membership::member::{self, Generation, MemberName},
-    message::Message,
+    message::{Message, Path},
     topology::{Routing, Topology},
 };
 
@@ -45,7 +44,8 @@ pub(super) struct EventsState {
     pub(super) feed: Arc<Feed>,
     pub(super) peers: BTreeMap<Process, Peer>,
     pub(super) streams: BTreeMap<MemberName, Stream>,
-    relays: Relays,
+    /// The members whose entry in `streams` stands for a relay.
+    relayed: BTreeSet<MemberName>,
     pub(super) has_gap: bool,
     pub(super) is_leaving: bool,
 }
@@ -60,7 +60,7 @@ impl EventsState {
             feed: Feed::new(None),
             peers: BTreeMap::new(),
             streams: BTreeMap::new(),
-            relays: Relays::default(),
+            relayed: BTreeSet::new(),
             has_gap: false,
             is_leaving: false,
         }
@@ -114,52 +114,25 @@ impl EventsState {
 
     /// Records an open stream to a peer, which replaces a relay.
     pub(super) fn stream_up(&mut self, name: &MemberName) {
-        self.relays.remove(name);
+        self.relayed.remove(name);
         self.streams.insert(name.clone(), Stream::default());
         self.processes_of(name).for_each(|(_, peer)| peer.owes_batch = true);
     }
 
-    /// Updates the relays, and wakes them: an event wakes only the stream to its receiver. See [`Relays::update`].
-    pub(super) fn set_unreachable(
-        &mut self,
-        mut unreachable: Vec<(MemberName, Option<MemberName>)>,
-        now: Millis,
-        effects: &mut Effects,
-    ) {
+    pub(super) fn set_relayed(&mut self, mut relayed: BTreeSet<MemberName>, effects: &mut Effects) {
         // A stream may have opened since the caller has looked.
-        unreachable.retain(|(name, _)| self.relays.is_relayed(name) || !self.streams.contains_key(name));
-        let former: Vec<_> = self.relays.routes().map(|(name, _)| name.clone()).collect();
-        self.relays.update(unreachable, now);
-        for name in former.iter().filter(|name| !self.relays.is_relayed(name)) {
+        relayed.retain(|name| self.relayed.contains(name) || !self.streams.contains_key(name));
+        for name in self.relayed.difference(&relayed) {
             self.streams.remove(name);
         }
-        for (name, relay) in self.relays.routes() {
-            self.streams.entry(name.clone()).or_default();
-            effects.wake_peer(relay);
+        for name in relayed.difference(&self.relayed) {
+            self.streams.insert(name.clone(), Stream::default());
+            effects.wake_peer(name);
         }
+        self.relayed = relayed;
     }
 
-    /// Takes the messages for a peer, and for the members to which it relays. `own` is this process.
-    pub(super) fn take_messages(
-        &mut self,
-        name: &MemberName,
-        own: (&MemberName, Generation),
-        max_bytes: u64,
-        routing: &Routing,
-    ) -> Vec<Message> {
-        let relayed: Vec<_> =
-            self.relays.routes().filter(|(_, relay)| *relay == name).map(|(to, _)| to.clone()).collect();
-        let max_bytes = max_bytes.div_ceil(1 + relayed.len() as u64);
-        let mut messages: Vec<_> = self.take_for(name, max_bytes, routing).into_iter().map(Message::from).collect();
-        for to in relayed {
-            let wrap = |message| RelayedEvents { from: own.0.clone(), generation: own.1, to: to.clone(), message };
-            let taken = self.take_for(&to, max_bytes, routing);
-            messages.extend(taken.into_iter().map(|message| Message::RelayedEvents(Box::new(wrap(message)))));
-        }
-        messages
-    }
-
-    fn take_for(&mut self, name: &MemberName, max_bytes: u64, routing: &Routing) -> Vec<EventMessage> {
+    pub(super) fn take_messages(&mut self, name: &MemberName, max_bytes: u64, routing: &Routing) -> Vec<Message> {
         let mut messages = Vec::new();
         if let Some(stream) = self.streams.get_mut(name).filter(|stream| stream.sent < self.version)
             && routing.me.is_some()
@@ -173,13 +146,13 @@ impl EventsState {
             let counts = if base == 0 { self.interests.all() } else { changed.into_iter().map(counted).collect() };
             let update =
                 InterestUpdate { base, version: self.version, epoch: routing.epoch, counts, keyspace: self.keyspace };
-            messages.push(EventMessage::Interests(update));
+            messages.push(Message::Interests(update));
         }
         let is_leaving = self.is_leaving && !mutant!("planned_leave_makes_a_gap");
         for ((_, generation), peer) in self.processes_of(name) {
             if let Some(mut batch) = peer.next_batch(*generation, max_bytes) {
                 batch.is_last = is_leaving && peer.feed.is_drained();
-                messages.push(EventMessage::Batch(batch));
+                messages.push(Message::Events(batch));
             }
         }
         messages
@@ -229,7 +202,7 @@ impl EventsState {
         let Some(topology) = &routing.topology else { return };
         let Self { version, promised, .. } = *self;
         for member in topology.live().filter(|member| Some(member.id) != routing.me) {
-            let path = if self.relays.is_relayed(&member.name) { Path::Relayed } else { Path::Direct };
+            let path = if self.relayed.contains(&member.name) { Path::Relayed } else { Path::Direct };
             let peer = self.peer((member.name.clone(), member.generation), now);
             peer.member_at = Some(routing.epoch);
             if peer.keep_alive(path, suspicion_time, now) || peer.report_delivered() {

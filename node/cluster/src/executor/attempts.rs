@@ -14,10 +14,17 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use crate::origin::{ReplySlot, RequestId};
+use crate::{
+    config::SILENCE_LIMIT,
+    origin::{ReplySlot, RequestId},
+};
 
 /// Pause before a `Commit` is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(20);
+
+/// The reply to a repeated `Commit` from the successor of the primary that had the attempt. That primary has applied the
+/// commit, unless it gave the attempt up (rule X9, handovers).
+pub(crate) const INHERITED: Reply = Reply::Integer(0);
 
 #[derive(Default)]
 pub(crate) struct OpenAttempts(Mutex<BTreeMap<AttemptId, Decision>>);
@@ -90,6 +97,7 @@ pub(crate) struct Commit {
     attempt: AttemptId,
     /// Wakes the task after each reply.
     task: RequestId,
+    decided: Millis,
     parts: Mutex<Vec<CommitPart>>,
 }
 
@@ -132,13 +140,16 @@ impl CommitPart {
         matches!(self.progress, CommitProgress::Failed)
     }
 
-    fn take_reply(&mut self, now: Millis) {
+    fn take_reply(&mut self, decided: Millis, now: Millis) {
         let CommitProgress::Sent(slot) = &self.progress else { return };
         let Some(reply) = slot.take() else { return };
         let is_definite = matches!(reply, Reply::Declined(_)) || reply.promises_no_effect();
         self.is_in_doubt |= !is_definite;
         self.progress = match reply {
             _ if reply == Reply::OK || mutant!("failed_commit_is_ignored") => CommitProgress::Applied,
+            // A primary gives up after `SILENCE_LIMIT`. The margin covers a pause just before the decision.
+            _ if reply == INHERITED && now < decided + SILENCE_LIMIT / 2 => CommitProgress::Applied,
+            _ if reply == INHERITED => CommitProgress::Failed,
             Reply::Declined(Declined::LeaseExpired) => CommitProgress::Failed,
             _ if mutant!("commit_is_sent_once") => CommitProgress::Failed,
             _ => CommitProgress::Due(now + REPEAT_AFTER),
@@ -147,14 +158,14 @@ impl CommitPart {
 }
 
 impl Commit {
-    pub(crate) fn new(attempt: AttemptId, task: RequestId, parts: Vec<CommitPart>) -> Self {
-        Self { attempt, task, parts: Mutex::new(parts) }
+    pub(crate) fn new(attempt: AttemptId, task: RequestId, parts: Vec<CommitPart>, decided: Millis) -> Self {
+        Self { attempt, task, decided, parts: Mutex::new(parts) }
     }
 
     /// Processes the replies that have arrived, and returns the calls to send now.
     pub(crate) fn advance(&self, now: Millis) -> Vec<DueCall> {
         let mut parts = self.parts.lock();
-        parts.iter_mut().for_each(|part| part.take_reply(now));
+        parts.iter_mut().for_each(|part| part.take_reply(self.decided, now));
         let first = || parts.iter().filter(|part| part.stage == Stage::First);
         let last_has_failed = first().any(CommitPart::has_failed);
         let last_may_begin = first().all(CommitPart::is_applied) || mutant!("source_of_a_move_commits_at_once");
@@ -202,7 +213,8 @@ mod tests {
     fn an_attempt_is_either_aborted_or_committed() {
         let attempt = AttemptId { owner: 1, number: 0 };
         let part = CommitPart::new(Partition(0), PartitionEpoch(1), Stage::First);
-        let commit = Arc::new(Commit::new(attempt, RequestId { connection: 1, request: 1, part: 0 }, vec![part]));
+        let commit =
+            Arc::new(Commit::new(attempt, RequestId { connection: 1, request: 1, part: 0 }, vec![part], Millis(0)));
         let open = OpenAttempts::default();
         open.begin(attempt);
         assert!(open.end(attempt) && !open.decide(&commit));
@@ -210,5 +222,17 @@ mod tests {
         assert!(open.decide(&commit) && !open.end(attempt));
         commit.advance(Millis(0))[0].reply.fill(Reply::OK);
         assert!(commit.advance(Millis(0)).is_empty() && open.commits().is_empty());
+    }
+
+    #[test]
+    fn a_successor_vouches_for_a_commit_only_while_no_primary_can_have_given_it_up() {
+        for (now, outcome) in [(14_999, CommitOutcome::Applied), (15_000, CommitOutcome::Unknown)] {
+            let part = CommitPart::new(Partition(0), PartitionEpoch(1), Stage::First);
+            let task = RequestId { connection: 1, request: 1, part: 0 };
+            let commit = Commit::new(AttemptId { owner: 1, number: 0 }, task, vec![part], Millis(0));
+            commit.advance(Millis(0))[0].reply.fill(INHERITED);
+            commit.advance(Millis(now));
+            assert_eq!(commit.outcome(), Some(outcome));
+        }
     }
 }

@@ -215,7 +215,7 @@ impl Router {
         let Some(attempt) = &self.attempt else { return CommitOutcome::NotApplied };
         let parts = attempt.commit_parts();
         let writes = !parts.is_empty();
-        let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, parts));
+        let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, parts, self.clock().now));
         if !self.executor.attempts.decide(&commit) {
             return CommitOutcome::NotApplied;
         }

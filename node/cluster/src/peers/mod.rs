@@ -6,8 +6,15 @@
 
 pub(crate) mod outbox;
 pub mod pacing;
+pub(crate) mod relays;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Buf;
 use mizuya_store::{
@@ -19,13 +26,13 @@ use mizuya_store::{
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use self::{outbox::Outbox, pacing::Floor};
+use self::{outbox::Outbox, pacing::Floor, relays::Relays};
 use crate::{
     budget::headroom::Shedding,
     effects::Effects,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     membership::member::MemberName,
-    message::{Forwarded, Lane, Message},
+    message::{Forwarded, Message, Path, Relayed},
     origin::{Origin, WHOLE_REPLY},
     replica::{ReadyReply, Replica},
 };
@@ -39,11 +46,21 @@ pub(crate) struct Outboxes {
     by_peer: RwLock<BTreeMap<MemberName, Arc<Outbox>>>,
     /// Locked after an outbox.
     pub(crate) floor: Mutex<Floor>,
+    /// No other lock is taken while this one is held.
+    pub(crate) relays: Mutex<Relays>,
+    /// Whether any outbox may have a relayed path. Without one, senders need no lock to find that out.
+    uses_relays: AtomicBool,
 }
 
 impl Outboxes {
     pub(crate) fn new(partitions: u16, min_transfer_rate: u64) -> Self {
-        Self { partitions, by_peer: RwLock::default(), floor: Mutex::new(Floor::new(min_transfer_rate)) }
+        Self {
+            partitions,
+            by_peer: RwLock::default(),
+            floor: Mutex::new(Floor::new(min_transfer_rate)),
+            relays: Mutex::default(),
+            uses_relays: AtomicBool::new(false),
+        }
     }
 
     /// Returns a peer's outbox, and creates a closed one on first use.
@@ -59,6 +76,58 @@ impl Outboxes {
         self.by_peer.read().keys().cloned().collect()
     }
 
+    /// Returns the peers that have streams in both directions.
+    pub(crate) fn connected(&self) -> BTreeSet<MemberName> {
+        self.by_peer.read().iter().filter(|(_, outbox)| outbox.is_connected()).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Like [`Outbox::is_connected`], but creates no outbox.
+    pub(crate) fn is_connected(&self, peer: &MemberName) -> bool {
+        self.by_peer.read().get(peer).is_some_and(|outbox| outbox.is_connected())
+    }
+
+    /// Lets relays replace the missing streams that are due, and closes the outboxes that have lost their relay.
+    pub(crate) fn apply_relays(&self, now: Millis) {
+        let due = self.relays.lock().due(now);
+        if self.uses_relays.swap(!due.is_empty(), Ordering::Relaxed) || !due.is_empty() {
+            for name in self.names().iter().chain(&due) {
+                self.outbox(name).set_relayed(due.contains(name));
+            }
+        }
+    }
+
+    /// Returns the peers whose messages travel through `relay`.
+    #[inline]
+    pub(crate) fn behind(&self, relay: &MemberName) -> Vec<MemberName> {
+        if !self.uses_relays.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let mut behind: Vec<_> = self.relays.lock().behind(relay).cloned().collect();
+        behind.retain(|name| self.outbox(name).path() == Some(Path::Relayed));
+        behind
+    }
+
+    /// Adds the relays of the woken peers, whose streams carry the messages.
+    #[inline]
+    pub(crate) fn wake_relays(&self, effects: &mut Effects) {
+        if self.uses_relays.load(Ordering::Relaxed) {
+            let relays = self.relays.lock();
+            for woken in [&mut effects.wake, &mut effects.wake_control] {
+                let also: Vec<_> = woken.iter().filter_map(|peer| relays.relay_to(peer)).cloned().collect();
+                woken.extend(also);
+            }
+        }
+    }
+
+    /// Passes on another member's message, or drops it if no stream to its receiver is open.
+    pub(crate) fn pass_on(&self, relayed: Box<Relayed>, effects: &mut Effects) {
+        let to = relayed.to.clone();
+        let lane = relayed.message.lane();
+        if self.by_peer.read().get(&to).is_some_and(|outbox| outbox.push_relayed(relayed)) {
+            effects.wake_lane(&to, lane);
+        }
+    }
+
     /// Whether any message other than a control message waits to be sent, or a reply to be fetched.
     pub(crate) fn have_unsent_messages(&self) -> bool {
         self.by_peer.read().values().any(|outbox| outbox.has_unsent_messages())
@@ -68,14 +137,11 @@ impl Outboxes {
         self.by_peer.read().values().any(|outbox| outbox.has_buffered_replies())
     }
 
-    /// Queues a message, or drops it if no stream to the peer is open. Senders that need a reply retry.
+    /// Queues a message, or drops it if there is no path to the peer. Senders that need a reply retry.
     pub(crate) fn send(&self, to: &MemberName, message: Message, effects: &mut Effects) {
         let lane = message.lane();
         if self.outbox(to).push(message) {
-            match lane {
-                Lane::Control => effects.wake_peer_for_control(to),
-                Lane::Data => effects.wake_peer(to),
-            }
+            effects.wake_lane(to, lane);
         }
     }
 

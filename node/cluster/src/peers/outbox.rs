@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use super::pacing::{Floor, Frame, Pace};
 use crate::{
     budget::headroom::Shedding,
-    event::RelayedEvents,
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
-    message::{Forwarded, Lane, Message},
+    message::{Forwarded, Lane, Message, Path, Relayed},
     send_queue::SendQueue,
 };
 
 /// Maximum number of queued messages. Changes don't count, because they wait in the partitions' logs.
 pub(crate) const MAX_WAITING: usize = 65_536;
-/// While this many bytes of other members' events are queued, further ones are dropped. One member's window fits.
+/// While this many bytes of other members' data messages are queued, further ones are dropped. One member's window of
+/// events fits.
 const MAX_RELAYED_BYTES: usize = 8 << 20;
 /// Capacity that is reserved for a frame's messages.
 const TAKEN: usize = 1024;
@@ -43,11 +43,12 @@ struct BufferedReply {
 
 #[derive(Default)]
 struct Inner {
-    open: bool,
+    /// `None` while messages are dropped.
+    path: Option<Path>,
     /// The peer's stream to this member works: a message has arrived on it since either stream last broke.
     has_return_stream: bool,
     messages: VecDeque<Message>,
-    /// The bytes of the [`RelayedEvents`] in `messages`.
+    /// The bytes of the [`Relayed`] messages in `messages`.
     relayed_bytes: usize,
     /// Short replies, which share one message until it is full or taken. They need no order with other messages.
     replies: ReplyBatchWriter,
@@ -62,6 +63,17 @@ struct Inner {
 }
 
 impl Inner {
+    fn is_open(&self) -> bool {
+        self.path == Some(Path::Direct)
+    }
+
+    fn queue_of(&mut self, lane: Lane) -> &mut VecDeque<Message> {
+        match lane {
+            Lane::Control => &mut self.control_messages,
+            Lane::Data => &mut self.messages,
+        }
+    }
+
     fn drop_messages(&mut self) {
         self.messages.clear();
         self.relayed_bytes = 0;
@@ -87,19 +99,40 @@ impl Outbox {
     pub(crate) fn open(&self) {
         let mut inner = self.inner.lock();
         inner.drop_messages();
-        inner.open = true;
+        inner.path = Some(Path::Direct);
         self.send_queue.open();
     }
 
     /// Stops accepting messages, drops all queued messages and buffered replies, and resets the rate limit.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
-        inner.open = false;
         inner.has_return_stream = false;
+        self.end_path(&mut inner);
+    }
+
+    fn end_path(&self, inner: &mut Inner) {
+        inner.path = None;
         inner.drop_messages();
         self.send_queue.close();
         inner.building.clear();
         inner.pace = Pace::default();
+    }
+
+    /// Starts or stops accepting messages for a relay. Does nothing while a stream is open.
+    pub(super) fn set_relayed(&self, is_relayed: bool) {
+        let mut inner = self.inner.lock();
+        match inner.path {
+            None if is_relayed => {
+                inner.path = Some(Path::Relayed);
+                self.send_queue.open();
+            }
+            Some(Path::Relayed) if !is_relayed => self.end_path(&mut inner),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn path(&self) -> Option<Path> {
+        self.inner.lock().path
     }
 
     pub(crate) fn return_stream_up(&self) {
@@ -114,19 +147,20 @@ impl Outbox {
     /// Whether a command can be sent and its answer can come back.
     pub(crate) fn is_connected(&self) -> bool {
         let inner = self.inner.lock();
-        inner.open && inner.has_return_stream
+        inner.is_open() && inner.has_return_stream
     }
 
+    /// Whether a stream to the peer is open.
     pub(crate) fn is_open(&self) -> bool {
-        self.inner.lock().open
+        self.inner.lock().is_open()
     }
 
-    /// Returns false if the message was dropped, because there is no stream or no space.
+    /// Returns false if the message was dropped, because there is no path for it or no space.
     pub(crate) fn push(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
-        let Inner { open, messages, control_messages, .. } = &mut *inner;
-        let waiting = if message.lane() == Lane::Control { control_messages } else { messages };
-        let fits = *open && waiting.len() < MAX_WAITING;
+        let has_path = inner.is_open() || inner.path.is_some() && message.may_be_relayed();
+        let waiting = inner.queue_of(message.lane());
+        let fits = has_path && waiting.len() < MAX_WAITING;
         if fits {
             waiting.push_back(message);
         }
@@ -137,21 +171,24 @@ impl Outbox {
     /// the reply needs the return stream: the peer's own data stream to this member.
     pub(crate) fn push_request(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
-        let fits = inner.open && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
+        let fits = inner.is_open() && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
         if fits {
             inner.messages.push_back(message);
         }
         fits
     }
 
-    /// Queues another member's events. Returns false if they were dropped, which their receiver reports as a gap.
-    pub(crate) fn push_relayed(&self, relayed: Box<RelayedEvents>) -> bool {
+    /// Queues another member's message. Returns false if it was dropped.
+    pub(super) fn push_relayed(&self, relayed: Box<Relayed>) -> bool {
         let mut inner = self.inner.lock();
+        let lane = relayed.message.lane();
         // Half of the queue is left for this member's own messages.
-        let fits = inner.open && inner.messages.len() < MAX_WAITING / 2 && inner.relayed_bytes < MAX_RELAYED_BYTES;
+        let fits = inner.is_open()
+            && inner.queue_of(lane).len() < MAX_WAITING / 2
+            && (lane == Lane::Control || inner.relayed_bytes < MAX_RELAYED_BYTES);
         if fits {
-            inner.relayed_bytes += relayed.message.weight();
-            inner.messages.push_back(Message::RelayedEvents(relayed));
+            inner.relayed_bytes += if lane == Lane::Data { relayed.message.weight() } else { 0 };
+            inner.queue_of(lane).push_back(Message::Relayed(relayed));
         }
         fits
     }
@@ -159,7 +196,7 @@ impl Outbox {
     /// Queues replies. Returns false if they were dropped, like [`Outbox::push`].
     pub(crate) fn push_replies(&self, replies: ReplyBatchWriter) -> bool {
         let mut inner = self.inner.lock();
-        let fits = inner.open && inner.messages.len() < MAX_WAITING;
+        let fits = inner.is_open() && inner.messages.len() < MAX_WAITING;
         if fits {
             inner.replies.append(replies);
             if inner.replies.len() >= FULL_BATCH_BYTES {
@@ -172,12 +209,12 @@ impl Outbox {
     /// Buffers a reply until the peer fetches it, and sends the peer its length. Returns false if no stream is open.
     pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
         let mut inner = self.inner.lock();
-        if inner.open {
+        if inner.is_open() {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
             inner.buffered.insert(id, BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false });
         }
-        inner.open
+        inner.is_open()
     }
 
     /// Queues the next `bytes` of a buffered reply, or discards the reply for 0. Returns whether the sender must be
@@ -276,23 +313,29 @@ impl Outbox {
     /// Whether chunks are waiting for the rate limit.
     pub(crate) fn is_building_copies(&self) -> bool {
         let inner = self.inner.lock();
-        inner.open && !inner.building.is_empty()
+        inner.path.is_some() && !inner.building.is_empty()
     }
 
-    pub(crate) fn take_control(&self) -> Vec<Message> {
-        self.inner.lock().control_messages.drain(..).collect()
-    }
-
-    /// Removes about `max_bytes` of queued data messages. Returns them with their total [`Message::weight`] in bytes.
-    pub(crate) fn take(&self, max_bytes: usize) -> (Vec<Message>, usize) {
+    /// Removes the control messages, if `path` is still the peer's path.
+    pub(crate) fn take_control(&self, path: Path) -> Vec<Message> {
         let mut inner = self.inner.lock();
+        if inner.path == Some(path) { inner.control_messages.drain(..).collect() } else { Vec::new() }
+    }
+
+    /// Removes about `max_bytes` of queued data messages, if `path` is still the peer's path. Returns them with their
+    /// total [`Message::weight`] in bytes.
+    pub(crate) fn take(&self, path: Path, max_bytes: usize) -> (Vec<Message>, usize) {
+        let mut inner = self.inner.lock();
+        if inner.path != Some(path) {
+            return (Vec::new(), 0);
+        }
         inner.seal_replies();
         let mut messages = Vec::with_capacity(inner.messages.len().min(TAKEN));
         let mut bytes = 0;
         while bytes < max_bytes {
             let Some(message) = inner.messages.pop_front() else { break };
             bytes += message.weight();
-            if let Message::RelayedEvents(relayed) = &message {
+            if let Message::Relayed(relayed) = &message {
                 inner.relayed_bytes -= relayed.message.weight();
             }
             messages.push(message);

@@ -40,7 +40,7 @@ impl Replica {
         let state = self.serving_state(now);
         if let Role::Primary(primary) = &mut self.role
             && state == ServingState::Serving
-            && primary.serve_from != ServeFrom::Now
+            && let ServeFrom::Version { version, epoch, .. } = primary.serve_from
         {
             tracing::debug!(
                 partition = self.partition.0,
@@ -49,6 +49,7 @@ impl Replica {
                 "the primary started serving"
             );
             primary.serve_from = ServeFrom::Now;
+            primary.inherited_epoch = (self.last >= version).then_some(epoch);
             primary.acknowledged = self.last.sequence;
         }
         state
@@ -60,23 +61,25 @@ impl Replica {
             return ServingState::NotPrimary;
         }
         match primary.serve_from {
-            ServeFrom::Version { version, deadline } if self.last < version && now < deadline => {
+            ServeFrom::Version { version, deadline, .. } if self.last < version && now < deadline => {
                 ServingState::Starting(deadline)
             }
             _ => ServingState::Serving,
         }
     }
 
-    /// Fails the requests that have waited too long for replicas.
+    /// Fails the requests that have waited too long for replicas, and those that have no replica left to wait for.
+    /// Later commands may be queued behind those.
     pub fn time_out_requests(&mut self, now: Millis, due: &mut Vec<ReadyReply>) {
         let partition = self.partition;
         let Role::Primary(primary) = &mut self.role else { return };
-        while primary.writes.front().is_some_and(|write| now >= write.deadline) {
+        let copies = 1 + primary.copies.len();
+        while primary.writes.front().is_some_and(|write| copies < primary.write_quorum || now >= write.deadline) {
             if let Some(PendingWrite { origin, .. }) = primary.writes.pop_front() {
                 due.push((origin, outcome_unknown(partition)));
             }
         }
-        while primary.reads.front().is_some_and(|read| now >= read.deadline) {
+        while primary.reads.front().is_some_and(|read| copies < primary.read_quorum || now >= read.deadline) {
             if let Some(read) = primary.reads.pop_front() {
                 due.push((read.origin, read_quorum_missed(partition, primary.read_quorum)));
             }

@@ -31,6 +31,10 @@ pub(super) struct Primary {
     /// Since when the primary is frozen for a handover, because it has accepted a topology that moves its role.
     pub(super) frozen_since: Option<Millis>,
     pub(super) locks: Locks,
+    /// The sequence after the last commit of an isolated command in this epoch.
+    pub(super) last_commit: Option<u64>,
+    /// The epoch whose primary has handed over to this one, with all its commits (rule X9, handovers).
+    pub(super) inherited_epoch: Option<PartitionEpoch>,
 }
 
 pub(super) struct PendingWrite {
@@ -95,6 +99,6 @@ pub enum ServeFrom {
     /// Immediately: the former primary is dead, and its lease has expired (rule W7, leases).
     Now,
     /// When it has the former primary's last `version`, or at `deadline`. Changes that are still missing then were
-    /// never acknowledged (rule T2, commits).
-    Version { version: Version, deadline: Millis },
+    /// never acknowledged (rule T2, commits). `epoch` is the former primary's.
+    Version { version: Version, epoch: PartitionEpoch, deadline: Millis },
 }

@@ -22,6 +22,7 @@ use super::{
     primary::Primary,
 };
 use crate::{
+    config::SILENCE_LIMIT,
     membership::member::{MemberId, MemberName},
     origin::Origin,
     replica::{errors::outcome_unknown, primary::ServeFrom},
@@ -199,6 +200,8 @@ impl Replica {
                 read_barrier: 0,
                 frozen_since: None,
                 locks: Locks::default(),
+                last_commit: None,
+                inherited_epoch: None,
             }));
         }
         let Role::Primary(primary) = &mut self.role else { return };
@@ -246,9 +249,14 @@ impl Replica {
         !locks.are_held(now) || mutant!("handover_ignores_locks")
     }
 
+    /// Whether this primary has all commits of `epoch`, whose primary has handed over to it.
+    pub(crate) fn has_inherited(&self, epoch: PartitionEpoch) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.inherited_epoch == Some(epoch))
+    }
+
     /// Starts a handover by executing no new commands. Returns the last version once it is confirmed, or after a
     /// timeout. Call it again while it returns `None`.
-    pub fn freeze(&mut self, now: Millis) -> Option<Version> {
+    pub fn freeze(&mut self, successor: Option<MemberId>, now: Millis) -> Option<Version> {
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return Some(last) };
         if primary.frozen_since.is_none() {
@@ -260,7 +268,12 @@ impl Replica {
             );
         }
         let since = *primary.frozen_since.get_or_insert(now);
-        let over = now >= since + FREEZE;
+        // An unconfirmed write may be lost, but other partitions have applied their part of a commit (rule X9,
+        // handovers).
+        let successor = primary.copies.iter().find(|copy| Some(copy.copy_id.member) == successor);
+        let lacks_commit = successor.is_some_and(|copy| copy.last_known() < primary.last_commit)
+            && !mutant!("successor_may_lack_a_commit");
+        let over = now >= since + if lacks_commit { SILENCE_LIMIT } else { FREEZE };
         let calm = primary.can_acknowledge(last.sequence) && primary.writes.is_empty() && primary.reads.is_empty();
         (calm || over).then_some(last)
     }

@@ -11,7 +11,7 @@ use mizuya_store::{
     version::Version,
 };
 
-use super::{Replica, locks::Attempt};
+use super::{Replica, Role, locks::Attempt};
 
 /// The state of each entry before its first change.
 pub(super) struct Undo {
@@ -118,6 +118,9 @@ impl Replica {
                 *base = stored.unwrap_or(*base);
             }
             self.apply_and_log([change.shared_change()]);
+        }
+        if let Role::Primary(primary) = &mut self.role {
+            primary.last_commit = Some(self.last.sequence);
         }
         // Drop the duplicates: the attempt already has the events of these changes, in order with its pub/sub messages.
         self.pending_events.split_off(pending).for_each(drop);

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
+    executor::attempts::INHERITED,
     origin::Origin,
     replica::{
         Replica,
@@ -81,12 +82,17 @@ impl RoutedCall<'_> {
             (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
                 self.run(&mut replica, new(), commands, cx)
             }
-            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut replica, runner.origin, attempt, cx),
+            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut replica, runner.origin, attempt, Reply::OK, cx),
             // Only the earlier `Commit` can have ended the attempt. The reply waits until the replicas have that one.
             (CallAction::Commit { repeats: Some(epoch) }, None)
                 if replica.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
             {
-                commit(&mut replica, runner.origin, new(), cx)
+                commit(&mut replica, runner.origin, new(), Reply::OK, cx)
+            }
+            (CallAction::Commit { repeats: Some(epoch) }, None)
+                if replica.has_inherited(*epoch) && !mutant!("commit_in_doubt_fails_after_a_handover") =>
+            {
+                commit(&mut replica, runner.origin, new(), INHERITED, cx)
             }
             (CallAction::Run(_) | CallAction::Commit { .. }, None) => declined(Declined::LeaseExpired),
         }
@@ -163,12 +169,18 @@ impl RoutedCall<'_> {
 
 /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
 /// locks).
-fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut CallContext<'_>) -> Execution {
+fn commit(
+    replica: &mut Replica,
+    origin: &Origin,
+    attempt: Attempt,
+    reply: Reply,
+    cx: &mut CallContext<'_>,
+) -> Execution {
     let before = replica.last().sequence;
     cx.effects.work += attempt.changed_bytes() / 4;
     cx.shared.partitions.count_growth(attempt.changed_bytes());
     cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
-    Execution::of(answer_together(replica, origin, Reply::OK, before, cx))
+    Execution::of(answer_together(replica, origin, reply, before, cx))
 }
 
 /// Frees the memory that the commands of a `Run` will need. Call this without holding a partition lock.

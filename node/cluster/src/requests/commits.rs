@@ -32,25 +32,20 @@ impl Requests {
         }
     }
 
-    /// Asks an attempt's owner to release it. Goes through a relay if the owner is not directly reachable.
+    /// Asks an attempt's owner to release it.
     pub(crate) fn inquire(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
-        let Some(owner) = owner_of(attempt, cx) else { return };
-        if owner == *cx.own_name() || cx.shared.outboxes.outbox(&owner).is_connected() {
-            self.receive_inquiry(partition, attempt, cx);
-        } else if let Some(relay) = cx.relay_to(&owner, cx.random as usize).filter(|_| !mutant!("inquiry_has_no_relay"))
-        {
-            cx.send(&relay, Message::Inquiry { partition, attempt });
+        match owner_of(attempt, cx) {
+            Some(owner) if owner != *cx.own_name() => cx.send(&owner, Message::Inquiry { partition, attempt }),
+            _ => self.receive_inquiry(partition, attempt, cx),
         }
     }
 
-    /// Aborts an attempt of this member, unless it is committing. Passes the inquiry on if another member is the owner.
+    /// Aborts an attempt of this member, unless it is committing.
     pub(crate) fn receive_inquiry(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
-        let Some(owner) = owner_of(attempt, cx).filter(|_| cx.shared.partitions.get(partition).is_some()) else {
-            return;
-        };
-        if owner != *cx.own_name() {
-            cx.send(&owner, Message::Inquiry { partition, attempt });
-        } else if cx.shared.executor.attempts.end(attempt) {
+        if owner_of(attempt, cx).as_ref() == Some(cx.own_name())
+            && cx.shared.partitions.get(partition).is_some()
+            && cx.shared.executor.attempts.end(attempt)
+        {
             let call = Call { attempt, action: CallAction::Release };
             self.submit_call(DueCall { partition, call, reply: Arc::new(ReplySlot::default()) }, cx);
         }

@@ -129,8 +129,8 @@ impl Forwarder<'_> {
         self.queues.has_forwards(partition) || forwards.remote.len() > 0
     }
 
-    /// Returns the primary, or a relay if the primary is unreachable (rule F3, relays), or `None` if there is no route
-    /// now.
+    /// Returns the primary, or a relay if the primary is unreachable (rule F3, relayed commands), or `None` if there
+    /// is no route now.
     fn next_hop(
         &self,
         request: &Envelope,
@@ -150,9 +150,7 @@ impl Forwarder<'_> {
         if follows_others || request.relayed || hops >= MAX_HOPS {
             return None;
         }
-        // A repeated `Commit` must find a relay that reaches the primary.
-        let choice = if request.keeps_order() { request.partition.index() } else { cx.random as usize };
-        let via = cx.relay_to(primary, choice)?;
+        let via = cx.relay_to(primary)?;
         answering(&via).map(|outbox| (via, outbox))
     }
 

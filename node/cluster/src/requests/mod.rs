@@ -122,7 +122,7 @@ struct Envelope {
     accepts_long_reply: bool,
     /// The request's sequence number, in the order of arrival at this member.
     order: u64,
-    /// The request was sent to a relay (rule F3, relays).
+    /// The request was sent to a relay (rule F3, relayed commands).
     relayed: bool,
     /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
     hot: bool,

@@ -99,7 +99,7 @@ enum OpenForwards {
     None,
     /// The forwards went directly to this primary.
     To(MemberName),
-    /// One forward is at a relay (rule F3, relays).
+    /// One forward is at a relay (rule F3, relayed commands).
     Relay,
 }
 

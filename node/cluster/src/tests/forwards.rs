@@ -23,6 +23,11 @@ impl Net {
         let mut effects = Effects::default();
         self.cut.insert((from, to));
         self.nodes[from].0.peers().stream_down(&self.nodes[to].1, self.clock, &mut effects);
+        // The third member offers to relay at once, because some tests let no time pass.
+        self.nodes[from].0.tick_control(self.clock, 1, &mut effects);
+        if let Some(third) = (0..self.nodes.len()).find(|number| ![from, to].contains(number)) {
+            self.inject(third, from, Message::RelayOffered(self.nodes[to].1.clone()));
+        }
         effects
     }
 

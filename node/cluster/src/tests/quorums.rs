@@ -68,6 +68,7 @@ fn a_copy_that_cannot_be_reached_delays_a_write_until_a_topology_removes_it_and_
         let mut net = Net::with(3, live(factor, write_quorum, 1, MemberQuorum::Auto));
         let partition = net.held_by(0, 1);
         assert!(net.timed(0, partition, &SET).1 <= SOON);
+        net.has_relays = false;
         net.cut.insert((0, 1));
         let b = net.nodes[1].1.clone();
         net.nodes[0].0.peers().stream_down(&b, net.clock, &mut Effects::default());
@@ -78,6 +79,17 @@ fn a_copy_that_cannot_be_reached_delays_a_write_until_a_topology_removes_it_and_
         // From then on no write waits for that replica.
         assert!(net.timed(0, partition, &SET).1 <= SOON);
     }
+}
+
+#[test]
+fn a_copy_behind_a_broken_link_gets_its_changes_through_a_relay() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(0, 1);
+    net.cut.insert((0, 1));
+    net.nodes[0].0.peers().stream_down(&net.nodes[1].1, net.clock, &mut Effects::default());
+    net.pass(Duration::from_secs(1));
+    assert!(net.timed(0, partition, &SET).1 <= SOON);
+    assert_eq!(net.in_sync(0, partition), 2);
 }
 
 #[test]
@@ -117,6 +129,7 @@ fn a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_pr
     let get = ["GET", "key"];
     let found = |value: &'static [u8]| Reply::Bulk(Bytes::from_static(value));
     assert_eq!(net.set(0, partition), Reply::OK);
+    net.has_relays = false;
     net.cut.insert((0, 1));
     let b = net.nodes[1].1.clone();
     net.nodes[0].0.peers().stream_down(&b, net.clock, &mut Effects::default());

@@ -128,6 +128,8 @@ pub struct Assignment {
     /// The former primary, if it still runs: it must accept this topology before it can be committed (rule T2,
     /// commits).
     pub former_primary: Option<MemberId>,
+    /// The epoch that the latest handover has ended.
+    pub former_epoch: PartitionEpoch,
     /// Homes that have lost their copy, and get it back when they run (rule U1, spare copies).
     pub reserved: Vec<MemberId>,
     /// A copy is not built or moved, because no member has the memory for it.

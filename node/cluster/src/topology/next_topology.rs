@@ -104,7 +104,6 @@ pub struct CoordinatorInput {
     /// Members that have just started. They acknowledge no topology until the leases that their previous generation may
     /// have confirmed have expired (rule W7, leases), so a partition handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
-    pub broken_links: BrokenLinks,
     /// `None` if the cluster has no volumes.
     pub restore: Option<Restore>,
     /// What live members have kept of their earlier memberships (rule S1, restored snapshots). Filled only while some
@@ -117,29 +116,6 @@ pub struct CoordinatorInput {
     /// Whether the voters have been unchanged for at least a lease. Otherwise a member that knows neither of the last
     /// two voter sets might hold a lease that no quorum can end (rule T11, five voters).
     pub votes_may_move: bool,
-}
-
-/// The links between running members that carry no heartbeats (rule T15, broken links).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BrokenLinks {
-    /// The members that the coordinator doesn't hear now. They couldn't accept a handover.
-    pub unreached: BTreeSet<MemberId>,
-    /// The pairs whose first member has not heard the second for a while.
-    pub lasting: BTreeSet<(MemberId, MemberId)>,
-}
-
-impl BrokenLinks {
-    pub(crate) fn affect(&self, member: MemberId) -> bool {
-        self.lasting.iter().any(|(one, other)| member == *one || member == *other)
-    }
-
-    fn separate(&self, one: MemberId, other: MemberId) -> bool {
-        self.lasting.contains(&(one, other)) || self.lasting.contains(&(other, one))
-    }
-
-    fn allow_handover(&self, from: MemberId, to: MemberId) -> bool {
-        !self.unreached.contains(&from) && !self.unreached.contains(&to) && !self.separate(from, to)
-    }
 }
 
 /// The deadlines that have passed, with the missing members that have let them pass.

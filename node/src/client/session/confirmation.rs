@@ -9,6 +9,8 @@ use crate::client::port::PortContext;
 
 /// A connection whose interests are not confirmed within this time is closed (rule E2, confirmed interests).
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout is at least this many suspicion times. A silent stream times out after two, and a relay then replaces it.
+const SUSPICION_TIMES: u32 = 3;
 
 /// The reply to a command that may change the events that members send to this node.
 pub(super) enum InterestReply {
@@ -32,7 +34,8 @@ impl Confirmation {
     /// Registers the connection to be woken when the ticket is confirmed.
     pub(super) fn new(port: Arc<PortContext>, connection: u64, ticket: InterestTicket) -> Self {
         port.pushes.await_confirmation(connection, ticket);
-        let until = port.engine.clock().now + CONFIRMATION_TIMEOUT;
+        let until =
+            port.engine.clock().now + CONFIRMATION_TIMEOUT.max(port.engine.timing().suspicion * SUSPICION_TIMES);
         Self { port, connection, ticket, until }
     }
 

@@ -7,11 +7,17 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::{LeaveLimits, config::RepairPolicy, membership::member::Intent};
-use mizuya_store::{partition::Partition, resp::Reply};
+use mizuya_store::{
+    partition::{Partition, partition_of},
+    resp::Reply,
+};
 use mizuya_wire::settings::{KeyRule, MapSettings, Restore};
 use rand::RngExt;
 
-use crate::{cluster::Cluster, invariants::copies_are_equal, nodes::host_of, spec::ClusterSpec, world::HOSTS};
+use crate::{
+    cluster::Cluster, invariants::copies_are_equal, nodes::host_of, scenarios::failures::hosts_of, spec::ClusterSpec,
+    world::HOSTS,
+};
 
 const MAX_BYTES: u64 = 512 << 10;
 const VALUE_BYTES: usize = 1000;
@@ -202,6 +208,20 @@ impl Cache {
             self.write(&format!("{prefix}{{{tag}}}"), percent_each);
         }
         self.expected = self.keys();
+    }
+
+    /// Writes keys with one hash tag, to a partition whose nodes are nearly empty. Returns false if there is none.
+    pub(super) fn write_tag_to_empty_nodes(&mut self, prefix: &str, percent: u64) -> bool {
+        let is_empty = |host| self.cluster.nodes.node(host).is_some_and(|node| node.memory().bytes() < 100_000);
+        let fits = |tag: &u16| {
+            let partition = partition_of(tag.to_string().as_bytes(), self.layout.partitions);
+            let (primary, replica) = hosts_of(&self.cluster, partition.index());
+            is_empty(primary) && is_empty(replica)
+        };
+        let Some(tag) = (0..1000).find(fits) else { return false };
+        self.write(&format!("{prefix}{{{tag}}}"), percent);
+        self.expected = self.keys();
+        true
     }
 
     /// Sends SIGTERM, and doesn't wait.

@@ -181,10 +181,8 @@ impl Next<'_> {
         wanted: &mut Vec<MemberId>,
         capacity: &mut Capacity<'_>,
     ) {
-        let out_of_reach = self.out_of_reach(partition);
         // A departing member is only wanted if it has to keep its copy.
-        let at_home = wanted.iter().filter(|id| self.topology.stays(**id) || !homes.contains(id));
-        let at_home = at_home.filter(|id| !out_of_reach.contains(id)).count();
+        let at_home = wanted.iter().filter(|id| self.topology.stays(**id) || !homes.contains(id)).count();
         let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
         let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
         let down = down.count();
@@ -210,28 +208,19 @@ impl Next<'_> {
                 }
                 _ => (Purpose::Spare, Limit::AllEntries(BUILD_BELOW)),
             };
-            let excluded = [&wanted[..], &out_of_reach].concat();
-            if let Some(member) = self.keep_stand_in(partition, &excluded, purpose) {
+            if let Some(member) = self.keep_stand_in(partition, wanted, purpose) {
                 wanted.push(member);
             } else if present >= needed.max(at_home + down) {
                 return;
-            } else if let Some(member) = capacity.choose(&self.topology, partition, &excluded, limit) {
+            } else if let Some(member) = capacity.choose(&self.topology, partition, wanted, limit) {
                 self.start_build(partition, member, purpose, capacity);
                 wanted.push(member);
             } else {
-                let has_candidate = capacity.choose(&self.topology, partition, &excluded, Limit::None).is_some();
+                let has_candidate = capacity.choose(&self.topology, partition, wanted, Limit::None).is_some();
                 self.topology.partitions[partition].lacks_memory |= has_candidate;
                 return;
             }
         }
-    }
-
-    /// Returns the members to which the partition's primary can't send a copy before it leaves.
-    fn out_of_reach(&self, partition: usize) -> Vec<MemberId> {
-        let primary = self.topology.partitions[partition].primary().filter(|id| self.is_leaving(*id));
-        let Some(primary) = primary else { return Vec::new() };
-        let members = self.topology.live().map(|member| member.id);
-        members.filter(|id| self.input.broken_links.separate(primary, *id)).collect()
     }
 
     /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.
@@ -281,7 +270,6 @@ impl Next<'_> {
         let assignment = &self.topology.partitions[partition];
         let leaves = |id: MemberId| self.is_leaving(id);
         let Some(primary) = assignment.primary() else { return false };
-        let is_linked = |id: &MemberId| self.input.broken_links.allow_handover(primary, *id);
         let staying = assignment.in_sync().filter(|id| !leaves(*id)).count();
         let first_choice = wanted.first().copied();
         if first_choice == Some(primary) || (leaves(primary) && staying < needed && !assignment.lacks_memory) {
@@ -290,16 +278,16 @@ impl Next<'_> {
         // A leaving member doesn't wait for the ideal successor.
         let successor = assignment
             .in_sync()
-            .find(|id| Some(*id) == first_choice && is_linked(id))
+            .find(|id| Some(*id) == first_choice)
             .or(first_choice.filter(|id| assignment.holds(*id) && mutant!("partition_is_handed_to_an_incomplete_copy")))
-            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id) && is_linked(id)))
+            .or_else(|| assignment.in_sync().find(|id| leaves(primary) && !leaves(*id)))
             .filter(|id| !self.input.recently_started.contains(id));
         let Some(at) = successor.and_then(|id| assignment.copies.iter().position(|copy| copy.member == id)) else {
             return false;
         };
         let assignment = &mut self.topology.partitions[partition];
         assignment.copies[..=at].rotate_right(1);
-        assignment.epoch = PartitionEpoch(counter);
+        assignment.former_epoch = std::mem::replace(&mut assignment.epoch, PartitionEpoch(counter));
         assignment.former_primary = Some(primary);
         true
     }
