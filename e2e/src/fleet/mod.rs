@@ -1,7 +1,7 @@
 //! Measures the operator's resource usage with many pending caches. A quota that allows no pods stands in for missing
 //! machines.
 
-mod usage;
+pub mod usage;
 
 use crate::testbed::audit_log::{AuditLog, Write};
 use crate::testbed::cache::{READY_LIMIT, condition, has_condition};

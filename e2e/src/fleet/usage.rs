@@ -14,17 +14,17 @@ use std::time::Instant;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Usage since the process started, or since another observation.
-pub(super) struct Usage {
+pub struct Usage {
     at: Instant,
     seconds: f64,
     cpu_seconds: f64,
     requests: f64,
     resident_mebibytes: u64,
-    pub(super) peak_mebibytes: u64,
+    pub peak_mebibytes: u64,
 }
 
 impl Usage {
-    pub(super) async fn of_operator(kubernetes: &Kubernetes) -> Result<Self> {
+    pub async fn of_operator(kubernetes: &Kubernetes) -> Result<Self> {
         let pods: Api<Pod> = Api::namespaced(kubernetes.client.clone(), operator::NAMESPACE);
         let pod = pods.list(&ListParams::default().labels(operator::PODS)).await?.items.pop().context("no operator")?;
         let containers = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());

@@ -1,6 +1,7 @@
 //! Tests a release as a user would: builds it, pushes it to a registry, and installs, updates and removes it with Helm.
 //! Uses a real registry and Helm. First removes an installed operator, with its caches.
 
+mod platform;
 mod programs;
 
 use anyhow::{Context, Result, ensure};
@@ -33,11 +34,14 @@ async fn a_release_is_installed_updated_and_removed_with_helm() -> Result<()> {
     let registry = Registry::start()?;
     publish(&registry, VERSION).await?;
     let helm = Helm::new(&kubernetes, &registry)?;
-    let result = walk(&kubernetes, &registry, &helm).await;
     // Cleans up even after a failure, so that the next test finds a cluster without an operator.
-    helm.uninstall().await?;
-    operator::uninstall(&kubernetes).await?;
-    result
+    let clean_up = async |result: Result<()>| {
+        helm.uninstall().await?;
+        operator::uninstall(&kubernetes).await?;
+        result
+    };
+    clean_up(walk(&kubernetes, &registry, &helm).await).await?;
+    clean_up(platform::run_the_production_sample(&kubernetes, &helm).await).await
 }
 
 async fn walk(kubernetes: &Kubernetes, registry: &Registry, helm: &Helm) -> Result<()> {

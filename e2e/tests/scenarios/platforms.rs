@@ -1,14 +1,10 @@
 //! Caches on platforms with rules of their own (rule O38, user IDs; rule O39, failed steps).
 
 use anyhow::{Result, ensure};
-use mizuya_e2e::source_tree;
-use mizuya_e2e::testbed::cache::{Ballast, CLIENT_PORT, READY_LIMIT};
-use mizuya_e2e::testbed::program::run_successfully;
-use mizuya_e2e::testbed::{Authority, Cache, Policy, python_with_redis, scenario};
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT};
+use mizuya_e2e::testbed::{Authority, Policy, scenario};
 use serde_json::{Value, json};
-use std::fs;
 use std::time::Duration;
-use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_mins(8);
 
@@ -87,65 +83,57 @@ fn platforms_that_refuse_some_writes_block_no_other_step_and_a_late_zone_is_appl
     });
 }
 
-/// Restricted Pod Security, as in every scenario, and a quota, a `LimitRange`, default-deny and a policy for budgets.
+/// Replays cloudnative-pg#10418, where a policy redirects images to a mirror and the operator replaces the pods for
+/// ever, and mariadb-operator#1900, where a long name doesn't fit into a certificate.
 #[test]
-fn platforms_with_many_rules_run_roll_and_scale_the_production_sample() {
-    scenario("production", LIMIT, async |scenario| {
-        let limits = json!([{ "type": "Container", "max": { "memory": "2Gi" } }]);
-        for (version, kind, spec) in [
-            ("v1", "ResourceQuota", json!({ "hard": { "pods": 3, "requests.cpu": 2, "limits.memory": "3Gi" } })),
-            ("v1", "LimitRange", json!({ "limits": limits })),
-            (
-                "networking.k8s.io/v1",
-                "NetworkPolicy",
-                json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] }),
-            ),
-        ] {
-            let object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": "rules" }, "spec": spec });
-            scenario.apply(&object.to_string()).await?;
-        }
-        let policy = Policy { name: "budgets", resources: &["poddisruptionbudgets"], only: "true" };
-        policy.demand(scenario, "object.spec.maxUnavailable != 0", "a budget must allow a disruption").await?;
-        scenario.apply(&fs::read_to_string(source_tree().join("manifests/samples/production.yaml"))?).await?;
-        let cache = scenario.cache("production");
+fn platforms_that_rewrite_images_restart_no_pod_of_a_cache_with_the_longest_name() {
+    scenario("rewritten-images", LIMIT, async |scenario| {
+        let policy = Policy { name: "mirror", resources: &["pods"], only: "request.operation == 'CREATE'" };
+        let mirrored = "object.spec.containers[0].image.replace(':dev', ':next')";
+        policy.set(scenario, "/spec/containers/0/image", mirrored).await?;
+        let cache = scenario.cache(&"n".repeat(40));
+        cache.apply(&json!({ "replicas": 2, "auth": {}, "tls": {} })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        ensure!(call_as_bound(&cache, &["SET", "session:1", "kept"]).await? == "OK");
-
-        let first = cache.pod_uid("production-0").await?;
-        scenario.kubectl(&["annotate", "cc/production", "cache.mizuya.dev/restartedAt=now"]).await?;
-        cache.wait_for_replacement("production-0", &first, LIMIT).await?;
-        for replicas in [2, 3] {
-            cache.scale(replicas).await?;
-            cache.wait_for_recovery(replicas as usize, READY_LIMIT).await?;
-        }
-        ensure!(call_as_bound(&cache, &["GET", "session:1"]).await? == "kept");
-        let events = scenario.kubectl(&["get", "events", "--field-selector=involvedObject.kind=CacheCluster"]).await?;
-        ensure!(!events.contains("ConfigRefused"), "{events}");
-
-        cache.patch(&json!({ "auth": null, "tls": null })).await?;
-        cache.wait_until_ready(LIMIT).await?;
-        let binding = cache.secret_files("production-connection").await?;
-        ensure!(binding["uri"].starts_with(b"redis://production.") && !binding.contains_key("password"));
+        let image = scenario.kubectl(&["get", "pod", &cache.pod(0), "-o=jsonpath={.spec.containers[0].image}"]).await?;
+        ensure!(image.ends_with(":next"), "the policy did not apply: {image}");
+        ensure!(cache.call_as_bound(&["SET", "key", "kept"]).await? == "OK");
+        let pods = cache.pod_uids().await?;
+        cache.patch(&json!({ "logging": { "level": "warn" } })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         Ok(())
     });
 }
 
-/// Runs a command with nothing but the connection Secret, and checks the certificate's name as a client does.
-async fn call_as_bound(cache: &Cache, command: &[&str]) -> Result<String> {
-    const CLIENT: &str = "import redis, socket, sys\n\
-        uri, authority, address, *command = sys.argv[1:]\n\
-        resolve = socket.getaddrinfo\n\
-        socket.getaddrinfo = lambda _host, _port, *rest: resolve(*address.rsplit(':', 1), *rest)\n\
-        client = redis.from_url(uri, ssl_ca_data=authority, ssl_check_hostname=True, decode_responses=True)\n\
-        client.response_callbacks.clear()\n\
-        print(client.execute_command(*command), end='')";
-    let name = cache.object().await?.data["status"]["binding"]["name"].as_str().unwrap_or_default().to_owned();
-    let binding = cache.secret_files(&name).await?;
-    let address = cache.reachable_address(&cache.pod(0), CLIENT_PORT).await?.to_string();
-    let mut python = Command::new(python_with_redis().await?);
-    python.args(["-c", CLIENT, str::from_utf8(&binding["uri"])?, str::from_utf8(&binding["ca.crt"])?, &address]);
-    python.args(command);
-    run_successfully(python, "").await
+/// Replays kamaji#271 and kamaji#427, where a backup tool restores Secrets without their owner, and
+/// mariadb-operator#1148, where retained volumes outlive the generated Secrets.
+#[test]
+fn platforms_that_restore_backups_keep_the_password_the_authority_and_the_keys() {
+    scenario("backups", LIMIT, async |scenario| {
+        let cache = scenario.cache("restored");
+        let storage = json!({ "retention": { "whenDeleted": "Retain" } });
+        let spec = json!({ "replicas": 1, "auth": {}, "tls": {}, "storage": storage });
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.call_as_bound(&["SET", "key", "kept"]).await? == "OK");
+        let binding = cache.secret_files("restored-connection").await?;
+
+        scenario.kubectl(&["delete", "cc", &cache.name, "--cascade=orphan"]).await?;
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.secret_files("restored-connection").await? == binding, "the password or the CA has changed");
+        for secret in ["restored-password", "restored-client-ca", "restored-connection"] {
+            let is_adopted = "--for=jsonpath={.metadata.ownerReferences[0].kind}=CacheCluster";
+            scenario.kubectl(&["wait", "secret", secret, is_adopted, "--timeout=1m"]).await?;
+        }
+
+        scenario.kubectl(&["delete", "cc", &cache.name, "--cascade=foreground"]).await?;
+        cache.wait_for_pods(0, READY_LIMIT).await?;
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.call_as_bound(&["GET", "key"]).await? == "kept");
+        Ok(())
+    });
 }
 
 /// A value other than the default for each field of the spec.

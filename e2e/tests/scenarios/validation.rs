@@ -1,8 +1,10 @@
 //! The API server refuses invalid specs, and its message says how to fix them.
 
 use anyhow::{Result, ensure};
+use mizuya_e2e::fleet::usage::Usage;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Scenario, scenario};
+use mizuya_local_kubernetes::Cluster;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -164,6 +166,11 @@ fn validation_cannot_prevent_every_mistake_but_an_unreadable_cache_stops_no_othe
         let other = scenario.cache("readable");
         other.apply(&json!({ "replicas": 1 })).await?;
         other.wait_until_ready(READY_LIMIT).await?;
+        if Cluster::from_environment()? == Cluster::Local {
+            let peak = Usage::of_operator(&scenario.kubernetes).await?.peak_mebibytes;
+            scenario.log(format!("the operator's peak RSS is {peak} MiB"));
+            ensure!(peak < 128, "the operator has used {peak} MiB, half of its pod's limit");
+        }
         // Other tests list the caches of all namespaces.
         scenario.kubectl(&["delete", "cc", "--all", "--wait=false"]).await.map(drop)
     });

@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod ballast;
+mod binding;
 mod crash;
 mod memory;
 pub mod secrets;
