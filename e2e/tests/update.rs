@@ -32,8 +32,7 @@ async fn an_update_restarts_no_pod_and_a_roll_to_the_new_nodes_causes_no_client_
     let load = RecordedLoad::start(&cache, Retries::Off).await?;
 
     operator::install(&kubernetes).await?;
-    let update = cache.wait_for_condition("UpdateAvailable", "True", LIMIT).await?;
-    ensure!(update.message.contains(IMAGE), "{}", update.message);
+    cache.wait_for_status("availableImage", LIMIT, |image| image.contains(IMAGE)).await?;
     ensure!(cache.pod_uids().await? == before, "the new operator restarted pods");
 
     cache.patch(&json!({ "image": IMAGE })).await?;

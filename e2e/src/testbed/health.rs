@@ -28,17 +28,12 @@ const ALARMS_AFTER_REMOVAL: u64 = 15;
 const INTERVAL: Duration = Duration::from_secs(1);
 const METRICS_LIMIT: Duration = Duration::from_secs(5);
 /// Conditions, and their status in a healthy cache. Other conditions, such as `Resilient`, depend on the spec.
-const NORMAL: [(&str, &str); 12] = [
+const NORMAL: [(&str, &str); 7] = [
     ("Available", "True"),
     ("Ready", "True"),
     ("Reconciling", "False"),
     ("Stalled", "False"),
-    ("ConfigAccepted", "True"),
-    ("Paused", "False"),
-    ("UpdateAvailable", "False"),
     ("CredentialsInSync", "True"),
-    ("UsersKnown", "True"),
-    ("VolumesLargeEnough", "True"),
     ("InvalidationReady", "True"),
     ("LoadsReady", "True"),
 ];
@@ -56,7 +51,7 @@ const CHECKED_ALERTS: [&str; 7] = [
 /// A sign of bad health: an abnormal condition, a problem or a firing alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sign {
-    /// Type of a condition, code of a problem, or name of a metric.
+    /// Type of a condition, name of a field, code of a problem, or name of a metric.
     name: String,
     text: String,
 }
@@ -141,6 +136,12 @@ fn signs_in_status(cache: &DynamicObject) -> Vec<Sign> {
     let mut signs = Vec::new();
     if !is_current(cache) {
         signs.push(Sign { name: "observedGeneration".to_owned(), text: format!("the status of {name} is old") });
+    }
+    if cache.data["spec"]["paused"] == true {
+        signs.push(Sign { name: "paused".to_owned(), text: format!("{name} is paused") });
+    }
+    if let Some(image) = status["availableImage"].as_str() {
+        signs.push(Sign { name: "availableImage".to_owned(), text: format!("{name} does not run {image}") });
     }
     for condition in status["conditions"].as_array().into_iter().flatten() {
         let kind = text(&condition["type"]);

@@ -24,7 +24,7 @@ fn operator_killed_in_a_scale_down_is_replaced_by_one_that_finishes_it() {
         cache.wait_until_ready(READY_LIMIT).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         cache.scale(2).await?;
-        let drain = |object: &DynamicObject| object.data.pointer("/status/drain/pod").cloned();
+        let drain = |object: &DynamicObject| object.data.pointer("/status/internal/drain/pod").cloned();
         let pod = cache.wait_for("a drain", LIMIT, drain).await?;
         operator::kill(&scenario.kubernetes).await?;
         scenario.log(format!("the operator was killed while {pod} was drained"));

@@ -80,7 +80,7 @@ fn flux_creates_changes_corrects_and_prunes_a_cache() {
         cache.wait_for("4 nodes", READY_LIMIT, |object| size(object, "4/4")).await?;
         let unmanaged = manifest.replace("  replicas: 3", "  scaleDown: { stabilization: 0s }");
         flux.sync(&[("sessions.yaml", &unmanaged)]).await?;
-        cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
+        cache.wait_for_status("replicasFrom", READY_LIMIT, |from| from == "default").await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;
         cache.scale(2).await?;
         cache.wait_for("2 nodes", LIMIT, |object| size(object, "2/2")).await?;

@@ -64,14 +64,13 @@ async fn walk(kubernetes: &Kubernetes, registry: &Registry, helm: &Helm) -> Resu
     publish_successor(registry, VERSION, SUCCESSOR).await?;
     let values = "replicaCount=2,fullnameOverride=caches,serviceAccount.name=runner,commonLabels.team=platform";
     helm.upgrade(SUCCESSOR, &["--set", values, "--set", "extraArgs={--forbid-external-services}"]).await?;
-    let update = cache.wait_for_condition("UpdateAvailable", "True", LIMIT).await?;
-    ensure!(update.message.contains(SUCCESSOR), "{}", update.message);
+    cache.wait_for_status("availableImage", LIMIT, |image| image.contains(SUCCESSOR)).await?;
     kubernetes.kubectl(&["get", "cache-of-the-successor", "released"]).await?;
     ensure!(cache.pod_uids().await? == pods, "the update restarted pods");
 
     println!("the renamed operator has its flags and its rights");
     cache.patch(&json!({ "service": { "type": "NodePort", "sourceRanges": ["203.0.113.0/24"] } })).await?;
-    let refusal = cache.wait_for_condition("ConfigAccepted", "False", LIMIT).await?;
+    let refusal = cache.wait_for_condition("Stalled", "True", LIMIT).await?;
     ensure!(refusal.message.contains("--forbid-external-services"), "{refusal:?}");
     cache.patch(&json!({ "service": null, "replicas": 4 })).await?;
     cache.wait_for_pods(4, LIMIT).await?;

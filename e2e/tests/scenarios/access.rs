@@ -42,7 +42,7 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         cache.wait_until_ready(READY_LIMIT).await?;
         let expires_at = certificate_in(&cache.secret_files("certificate").await?, "tls.crt")?.expires_at;
         ensure!(cache.expiry_metric(&cache.pod(0), "client").await? == expires_at, "the metric has another expiry");
-        let differ = cache.wait_for_condition("UsersKnown", "False", READY_LIMIT).await?;
+        let differ = cache.wait_for_condition("Degraded", "True", READY_LIMIT).await?;
         for text in ["has no rules for them: shop.", "auth.permissions names shopp"] {
             ensure!(differ.message.contains(text), "{}", differ.message);
         }
@@ -54,7 +54,7 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         ensure!(refused.contains("NOPERM"), "a user whose permissions have another name: {refused}");
         let shop = json!({ "shop": "~shop:* +@read +@write -@dangerous", "shopp": null });
         cache.patch(&json!({ "auth": { "permissions": shop } })).await?;
-        cache.wait_for_condition("UsersKnown", "True", READY_LIMIT).await?;
+        cache.wait_for_condition("Degraded", "False", READY_LIMIT).await?;
         let look = async || {
             for address in cache.pod_addresses().await? {
                 let reply = self::call(address, Some(&authority), "shop:second", &["SET", "shop:1", "1"]).await?;

@@ -24,7 +24,7 @@ fn autoscaling_adds_a_node_for_misses_and_a_scale_down_passes_only_when_it_costs
         scenario.wait_for_event(READY_LIMIT, |event| event.starts_with("SizeRecommended: 3 → 4 nodes")).await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;
         let is_full_and_judged = |object: &DynamicObject| {
-            let sizing = &object.data["status"]["sizing"];
+            let sizing = &object.data["status"]["internal"]["sizing"];
             let acceptable = sizing["acceptableCapacity"].as_u64()?;
             (sizing["observedReplicas"] == 4 && acceptable > 28 << 20).then_some(())
         };

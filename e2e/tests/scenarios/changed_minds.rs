@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
+use kube::core::DynamicObject;
 use kube::{Api, ResourceExt};
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
@@ -120,7 +121,11 @@ async fn enlarge(scenario: &Scenario, cache: &Cache) -> Result<()> {
     cache.patch(&json!({ "storage": { "size": SIZE } })).await?;
     let is_enlarged = |claim: &&PersistentVolumeClaim| json!(claim.spec)["resources"]["requests"]["storage"] == SIZE;
     wait_for_claims(cache, "larger claims", |claims| claims.iter().all(is_enlarged)).await?;
-    cache.wait_for_condition("VolumesLargeEnough", "False", READY_LIMIT).await?;
+    let is_too_small = |object: &DynamicObject| {
+        let mut problems = object.data["status"]["problems"].as_array().into_iter().flatten();
+        problems.any(|problem| problem["code"] == "VolumeTooSmall")
+    };
+    cache.wait_for("volumes that are too small", READY_LIMIT, |object| is_too_small(object).then_some(())).await?;
     // The local cluster has no driver that enlarges volumes.
     let capacity = json!({ "status": { "capacity": { "storage": SIZE } } }).to_string();
     for claim in cache.api::<PersistentVolumeClaim>().list(&ListParams::default()).await? {
@@ -129,7 +134,7 @@ async fn enlarge(scenario: &Scenario, cache: &Cache) -> Result<()> {
             .kubectl(&["patch", "pvc", &name, "--subresource=status", "--type=merge", "--patch", &capacity])
             .await?;
     }
-    cache.wait_for_condition("VolumesLargeEnough", "True", READY_LIMIT).await?;
+    cache.wait_for("larger volumes", READY_LIMIT, |object| (!is_too_small(object)).then_some(())).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
     let claimed = crate::storage::claimed(cache).await?;
     ensure!(claimed == SIZE, "a new pod would get {claimed}");

@@ -51,7 +51,7 @@ fn documents_examples_are_accepted_and_leave_no_difference_for_gitops_tools() {
         scenario.kubernetes.kubectl_with_input(&server_side("apply"), &list).await?;
         for example in &examples {
             let cache = scenario.cache(example["metadata"]["name"].as_str().context("a name")?);
-            cache.wait_for_condition("Paused", "True", READY_LIMIT).await?;
+            cache.wait_until_observed(READY_LIMIT).await?;
             let stored = &cache.object().await?.data["spec"];
             ensure!(includes(stored, &example["spec"]), "{example} is stored as {stored}");
         }

@@ -96,7 +96,7 @@ fn misconfigured_pod(name: &str, cause: &str, misconfigure: impl FnOnce(&mut ser
         cache.apply(&json!({})).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         cache.patch(&json!({ "paused": true })).await?;
-        cache.wait_for_condition("Paused", "True", LIMIT).await?;
+        cache.wait_until_observed(LIMIT).await?;
         restart_with(&cache, &cache.pod(2), misconfigure).await?;
         let message = cache
             .wait_for(cause, LIMIT, |object| {

@@ -32,7 +32,8 @@ fn plugin_finds_the_faults_of_a_cache_and_who_uses_it() {
         cache
             .apply(&json!({ "auth": auth, "podTemplate": { "metadata": { "annotations": { "token": TOKEN } } } }))
             .await?;
-        cache.wait_for_condition("ConfigAccepted", "False", READY_LIMIT).await?;
+        let refused = cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
+        ensure!(refused.reason == "ConfigRefused", "{refused:?}");
         let doctor = plugin(scenario, "doctor").await?;
         ensure!(!doctor.success && doctor.stdout.contains("create secret generic users"), "{doctor:?}");
         let top = plugin(scenario, "top").await?;

@@ -59,7 +59,7 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
 
         let uids = cache.pod_uids().await?;
         cache.patch(&template(json!({ "containers": [{ "name": "node", "command": ["sh"] }] }))).await?;
-        let refused = cache.wait_for_condition("ConfigAccepted", "False", READY_LIMIT).await?;
+        let refused = cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
         ensure!(refused.message.contains("podTemplate.spec.containers[node].command"), "{}", refused.message);
         cache.patch(&template(additions.clone())).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
@@ -151,9 +151,9 @@ fn pods_and_their_keys_stay_while_the_cachecluster_is_replaced_by_a_file_without
         connection.call(&["SET", "greeting", "hello"]).await?;
         let uids = cache.pod_uids().await?;
         let keeps_its_pods = async |after: &str| {
-            let unmanaged = cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
+            cache.wait_for_status("replicasFrom", READY_LIMIT, |from| from == "default").await?;
             cache.wait_until_ready(READY_LIMIT).await?;
-            ensure!(cache.pod_uids().await? == uids, "{after}, the pods are others: {}", unmanaged.message);
+            ensure!(cache.pod_uids().await? == uids, "{after}, the pods are others");
             anyhow::Ok(())
         };
 

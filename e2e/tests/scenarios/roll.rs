@@ -115,7 +115,7 @@ fn roll_that_a_budget_of_the_user_stops_says_so_and_blocks_no_drain_while_paused
         let own_budget = ["get", "poddisruptionbudget", &cache.name, "-o=jsonpath={.spec.maxUnavailable}"];
         ensure!(scenario.kubectl(&own_budget).await? == "0", "the roll allows other evictions");
         cache.patch(&json!({ "paused": true })).await?;
-        cache.wait_for_condition("Paused", "True", READY_LIMIT).await?;
+        cache.wait_until_observed(READY_LIMIT).await?;
         scenario.kubectl(&["delete", "poddisruptionbudget", "mine"]).await?;
         cache.wait_for_eviction(&last, Eviction::Allowed, READY_LIMIT).await?;
         ensure!(scenario.kubectl(&own_budget).await? == "1", "the pause keeps the budget at 0");

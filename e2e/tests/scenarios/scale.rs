@@ -71,7 +71,7 @@ fn scale_from_4_to_2_and_back_to_4_in_the_middle_removes_nothing() {
         let before = cache.pod_uids().await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         cache.scale(2).await?;
-        let drain = |object: &DynamicObject| object.data.pointer("/status/drain/pod").cloned();
+        let drain = |object: &DynamicObject| object.data.pointer("/status/internal/drain/pod").cloned();
         let pod = cache.wait_for("a drain", LIMIT, drain).await?;
         cache.scale(4).await?;
         scenario.log(format!("the scale-down was cancelled while {pod} was drained"));
@@ -106,8 +106,7 @@ fn scale_by_an_autoscaler_is_followed_and_a_restored_default_is_not() {
         cache.apply_as_gitops_agent(&json!({ "replicas": 2 })).await?;
         wait_for_size(&cache, 2).await?;
         cache.apply_as_gitops_agent(&json!({})).await?;
-        let condition = cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
-        scenario.log(condition.message);
+        cache.wait_for_status("replicasFrom", READY_LIMIT, |from| from == "default").await?;
         // Reads the scale subresource, as an autoscaler does.
         let scale = cache.clusters().get_scale(&cache.name).await?.spec.and_then(|spec| spec.replicas);
         ensure!(scale == Some(2), "the cache has 2 nodes, but /scale says {scale:?}");
@@ -125,7 +124,7 @@ fn scale_stays_when_replicas_are_removed_by_a_client_side_apply() {
         scenario.apply(&cache.manifest(&json!({ "replicas": 2 }))).await?;
         wait_for_size(&cache, 2).await?;
         scenario.apply(&cache.manifest(&json!({}))).await?;
-        cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
+        cache.wait_for_status("replicasFrom", READY_LIMIT, |from| from == "default").await?;
         wait_for_size(&cache, 2).await
     });
 }

@@ -100,7 +100,7 @@ fn storage_without_a_size_follows_the_memory_of_a_new_cache() {
         cache.apply(&spec("600Mi")).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(claimed(&cache).await? == "2Gi", "{}", claimed(&cache).await?);
-        cache.wait_for_condition("VolumesLargeEnough", "True", READY_LIMIT).await?;
+        cache.wait_for_condition("Degraded", "False", READY_LIMIT).await?;
         cache.apply(&spec("300Mi")).await?;
         cache.wait_until_ready(LIMIT).await?;
         ensure!(claimed(&cache).await? == "2Gi", "{}", claimed(&cache).await?);

@@ -22,7 +22,7 @@ fn zones_keep_the_copies_of_each_key_apart() {
         cache.apply(&json!({ "replicas": 4, "placement": { "topologySpreadConstraints": spread } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         // That zone has only one of the three voters (rule U6, four members).
-        cache.wait_for_condition("ZonesKnown", "True", READY_LIMIT).await?;
+        cache.wait_for_condition("ZoneResilient", "True", READY_LIMIT).await?;
         let status = cache.node_status(&cache.pod(0)).await?;
         let voters: Vec<_> = status.members.iter().filter(|member| member.has_vote).map(|it| &it.zone).collect();
         ensure!(voters.len() == 3 && voters.iter().collect::<BTreeSet<_>>().len() == 3, "the voters are in {voters:?}");
@@ -61,7 +61,7 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
             json!({ "affinity": { "nodeAffinity": required }, "topologySpreadConstraints": even_spread(&cache) });
         cache.apply(&json!({ "replicas": 3, "placement": placement })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        let by_zone = cache.wait_for_condition("ZonesKnown", "False", READY_LIMIT).await?;
+        let by_zone = cache.wait_for_condition("ZoneResilient", "False", READY_LIMIT).await?;
         scenario.log(&by_zone.message);
         let by_machine = cache.wait_for_condition("Resilient", "False", READY_LIMIT).await?;
         scenario.log(&by_machine.message);
@@ -80,7 +80,7 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
 
         scenario.log("with a copy on each pod, the crowded zone still has two of three votes");
         cache.patch(&json!({ "replication": { "factor": 3 } })).await?;
-        for (kind, reason) in [("ZonesKnown", "QuorumInOneZone"), ("Resilient", "QuorumOnOneMachine")] {
+        for (kind, reason) in [("ZoneResilient", "QuorumInOneZone"), ("Resilient", "QuorumOnOneMachine")] {
             let is_reported = |object: &_| condition(object, kind).filter(|condition| condition.reason == reason);
             cache.wait_for(reason, READY_LIMIT, is_reported).await?;
         }

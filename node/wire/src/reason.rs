@@ -103,35 +103,17 @@ pub enum Reason {
     /// The operator gets no reply from the nodes.
     NodesUnreachable,
 
-    // Other conditions
+    // Other conditions, and events
     /// The operator has no work.
     NothingToDo,
     /// No user action is needed.
     NotStalled,
-    /// The spec is valid.
-    Accepted,
-    /// No node reports a problem.
+    /// `status.problems` is empty.
     NoProblems,
     /// A node of a newer version reports a problem; see `status.problems`.
     UnknownProblem,
-    /// `spec.paused` is set.
-    SpecPaused,
-    /// `spec.paused` is not set.
-    NotPaused,
-    /// The operator has a newer image for the nodes.
-    NewerImage,
-    /// No newer node image is available.
-    UpToDate,
-    /// `spec.autoscaling` sets the size.
-    Autoscaled,
     /// `spec.replicas` is set, but `spec.autoscaling` overrides it.
     ReplicasIgnored,
-    /// `spec.replicas` is not set, so the cache keeps its size.
-    ReplicasNotSet,
-    /// `spec.replicas` sets the size.
-    SetInSpec,
-    /// An autoscaler or `kubectl scale` sets the size.
-    SetByScale,
     /// In this mode no key has a second copy.
     SingleNode,
     /// Losing one pod or one Kubernetes node loses no keys.
@@ -142,14 +124,12 @@ pub enum Reason {
     CopiesOnOneMachine,
     /// Without one Kubernetes node, too few voters would be left for a quorum.
     QuorumOnOneMachine,
-    /// Every partition has copies in several zones.
-    ZonesAssigned,
+    /// Losing one zone loses neither keys nor the quorum.
+    SurvivesZoneLoss,
     /// All copies of some partitions are in one zone.
     CopiesInOneZone,
     /// The loss of one zone would leave too few nodes for a quorum.
     QuorumInOneZone,
-    /// Copies are placed without regard to zones.
-    ZonesOff,
     /// No pod has a zone yet.
     NoZonesYet,
     /// All pods are in one zone.
@@ -164,14 +144,6 @@ pub enum Reason {
     NodesNotReadable,
     /// Every node uses the newest passwords and certificates.
     InSync,
-    /// The users in the spec and in the Secret match.
-    AllKnown,
-    /// A user has no ACL rules, or the spec names a user that is not in the Secret.
-    UsersDiffer,
-    /// Two snapshots fit on each volume.
-    LargeEnough,
-    /// A volume is too small for two snapshots.
-    TooSmall,
     /// Changes in the database invalidate keys.
     Reading,
     /// The invalidation pod is not ready.
@@ -184,6 +156,10 @@ pub enum Reason {
     // Problems
     /// The client port's TLS certificate has expired.
     CertificateExpired,
+    /// A user has no ACL rules, or the spec names a user that is not in the Secret.
+    UsersDiffer,
+    /// A volume is too small for two snapshots.
+    VolumeTooSmall,
     /// A node can reach too few members to form a quorum.
     TooFewMembers,
     /// A member has been down for a long time, but still counts toward the quorum.
@@ -200,7 +176,7 @@ pub enum Reason {
     CopiesStalled,
     /// Entries with `evictLast` were evicted, because they alone fill a node.
     ProtectedEntriesEvicted,
-    /// A drill was aborted because it caused more misses than `maxReadsPerSecond`.
+    /// A drill was aborted because it caused more misses than `maxMissesPerSecond`.
     DrillStopped,
     /// A cross-slot command was too large to run atomically.
     NotIsolated,

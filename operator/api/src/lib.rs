@@ -23,8 +23,9 @@ pub use spec::{
     ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
-    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,
-    OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingStatus, Statistics,
+    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, InternalStatus,
+    LoadsStatus, OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingState,
+    SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

@@ -15,7 +15,7 @@ const HEADER: &str = "\
 const REASONS_HEADER: &str = "
 ## Reasons
 
-These words are the `reason` of conditions, the `code` in `status.problems`, and the label `code` of the metric `mizuya_problems`.
+These words are the `reason` of conditions and events, the `code` in `status.problems`, and the label `code` of the metric `mizuya_problems`.
 [Troubleshooting](troubleshooting.md) has the fixes.
 
 | reason | meaning |
@@ -24,6 +24,8 @@ These words are the `reason` of conditions, the `code` in `status.problems`, and
 /// Fields of Kubernetes' own types, whose subfields the reference omits.
 const FROM_KUBERNETES: [&str; 6] =
     ["affinity", "conditions", "egress.rules", "imagePullSecrets", "tolerations", "topologySpreadConstraints"];
+/// The field of the status whose subfields are omitted, because `scripts/compatibility` freezes every listed field.
+const INTERNAL: &str = "internal";
 
 /// Renders the reference as Markdown, with one table each for `spec`, `status` and the reasons.
 pub fn markdown(crd: &Value) -> String {
@@ -44,7 +46,8 @@ fn fields(schema: &Value, parent: &str, text: &mut String) {
     for (name, field) in schema["properties"].as_object().into_iter().flat_map(Map::iter) {
         let description = field["description"].as_str().unwrap_or_default().replace("\n\n", " ").replace('|', "\\|");
         let _ = writeln!(text, "| `{parent}{name}` | {} | {description} |", kind(field));
-        if !FROM_KUBERNETES.iter().any(|known| format!("{parent}{name}").ends_with(known)) {
+        let path = format!("{parent}{name}");
+        if path != INTERNAL && !FROM_KUBERNETES.iter().any(|known| path.ends_with(known)) {
             fields(field, &format!("{parent}{name}."), text);
             fields(&field["items"], &format!("{parent}{name}[]."), text);
         }

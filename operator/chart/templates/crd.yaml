@@ -2105,7 +2105,7 @@ spec:
                         type: string
                     type: object
                   size:
-                    description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: see the condition `VolumesLargeEnough`.'
+                    description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: `status.problems` reports when they have become too small.'
                     maxLength: 1024
                     type: string
                   snapshotInterval:
@@ -2303,6 +2303,10 @@ spec:
               observedGeneration: -1
             description: Observed state of the cache at the last reconcile.
             properties:
+              availableImage:
+                description: The operator's default image, if the nodes run another one and `spec.image` is unset. To update the nodes, set `spec.image` to it, or set `spec.update.automatic`.
+                maxLength: 1024
+                type: string
               binding:
                 description: The Secret with everything that a client needs to connect, as the Service Binding specification defines it.
                 properties:
@@ -2377,35 +2381,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              correctedReplicas:
-                description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
-                format: int32
-                type: integer
-              drain:
-                description: The node that is being drained. Absent when there is none.
-                properties:
-                  intent:
-                    description: '`depart`: the pod will be removed. `restart`: it will be replaced.'
-                    maxLength: 1024
-                    type: string
-                  partitions:
-                    description: Number of partitions to move when the drain started.
-                    format: int32
-                    type: integer
-                  pod:
-                    description: Name of the pod.
-                    maxLength: 1024
-                    type: string
-                  since:
-                    description: When the drain started.
-                    format: date-time
-                    type: string
-                required:
-                - intent
-                - partitions
-                - pod
-                - since
-                type: object
               endpoint:
                 description: Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
                 maxLength: 1024
@@ -2414,14 +2389,155 @@ spec:
                 description: Image that the nodes should run. During a rolling restart, some still run the previous one.
                 maxLength: 1024
                 type: string
-              lastReadyCapacity:
-                description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
-                format: int64
-                type: integer
-              lastReadyImage:
-                description: Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node runs with the current image.
-                maxLength: 1024
-                type: string
+              internal:
+                default: {}
+                description: 'The operator''s bookkeeping between reconciles. Not covered by the compatibility promise: any release may change it, so don''t read it in scripts or health checks.'
+                properties:
+                  correctedReplicas:
+                    description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
+                    format: int32
+                    type: integer
+                  drain:
+                    description: The node that is being drained. Absent when there is none.
+                    properties:
+                      intent:
+                        description: '`depart`: the pod will be removed. `restart`: it will be replaced.'
+                        maxLength: 1024
+                        type: string
+                      partitions:
+                        description: Number of partitions to move when the drain started.
+                        format: int32
+                        type: integer
+                      pod:
+                        description: Name of the pod.
+                        maxLength: 1024
+                        type: string
+                      since:
+                        description: When the drain started.
+                        format: date-time
+                        type: string
+                    required:
+                    - intent
+                    - partitions
+                    - pod
+                    - since
+                    type: object
+                  lastReadyCapacity:
+                    description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
+                    format: int64
+                    type: integer
+                  lastReadyImage:
+                    description: Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node runs with the current image.
+                    maxLength: 1024
+                    type: string
+                  operator:
+                    description: The operator that manages this cache.
+                    properties:
+                      forbidsEgress:
+                        default: false
+                        description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
+                        type: boolean
+                      forbidsExternalServices:
+                        default: false
+                        description: Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
+                        type: boolean
+                      namespace:
+                        description: Namespace that the operator runs in.
+                        maxLength: 1024
+                        type: string
+                      nodeImage:
+                        description: The operator's default node image.
+                        maxLength: 1024
+                        type: string
+                      readsNodes:
+                        description: Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
+                        type: boolean
+                    required:
+                    - namespace
+                    - nodeImage
+                    - readsNodes
+                    type: object
+                  restartingPod:
+                    description: The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
+                    maxLength: 1024
+                    type: string
+                  scaleDownCancelledAt:
+                    description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
+                    format: date-time
+                    type: string
+                  sizing:
+                    description: The autoscaler's state.
+                    properties:
+                      acceptableCapacity:
+                        description: Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
+                        format: int64
+                        type: integer
+                      advice:
+                        description: As in `status.sizing`.
+                        maxLength: 1024
+                        type: string
+                      at:
+                        description: When `message` was last updated.
+                        format: date-time
+                        type: string
+                      message:
+                        default: ''
+                        description: As in `status.sizing`.
+                        maxLength: 1024
+                        type: string
+                      neededReplicas:
+                        default: 0
+                        description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
+                        format: int32
+                        type: integer
+                      observedReplicas:
+                        default: 0
+                        description: Number of nodes when the recommendation was made.
+                        format: int32
+                        type: integer
+                      oversizedSince:
+                        description: Start of the period in which fewer nodes would have met the miss target.
+                        format: date-time
+                        type: string
+                      reason:
+                        default: TooFewReads
+                        description: As in `status.sizing`.
+                        enum:
+                        - TooFewReads
+                        - RightSized
+                        - WarmingUp
+                        - Uneven
+                        - TooManyMisses
+                        - MemoryFilling
+                        - CpuBusy
+                        - AtMaximum
+                        - ShrinkPending
+                        - Oversized
+                        - Underused
+                        type: string
+                      recommendedReplicas:
+                        default: 0
+                        description: As in `status.sizing`.
+                        format: int32
+                        type: integer
+                      shrunkAt:
+                        description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
+                        format: date-time
+                        type: string
+                      sufficientReplicas:
+                        description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
+                        format: int32
+                        type: integer
+                      underusedSince:
+                        description: Start of the period in which the entries would have fit comfortably with one node fewer.
+                        format: date-time
+                        type: string
+                    type: object
+                  startedEmptyAt:
+                    description: When the cache lost its keys because all nodes were down. Removed after an hour.
+                    format: date-time
+                    type: string
+                type: object
               loads:
                 description: Effective limits on database connections. Absent without `spec.postgres.loads`.
                 properties:
@@ -2441,33 +2557,6 @@ spec:
                 description: '`metadata.generation` that this status describes.'
                 format: int64
                 type: integer
-              operator:
-                description: The operator that manages this cache.
-                properties:
-                  forbidsEgress:
-                    default: false
-                    description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
-                    type: boolean
-                  forbidsExternalServices:
-                    default: false
-                    description: Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
-                    type: boolean
-                  namespace:
-                    description: Namespace that the operator runs in.
-                    maxLength: 1024
-                    type: string
-                  nodeImage:
-                    description: The operator's default node image.
-                    maxLength: 1024
-                    type: string
-                  readsNodes:
-                    description: Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
-                    type: boolean
-                required:
-                - namespace
-                - nodeImage
-                - readsNodes
-                type: object
               origins:
                 additionalProperties:
                   maxLength: 1024
@@ -2528,9 +2617,9 @@ spec:
                 maxItems: 32
                 type: array
               problems:
-                description: Problems that nodes report, each with its fix.
+                description: Problems that the nodes or the operator have found, each with its fix.
                 items:
-                  description: A problem that a node reports.
+                  description: A problem that a node or the operator has found.
                   properties:
                     code:
                       description: Machine-readable reason, such as `EnvironmentMismatch`.
@@ -2541,7 +2630,7 @@ spec:
                       maxLength: 1024
                       type: string
                     subject:
-                      description: Node or address that has the problem.
+                      description: Node, address or object that has the problem.
                       maxLength: 1024
                       type: string
                   required:
@@ -2594,57 +2683,27 @@ spec:
                 type: integer
               replicasFrom:
                 default: default
-                description: 'Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).'
+                description: 'Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`), in which case the cache keeps its size.'
                 enum:
                 - default
                 - spec
                 - scale
-                type: string
-              restartingPod:
-                description: The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
-                maxLength: 1024
-                type: string
-              scaleDownCancelledAt:
-                description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
-                format: date-time
                 type: string
               selector:
                 description: Label selector of the pods. Autoscalers read it.
                 maxLength: 1024
                 type: string
               sizing:
-                description: Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
+                description: Recommended number of nodes. Only in mode `ha`.
                 properties:
-                  acceptableCapacity:
-                    description: Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
-                    format: int64
-                    type: integer
                   advice:
                     description: The size that would reach an 80 % hit ratio, and the size above which more nodes would not help.
                     maxLength: 1024
-                    type: string
-                  at:
-                    description: When `message` was last updated.
-                    format: date-time
                     type: string
                   message:
                     default: ''
                     description: Human-readable explanation of the recommendation.
                     maxLength: 1024
-                    type: string
-                  neededReplicas:
-                    default: 0
-                    description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
-                    format: int32
-                    type: integer
-                  observedReplicas:
-                    default: 0
-                    description: Number of nodes when the recommendation was made.
-                    format: int32
-                    type: integer
-                  oversizedSince:
-                    description: Start of the period in which fewer nodes would have met the miss target.
-                    format: date-time
                     type: string
                   reason:
                     default: TooFewReads
@@ -2667,23 +2726,7 @@ spec:
                     description: Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
                     format: int32
                     type: integer
-                  shrunkAt:
-                    description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
-                    format: date-time
-                    type: string
-                  sufficientReplicas:
-                    description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
-                    format: int32
-                    type: integer
-                  underusedSince:
-                    description: Start of the period in which the entries would have fit comfortably with one node fewer.
-                    format: date-time
-                    type: string
                 type: object
-              startedEmptyAt:
-                description: When the cache lost its keys because all nodes were down. Removed after an hour.
-                format: date-time
-                type: string
               statistics:
                 description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
                 properties:

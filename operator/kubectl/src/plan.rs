@@ -88,7 +88,7 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
         }
         proposal => proposal.context("the server-side dry run failed")?,
     };
-    let operator = match live.and_then(|live| live.status?.operator) {
+    let operator = match live.and_then(|live| live.status?.internal.operator) {
         Some(OperatorStatus { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress }) => {
             OperatorFacts { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress }
         }

@@ -53,7 +53,7 @@ const CACHE_GAUGES: [CacheGauge; 6] = [
     CacheGauge { name: "cache_stalled", help: "1 if the condition `Stalled` is True", value: |cache| cache.stalled },
     CacheGauge {
         name: "cache_lost_partitions",
-        help: "`spec.partitions` for an hour after `status.startedEmptyAt`, otherwise 0",
+        help: "`spec.partitions` for an hour after all pods have started empty, otherwise 0",
         value: |cache| cache.lost_partitions,
     },
     CacheGauge {
@@ -70,12 +70,12 @@ impl CacheGauges {
         let condition = |kind: &str| status.conditions.iter().find(|condition| condition.type_ == kind);
         let is_true = |kind: &str| condition(kind).map(|condition| i32::from(condition.status == "True"));
         // A new or deliberately stopped cache must not look like an outage.
-        let should_serve = status.last_ready_image.is_some() && spec.replicas != 0;
+        let should_serve = status.internal.last_ready_image.is_some() && spec.replicas != 0;
         let autoscaling = spec.autoscaling.filter(|_| should_serve);
         Self {
             available: is_true("Available").filter(|_| should_serve),
             stalled: is_true("Stalled"),
-            lost_partitions: Some(if status.started_empty_at.is_some() { spec.partitions } else { 0 }),
+            lost_partitions: Some(if status.internal.started_empty_at.is_some() { spec.partitions } else { 0 }),
             recommended_replicas: status.sizing.as_ref().map(|sizing| sizing.recommended_replicas),
             min_replicas: autoscaling.map(|limits| limits.min_replicas),
             max_replicas: autoscaling.map(|limits| limits.max_replicas),
@@ -191,7 +191,10 @@ mod tests {
         let condition = |kind: &str| json!({ "type": kind, "status": "False", "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
         let status = CacheClusterStatus {
             conditions: from_value(json!([condition("Available"), condition("Stalled")])).unwrap(),
-            last_ready_image: last_ready_image.map(str::to_owned),
+            internal: crate::crd::InternalStatus {
+                last_ready_image: last_ready_image.map(str::to_owned),
+                ..Default::default()
+            },
             sizing: Some(crate::crd::SizingStatus { recommended_replicas: 6, ..Default::default() }),
             ..CacheClusterStatus::default()
         };

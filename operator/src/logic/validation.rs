@@ -3,8 +3,11 @@
 
 use mizuya_wire::quorum::Quorums;
 
-use super::children::{DesiredState, RenderError, config_map, duration};
-use crate::crd::{CacheCluster, Mode, ServiceType};
+use super::{
+    children::{DesiredState, RenderError, config_map, duration},
+    observed::KubernetesState,
+};
+use crate::crd::{CacheCluster, Mode, ReplicasFrom, ServiceType};
 
 /// Refuses settings that the nodes would refuse or that could never work. The error says how to fix them.
 pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
@@ -51,4 +54,12 @@ pub fn quorums(cluster: &CacheCluster, replicas: u32) -> Quorums {
 /// to fix it.
 pub fn warnings(cluster: &CacheCluster, replicas: u32) -> Vec<String> {
     if cluster.spec.mode == Mode::Ha { quorums(cluster, replicas).warnings() } else { Vec::new() }
+}
+
+/// Returns a warning if somebody sets `replicas` although the autoscaler overrides it.
+pub fn ignored_replicas(kubernetes: &KubernetesState) -> Option<&'static str> {
+    (kubernetes.autoscaled_replicas().is_some() && kubernetes.replicas_from() != ReplicasFrom::Default).then_some(
+        "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no effect: remove replicas \
+         from your manifest, and any other autoscaler",
+    )
 }

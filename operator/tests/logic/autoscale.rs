@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_operator::{
-    crd::{SizingReason, SizingStatus},
+    crd::{SizingReason, SizingState},
     logic::autoscale::{CpuUsage, SizingGoal, Usage, decide},
 };
 use mizuya_wire::{
@@ -61,7 +61,7 @@ struct Cache {
     /// Used memory, in nodes. It grows by a fifth of a node per window.
     filled: f64,
     windows: Vec<SizingWindow>,
-    status: Option<SizingStatus>,
+    status: Option<SizingState>,
     time: i64,
     /// The size after each change.
     changes: Vec<u32>,
@@ -74,7 +74,7 @@ impl Cache {
         Self { nodes, filled: nodes.into(), windows: Vec::new(), status: None, time: 0, changes: Vec::new(), random }
     }
 
-    fn run(&mut self, windows: i64, workload: Workload) -> &SizingStatus {
+    fn run(&mut self, windows: i64, workload: Workload) -> &SizingState {
         for _ in 0..windows {
             self.time += 1;
             self.filled = (self.filled + 0.2).min(workload.live).min(self.nodes.into());

@@ -165,6 +165,19 @@ impl Cache {
         .await
     }
 
+    /// Waits until the status of the newest spec has this string field, and `check` accepts its value.
+    pub async fn wait_for_status(&self, field: &str, limit: Duration, check: impl Fn(&str) -> bool) -> Result<()> {
+        self.wait_for(&format!("status.{field}"), limit, |object| {
+            (is_current(object) && check(object.data["status"][field].as_str()?)).then_some(())
+        })
+        .await
+    }
+
+    /// Waits until the operator has seen the newest spec.
+    pub async fn wait_until_observed(&self, limit: Duration) -> Result<()> {
+        self.wait_for("the status of the newest spec", limit, |object| is_current(object).then_some(())).await
+    }
+
     /// The names of its pods, in the order of their ordinals.
     pub async fn pod_names(&self) -> Result<Vec<String>> {
         let pods: Api<Pod> = self.api();

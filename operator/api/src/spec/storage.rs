@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct Storage {
     /// Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`,
     /// because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows
-    /// that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: see the
-    /// condition `VolumesLargeEnough`.
+    /// that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit:
+    /// `status.problems` reports when they have become too small.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
     /// Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it

@@ -8,19 +8,14 @@ use super::finding::{Finding, Severity};
 use crate::snapshot::{Snapshot, pod_of_member};
 
 /// The condition statuses that count as findings, causes before their consequences.
-const ABNORMAL: [(&str, &str, Severity); 12] = [
-    ("ConfigAccepted", "False", Severity::Error),
+const ABNORMAL: [(&str, &str, Severity); 7] = [
     ("Stalled", "True", Severity::Error),
     ("Available", "False", Severity::Error),
     ("InvalidationReady", "False", Severity::Error),
     ("LoadsReady", "False", Severity::Error),
     ("Reconciling", "True", Severity::Warning),
-    ("UsersKnown", "False", Severity::Warning),
-    ("VolumesLargeEnough", "False", Severity::Warning),
     ("Resilient", "False", Severity::Warning),
-    ("ZonesKnown", "False", Severity::Note),
-    ("Paused", "True", Severity::Note),
-    ("UpdateAvailable", "True", Severity::Note),
+    ("ZoneResilient", "False", Severity::Note),
 ];
 
 /// Appended to fixes, because the operator doesn't watch user-provided Secrets and notices a repair late.
@@ -31,7 +26,7 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     for (kind, status, severity) in ABNORMAL {
         let Some(condition) = snapshot.condition(kind).filter(|condition| condition.status == status) else { continue };
         let severity = match condition.reason.parse() {
-            Ok(Reason::ZonesOff | Reason::NoZonesYet | Reason::NodesWithoutZone) => continue,
+            Ok(Reason::NoZonesYet | Reason::NodesWithoutZone) => continue,
             Ok(Reason::WaitingForNodes) if kind == "LoadsReady" => Severity::Warning,
             // `problems` reports all other causes.
             Ok(reason) if kind == "LoadsReady" && reason != Reason::NotReading => continue,
@@ -43,7 +38,16 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
         let fix = fix(snapshot, &condition.reason, &condition.message);
         findings.push(Finding::new(severity, &condition.reason, &condition.message).fix(fix));
     }
+    let paused = Reason::Paused.as_str();
+    if snapshot.cache.spec.paused && findings.iter().all(|known| known.code != paused) {
+        let finding = Finding::new(Severity::Note, paused, "the operator applies no change while spec.paused is set");
+        findings.push(finding.fix(fix(snapshot, paused, "")));
+    }
     let Some(status) = snapshot.status() else { return findings };
+    if let Some(image) = &status.available_image {
+        let finding = Finding::new(Severity::Note, "NewerImage", format!("the nodes can be updated to {image}"));
+        findings.push(finding.fix("set spec.image to it, or set spec.update.automatic to true"));
+    }
     if snapshot.condition("Available").is_some_and(|condition| condition.reason == Reason::NodesUnreachable.as_str()) {
         let port = snapshot.cache.spec.ports.gossip_port();
         let finding =
@@ -84,6 +88,8 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
                 | Reason::NotIsolated
                 | Reason::ProtectedEntriesEvicted
                 | Reason::PartitionsLost
+                | Reason::UsersDiffer
+                | Reason::VolumeTooSmall
                 | Reason::VolumeUnreadable,
             ) => Severity::Warning,
             _ => Severity::Error,
@@ -153,7 +159,7 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
         Reason::PartitionsLost | Reason::QuorumWarning if spec.replication.factor == 1 => {
             patch(r#"{"replication":{"factor":2}}"#)
         }
-        Reason::SpecPaused => patch(r#"{"paused":false}"#),
+        Reason::Paused => patch(r#"{"paused":false}"#),
         Reason::Stopped => format!("kubectl {scope} scale cc/{name} --replicas 3"),
         _ => String::new(),
     }

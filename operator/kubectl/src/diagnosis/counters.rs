@@ -134,7 +134,7 @@ fn split_transactions(readings: &Readings<'_>) -> Option<Finding> {
 }
 
 fn sizing(snapshot: &Snapshot) -> Option<Finding> {
-    let sizing = snapshot.status()?.sizing.as_ref()?;
+    let sizing = snapshot.status()?.internal.sizing.as_ref()?;
     let fix = match (sizing.reason, snapshot.cache.spec.autoscaling) {
         (SizingReason::AtMaximum, Some(_)) => "raise spec.autoscaling.maxReplicas".to_owned(),
         (_, None) if sizing.recommended_replicas > sizing.observed_replicas => {

@@ -70,6 +70,14 @@ fn each_problem_of_the_nodes_is_named_once_with_a_next_step() {
 }
 
 #[test]
+fn a_pause_and_a_newer_image_are_notes() {
+    let paused = snapshot(&json!({ "/cache/spec/paused": true }));
+    assert_one(&diagnose(&paused, None), ["Note Paused", r#""paused":false"#]);
+    let outdated = snapshot(&json!({ "/cache/status/availableImage": "node:2" }));
+    assert_one(&diagnose(&outdated, None), ["Note NewerImage", "node:2"]);
+}
+
+#[test]
 fn every_problem_of_a_table_is_a_finding_with_its_name() {
     for (reason, _) in Reason::described().filter(|(reason, _)| *reason >= Reason::InvalidationStopped) {
         let problems = json!([{ "code": reason.as_str(), "subject": "public.prices", "message": "its message" }]);
@@ -94,10 +102,7 @@ fn faults_on_kubernetes_are_named_with_their_fix() {
         (
             json!({
                 "/cache/spec/auth/secretName": "users",
-                "/cache/status/conditions": [
-                    condition("ConfigAccepted", "False", "ConfigRefused", no_secret),
-                    condition("Stalled", "True", "ConfigRefused", no_secret),
-                ],
+                "/cache/status/conditions": [condition("Stalled", "True", "ConfigRefused", no_secret)],
             }),
             ["Error ConfigRefused", "kubectl -n web create secret generic users"],
         ),
@@ -135,7 +140,7 @@ fn faults_on_kubernetes_are_named_with_their_fix() {
             ["Warning QuorumWarning", r#""factor":2"#],
         ),
         (
-            json!({ "/cache/status/sizing": { "recommendedReplicas": 5, "observedReplicas": 3 } }),
+            json!({ "/cache/status/internal": { "sizing": { "recommendedReplicas": 5, "observedReplicas": 3 } } }),
             ["Warning TooFewNodes", "scale cc/shop --replicas 5"],
         ),
         (json!({ "/stats/budgetBytes": 1 << 20 }), ["Warning MemoryPressure [\"shop-0\"]", "limits.memory"]),

@@ -185,7 +185,7 @@ where
 
 async fn operator_log(cache: &Cache) -> Result<String> {
     let kubernetes = &cache.kubernetes;
-    let operator = cache.object.status.as_ref().and_then(|status| status.operator.as_ref());
+    let operator = cache.object.status.as_ref().and_then(|status| status.internal.operator.as_ref());
     let pods: Api<Pod> =
         Api::namespaced(kubernetes.client.clone(), &operator.context("no operator has seen the cache")?.namespace);
     let selection = ListParams::default().labels(&format!("app.kubernetes.io/name={MANAGER}"));

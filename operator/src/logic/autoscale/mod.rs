@@ -2,8 +2,8 @@
 //!
 //! A cache is normally full, so memory usage is a poor signal. The target is instead that the database gets at most
 //! `extraMisses` % more queries than with `maxReplicas` nodes. [`decide`] is a pure function whose only state is its
-//! previous result, stored in `status.sizing`. With `spec.autoscaling` the next reconcile follows that status, so a
-//! decision is persisted before it takes effect and survives an operator restart.
+//! previous result, stored in `status.internal.sizing`. With `spec.autoscaling` the next reconcile follows that status,
+//! so a decision is persisted before it takes effect and survives an operator restart.
 
 pub mod curve;
 
@@ -13,7 +13,7 @@ use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mizuya_wire::{admin::SizingWindow, sizing::KEPT_WINDOWS, wording::counted};
 
 use self::curve::{Curve, percent};
-use crate::crd::{SizingReason, SizingStatus};
+use crate::crd::{SizingReason, SizingState};
 
 /// Memory utilization thresholds. A cache counts as full from `FULL`. From `FILLING`, nodes are added for protected
 /// entries, and nodes that were removed as underused are added back. `COMFORTABLE` is the target after scaling.
@@ -114,11 +114,11 @@ struct Decider<'a> {
     hour: Option<Curve>,
     now: Timestamp,
     /// The status being built, including the timers.
-    next: SizingStatus,
+    next: SizingState,
 }
 
-/// Computes the next `status.sizing` for a cache that is not currently scaling.
-pub fn decide(previous: Option<&SizingStatus>, goal: SizingGoal, usage: &Usage<'_>, now: Timestamp) -> SizingStatus {
+/// Computes the next `status.internal.sizing` for a cache that is not currently scaling.
+pub fn decide(previous: Option<&SizingState>, goal: SizingGoal, usage: &Usage<'_>, now: Timestamp) -> SizingState {
     let nodes = usage.nodes as i32;
     let mut next = previous.cloned().unwrap_or_default();
     if next.observed_replicas != nodes {
@@ -346,7 +346,7 @@ impl Decider<'_> {
     }
 
     /// Builds the status. Keeps the previous message for up to an hour if only its numbers would change.
-    fn finish(mut self, recommendation: Recommendation) -> SizingStatus {
+    fn finish(mut self, recommendation: Recommendation) -> SizingState {
         let replicas = recommendation.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
         let is_same = self.next.recommended_replicas == replicas && self.next.reason == recommendation.reason;

@@ -44,7 +44,7 @@ use super::{
 };
 use crate::{
     crd::{
-        CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, RetentionPolicy, SizingStatus,
+        CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, RetentionPolicy, SizingState,
     },
     logic::{
         children::{
@@ -216,7 +216,7 @@ impl KubernetesState {
         let is_default = self.cluster.spec.replicas == DEFAULT_REPLICAS;
         let owners: Vec<&ManagedFieldsEntry> = managed_fields().filter(owns_replicas).collect();
         let is_operator = |owner: &&ManagedFieldsEntry| owner.manager.as_deref() == Some(MANAGER);
-        let corrected = self.cluster.status.as_ref().and_then(|status| status.corrected_replicas);
+        let corrected = self.cluster.status.as_ref().and_then(|status| status.internal.corrected_replicas);
         if let Some(corrected) = corrected.filter(|_| owners.is_empty()) {
             return if corrected == self.cluster.spec.replicas { ReplicasFrom::Default } else { ReplicasFrom::Scale };
         }
@@ -315,7 +315,7 @@ impl KubernetesState {
         let is_stopped = self.cluster.spec.replicas == 0 && self.replicas_from() != ReplicasFrom::Default;
         let limits = self.cluster.spec.autoscaling.filter(|_| !is_stopped)?;
         let recommended =
-            self.cluster.status.as_ref().and_then(|status| Some(status.sizing.as_ref()?.recommended_replicas));
+            self.cluster.status.as_ref().and_then(|status| Some(status.internal.sizing.as_ref()?.recommended_replicas));
         let replicas = recommended.unwrap_or(self.current_replicas() as i32);
         Some(replicas.min(limits.max_replicas).max(limits.min_replicas) as u32)
     }
@@ -459,7 +459,7 @@ impl KubernetesState {
     /// Returns the last ready image to roll back to, if the newest template has another image and no pod serves with it
     /// (rule O2, images).
     pub fn rollback_image(&self) -> Option<String> {
-        let last = self.cluster.status.as_ref()?.last_ready_image.clone()?;
+        let last = self.cluster.status.as_ref()?.internal.last_ready_image.clone()?;
         let outdated = self.outdated_pods()?;
         let works = self.pods.iter().any(|(ordinal, pod)| pod.is_serving() && !outdated.contains(ordinal));
         (!works && self.current_image().is_some_and(|current| current != last)).then_some(last)
@@ -527,8 +527,8 @@ impl KubernetesState {
     }
 
     /// The decision of `spec.autoscaling` that is being carried out.
-    pub fn autoscaling_decision(&self) -> Option<&SizingStatus> {
-        let sizing = self.cluster.status.as_ref()?.sizing.as_ref()?;
+    pub fn autoscaling_decision(&self) -> Option<&SizingState> {
+        let sizing = self.cluster.status.as_ref()?.internal.sizing.as_ref()?;
         (self.autoscaled_replicas().is_some() && sizing.recommended_replicas != sizing.observed_replicas)
             .then_some(sizing)
     }

@@ -27,7 +27,7 @@ impl Intent {
         }
     }
 
-    /// The value in `status.drain.intent`.
+    /// The value in `status.internal.drain.intent`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Restart => "restart",

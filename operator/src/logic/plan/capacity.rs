@@ -128,8 +128,12 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
         return Err(format!("entries with evictLast alone take {}", human_readable(protected)));
     }
     // Use the value stored in the status, because nodes reset their windows when the first partition moves.
-    let acceptable =
-        observed.kubernetes.cluster.status.as_ref().and_then(|status| status.sizing.as_ref()?.acceptable_capacity);
+    let acceptable = observed
+        .kubernetes
+        .cluster
+        .status
+        .as_ref()
+        .and_then(|status| status.internal.sizing.as_ref()?.acceptable_capacity);
     if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
         return Ok(());
     }
@@ -155,7 +159,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
 
 /// The capacity when the cache last matched its spec.
 pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
-    observed.kubernetes.cluster.status.as_ref()?.last_ready_capacity?.try_into().ok()
+    observed.kubernetes.cluster.status.as_ref()?.internal.last_ready_capacity?.try_into().ok()
 }
 
 /// Estimates the bytes of all entries in the cache, without replicas. While some keys are not served, the last

@@ -234,7 +234,7 @@ impl DrainProgress {
         if left == 0 {
             return format!("drain of {pod}: no partitions left; {waiting_for}");
         }
-        let status = observed.kubernetes.cluster.status.as_ref().and_then(|status| status.drain.as_ref());
+        let status = observed.kubernetes.cluster.status.as_ref().and_then(|status| status.internal.drain.as_ref());
         let at_start = status.filter(|drain| drain.pod == pod).map_or(left, |drain| drain.partitions as u32);
         format!("drain of {pod}: {left} of {} partitions left", at_start.max(left))
     }

@@ -65,7 +65,8 @@ pub fn another_outdated_pod_is_unready(observed: &Observed, except: u32) -> bool
 /// Returns the pod that the rolling restart last took down while it was ready, if its replacement is not ready yet.
 pub fn awaited_pod(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
-    let ordinal = observed.id().ordinal_of_pod(kubernetes.cluster.status.as_ref()?.restarting_pod.as_ref()?)?;
+    let ordinal =
+        observed.id().ordinal_of_pod(kubernetes.cluster.status.as_ref()?.internal.restarting_pod.as_ref()?)?;
     // The loss of a Kubernetes node says nothing about the template.
     let is_settled = |pod: &PodState| pod.is_serving() || observed.is_on_lost_node(pod);
     (ordinal < kubernetes.current_replicas() && !kubernetes.pods.get(&ordinal).is_some_and(is_settled))

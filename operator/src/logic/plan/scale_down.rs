@@ -269,7 +269,7 @@ impl Removal<'_> {
     /// The drain of this pod as the last reconcile reported it.
     fn drain_status(&self) -> Option<&DrainStatus> {
         let status = self.observed.kubernetes.cluster.status.as_ref()?;
-        status.drain.as_ref().filter(|drain| drain.pod == self.pod)
+        status.internal.drain.as_ref().filter(|drain| drain.pod == self.pod)
     }
 
     /// Returns `scaleDown.drainTimeout` if the drain has exceeded it.
@@ -295,7 +295,7 @@ impl Removal<'_> {
     /// Returns the end of the cooldown after a cancelled removal, or `None` if no cooldown is running.
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
-        let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;
+        let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
         let wait = parse_duration(&cluster.spec.scale_down.stabilization)?;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
         (until > self.observed.now).then_some(until)

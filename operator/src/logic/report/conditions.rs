@@ -6,21 +6,17 @@
 //! | `Ready` | the cluster matches its spec |
 //! | `Reconciling` | the operator is still working toward the spec |
 //! | `Stalled` | a user has to fix something first |
-//! | `ConfigAccepted` | the spec is valid |
-//! | `Degraded` | nodes report problems, or their certificate for clients has expired |
-//! | `Paused` | `spec.paused` is set |
-//! | `UpdateAvailable` | the operator has a newer image than the nodes |
-//! | `ReplicasUnmanaged` | `spec.replicas` is unset |
+//! | `Degraded` | `status.problems` is not empty |
 //! | `Resilient` | the cluster survives the loss of a node |
+//! | `ZoneResilient` | the cluster survives the loss of a zone; only if copies are placed by zone |
 //! | `CredentialsInSync` | every node uses the newest passwords and certificates; only with `auth` or `tls` |
-//! | `UsersKnown` | the users in the spec and in the Secret match; only with ACL rules or per-user limits |
-//! | `VolumesLargeEnough` | two snapshots of a full node fit; only with `storage` |
 //! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `postgres` |
 //! | `LoadsReady` | nodes load missing rows, and the change stream keeps them up to date; only with `postgres.loads` |
-//! | `ZonesKnown` | copies of a key are kept in different zones |
 //!
 //! Exactly one of `Ready`, `Reconciling` and `Stalled` is true. Tools such as Argo CD and Flux read them by the kstatus
 //! rules.
+//!
+//! A condition is a state that somebody would wait for. Other findings are problems, events or fields of the status.
 
 use std::collections::BTreeSet;
 
@@ -34,14 +30,12 @@ use mizuya_wire::{
 
 use super::{Failure, FailureKind, Reconciled, failure_domains, text_limits};
 use crate::{
-    crd::{Mode, ProblemStatus, ReplicasFrom, Zones},
+    crd::{Mode, ProblemStatus, Zones},
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
         plan::{paused, pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
-        quantity::human_readable,
-        users, validation,
-        volumes::{self, TooSmall},
+        validation,
     },
 };
 
@@ -91,33 +85,14 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
     let observed = reconciled.observed;
     let mut values = vec![available(reconciled)];
     values.extend(ready_reconciling_stalled(reconciled));
-    values.extend([
-        config_accepted(reconciled),
-        degraded(problems),
-        paused(observed),
-        update_available(reconciled),
-        replicas_unmanaged(reconciled),
-        resilient(reconciled),
-        zones_known(reconciled),
-    ]);
+    values.extend([degraded(problems), resilient(reconciled)]);
+    let spec = &observed.kubernetes.cluster.spec;
+    let uses_zones = spec.mode == Mode::Ha && spec.placement.zones != Zones::Disabled;
+    values.extend(uses_zones.then(|| zone_resilient(reconciled)));
     values.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
-    values.extend(users_known(observed));
-    values.extend(volumes_large_enough(observed));
     values.extend(invalidation_is_ready(observed, problems));
     values.extend(loads_ready(reconciled, problems));
     values.into_iter().map(|value| value.into_condition(reconciled)).collect()
-}
-
-/// Computes `UsersKnown`. Returns `None` if the spec names no users, or a user-provided Secret is unusable.
-fn users_known(observed: &Observed) -> Option<ConditionValue> {
-    const KIND: &str = "UsersKnown";
-    let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
-    let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
-    Some(if differences.is_empty() {
-        ConditionValue::yes(KIND, Reason::AllKnown, "the users in the spec and in the Secret match")
-    } else {
-        ConditionValue::no(KIND, Reason::UsersDiffer, differences.join("; "))
-    })
 }
 
 fn invalidation_is_ready(observed: &Observed, problems: &[ProblemStatus]) -> Option<ConditionValue> {
@@ -186,27 +161,6 @@ fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Optio
     let age = loads.max_age.as_ref().map(|age| format!(", with a staleness of at most {age}"));
     let message = format!("missing rows are loaded from the database{}", age.unwrap_or_default());
     Some(failure.unwrap_or_else(|| ConditionValue::yes(KIND, Reason::LoadingRows, message)))
-}
-
-/// Computes `VolumesLargeEnough`. Returns `None` without `spec.storage`, or while no volume claim exists.
-fn volumes_large_enough(observed: &Observed) -> Option<ConditionValue> {
-    const KIND: &str = "VolumesLargeEnough";
-    let spec = &observed.kubernetes.cluster.spec;
-    let claims = &observed.kubernetes.volume_claims;
-    if spec.storage.is_none() || claims.is_empty() {
-        return None;
-    }
-    let Some(TooSmall { has, needs, enough }) = volumes::too_small(spec, claims) else {
-        return Some(ConditionValue::yes(KIND, Reason::LargeEnough, "two snapshots of a full node fit on each volume"));
-    };
-    let message = format!(
-        "a volume has {} and needs {}: set storage.size to {}, and wait until the storage class has enlarged the \
-         volumes",
-        human_readable(has),
-        human_readable(needs),
-        enough.0
-    );
-    Some(ConditionValue::no(KIND, Reason::TooSmall, message))
 }
 
 /// Computes `CredentialsInSync`. Returns `None` if the cache has no credentials.
@@ -373,8 +327,8 @@ fn stopped(observed: &Observed) -> &'static str {
     }
 }
 
-/// Returns the `Ready` message of a cluster that matches its spec, with a hint for each removed pod that is stuck on a
-/// lost Kubernetes node.
+/// Returns the `Ready` message of a cluster that matches its spec, with hints about an ignored `replicas`, and about
+/// removed pods that are stuck on a lost Kubernetes node.
 fn complete(observed: &Observed) -> String {
     let left_behind = observed.left_behind().filter_map(|pod| Some((&pod.name, pod.kubernetes_node.as_ref()?)));
     let texts = left_behind.map(|(pod, node)| {
@@ -383,22 +337,13 @@ fn complete(observed: &Observed) -> String {
              kubectl delete node {node}"
         )
     });
-    std::iter::once("the cluster matches its spec".to_owned()).chain(texts).collect()
-}
-
-fn config_accepted(reconciled: &Reconciled<'_>) -> ConditionValue {
-    let refused_by_api_server =
-        reconciled.outcome.failure.as_ref().filter(|failure| failure.kind == FailureKind::Invalid);
-    let error = reconciled.plan.invalid_spec.as_ref().or(refused_by_api_server.map(|failure| &failure.message));
-    match error {
-        Some(message) => ConditionValue::no("ConfigAccepted", Reason::ConfigRefused, message),
-        None => ConditionValue::yes("ConfigAccepted", Reason::Accepted, "the spec is valid"),
-    }
+    let ignored = validation::ignored_replicas(&observed.kubernetes).map(|hint| format!("; {hint}"));
+    std::iter::once("the cluster matches its spec".to_owned()).chain(ignored).chain(texts).collect()
 }
 
 fn degraded(problems: &[ProblemStatus]) -> ConditionValue {
     let Some(first) = problems.first() else {
-        return ConditionValue::no("Degraded", Reason::NoProblems, "no node reports a problem");
+        return ConditionValue::no("Degraded", Reason::NoProblems, "no problem is known");
     };
     let describe = |problem: &ProblemStatus| {
         if problem.subject.is_empty() {
@@ -409,58 +354,6 @@ fn degraded(problems: &[ProblemStatus]) -> ConditionValue {
     };
     let all: Vec<String> = problems.iter().map(describe).collect();
     ConditionValue::yes("Degraded", first.code.parse().unwrap_or(Reason::UnknownProblem), all.join("; "))
-}
-
-fn paused(observed: &Observed) -> ConditionValue {
-    if observed.kubernetes.cluster.spec.paused {
-        let message = "the operator changes nothing except the disruption budget and expiring certificates until \
-                       spec.paused is false";
-        return ConditionValue::yes("Paused", Reason::SpecPaused, message);
-    }
-    ConditionValue::no("Paused", Reason::NotPaused, "changes of the spec are applied")
-}
-
-fn update_available(reconciled: &Reconciled<'_>) -> ConditionValue {
-    let newest = &reconciled.observed.operator.node_image;
-    let uses_default_image = reconciled.observed.kubernetes.cluster.spec.image.is_none();
-    if uses_default_image && &reconciled.plan.image != newest {
-        let message =
-            format!("to update the nodes to {newest}, set spec.image to it, or set spec.update.automatic to true");
-        ConditionValue::yes("UpdateAvailable", Reason::NewerImage, message)
-    } else {
-        let message = if uses_default_image { "the nodes run the newest image" } else { "spec.image pins the image" };
-        ConditionValue::no("UpdateAvailable", Reason::UpToDate, message)
-    }
-}
-
-fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> ConditionValue {
-    const KIND: &str = "ReplicasUnmanaged";
-    if reconciled.observed.kubernetes.cluster.spec.mode == Mode::Single {
-        return ConditionValue::no(KIND, Reason::SingleNode, "mode single has one node");
-    }
-    let is_autoscaled = reconciled.observed.kubernetes.autoscaled_replicas().is_some();
-    match reconciled.observed.kubernetes.replicas_from() {
-        ReplicasFrom::Default if is_autoscaled => {
-            ConditionValue::no(KIND, Reason::Autoscaled, "spec.autoscaling sets the number of nodes")
-        }
-        _ if is_autoscaled => {
-            let message = "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no \
-                           effect: remove replicas from your manifest, and any other autoscaler";
-            ConditionValue::no(KIND, Reason::ReplicasIgnored, message)
-        }
-        ReplicasFrom::Default => {
-            let replicas = reconciled.plan.replicas;
-            let message = format!(
-                "spec.replicas is not set, so the cluster keeps its {}. To scale, set it or use kubectl scale",
-                counted(replicas, "node")
-            );
-            ConditionValue::yes(KIND, Reason::ReplicasNotSet, message)
-        }
-        ReplicasFrom::Spec => ConditionValue::no(KIND, Reason::SetInSpec, "spec.replicas is set"),
-        ReplicasFrom::Scale => {
-            ConditionValue::no(KIND, Reason::SetByScale, "an autoscaler or kubectl scale has set the number of nodes")
-        }
-    }
 }
 
 fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
@@ -525,14 +418,14 @@ fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: Con
     previous.unwrap_or(default)
 }
 
-/// Computes `ZonesKnown` for pods that are in several zones.
+/// Computes `ZoneResilient` for pods that are in several zones.
 fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> ConditionValue {
-    const KIND: &str = "ZonesKnown";
+    const KIND: &str = "ZoneResilient";
     let observed = reconciled.observed;
     let spread = || {
         ConditionValue::yes(
             KIND,
-            Reason::ZonesAssigned,
+            Reason::SurvivesZoneLoss,
             format!("the copies of a key are spread over the zones {zones}"),
         )
     };
@@ -555,8 +448,8 @@ fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> ConditionValue {
     once_settled(reconciled, value, spread())
 }
 
-fn zones_known(reconciled: &Reconciled<'_>) -> ConditionValue {
-    const KIND: &str = "ZonesKnown";
+fn zone_resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
+    const KIND: &str = "ZoneResilient";
     let observed = reconciled.observed;
     let kubernetes = &observed.kubernetes;
     let placement = &kubernetes.cluster.spec.placement;
@@ -578,9 +471,6 @@ fn zones_known(reconciled: &Reconciled<'_>) -> ConditionValue {
             _ => zone_spread(reconciled, &names),
         }
     };
-    if kubernetes.cluster.spec.mode != Mode::Ha || placement.zones == Zones::Disabled {
-        return ConditionValue::no(KIND, Reason::ZonesOff, "copies are placed without regard to zones");
-    }
     if let Some(label) = &placement.zone_label {
         let lacks_zone = |member: &MemberSummary| member.zone.is_empty() && !is_stopped(member);
         if observed.nodes.all_members().any(lacks_zone) {

@@ -9,6 +9,7 @@ use crate::{
         names::{Child, Identity},
         observed::Observed,
         plan::step::{KubernetesWrite, NodeCall, SecretChange, Step},
+        validation,
     },
 };
 
@@ -140,17 +141,29 @@ fn of_call(id: &Identity, call: &NodeCall) -> Option<Event> {
     }
 }
 
+/// Warns about an ignored `replicas`, once for each change of the spec.
+pub(super) fn of_spec(reconciled: &Reconciled<'_>) -> Option<Event> {
+    let kubernetes = &reconciled.observed.kubernetes;
+    let is_new = reconciled.previous.observed_generation != kubernetes.cluster.metadata.generation;
+    let warning = validation::ignored_replicas(kubernetes).filter(|_| is_new)?;
+    Some(Event::warning(Reason::ReplicasIgnored.as_str(), warning))
+}
+
 /// Events for what differs between two statuses.
 pub(super) fn of_changes(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> Vec<Event> {
     let mut events = of_conditions(previous, status);
     let is_known = |problem: &ProblemStatus| {
+        // Each new message of this problem counts, because it names the users that a change locks out.
+        if problem.code == Reason::UsersDiffer.as_str() {
+            return previous.problems.contains(problem);
+        }
         previous.problems.iter().any(|old| old.code == problem.code && old.subject == problem.subject)
     };
     for problem in status.problems.iter().filter(|problem| !is_known(problem)) {
         let subject = if problem.subject.is_empty() { String::new() } else { format!("{}: ", problem.subject) };
         events.push(Event::warning(&problem.code, format!("{subject}{}", problem.message)));
     }
-    if let Some((old, new)) = previous.sizing.as_ref().zip(status.sizing.as_ref())
+    if let Some((old, new)) = previous.internal.sizing.as_ref().zip(status.internal.sizing.as_ref())
         && new.recommended_replicas != old.recommended_replicas
         && new.recommended_replicas != new.observed_replicas
     {
@@ -186,13 +199,7 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
             }
             // No warning: a single node is a deliberate choice.
             ("Resilient", "False") if reason == Some(Reason::SingleNode) => {}
-            ("Resilient" | "VolumesLargeEnough", "False") if has_turned => {
-                events.push(Event::warning(&now.reason, &now.message))
-            }
-            // Warn on every new message, because it names the users that a change locks out.
-            ("UsersKnown", "False") if old.is_none_or(|old| old.message != now.message) => {
-                events.push(Event::warning(&now.reason, &now.message));
-            }
+            ("Resilient", "False") if has_turned => events.push(Event::warning(&now.reason, &now.message)),
             ("Reconciling", "True") if has_new_reason && reason.is_some_and(is_problem) => {
                 events.push(Event::warning(&now.reason, &now.message));
             }

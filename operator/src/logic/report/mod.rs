@@ -98,6 +98,7 @@ pub fn report(observed: &Observed, plan: &Plan, outcome: &ApplyOutcome) -> Repor
     let mut status = status::status(&reconciled);
     status.conditions = conditions::conditions(&reconciled, &status.problems);
     let mut events = events::of_steps(&reconciled);
+    events.extend(events::of_spec(&reconciled));
     events.extend(events::of_changes(&previous, &status));
     Report { status, events }
 }

@@ -7,7 +7,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_wire::Reason;
 
 use super::{Reconciled, text_limits};
-use crate::{crd::ProblemStatus, logic::observed::Observed};
+use crate::{
+    crd::ProblemStatus,
+    logic::{
+        observed::Observed,
+        quantity::human_readable,
+        users,
+        volumes::{self, TooSmall},
+    },
+};
 
 /// Maximum length of `status.problems`.
 const MAX_PROBLEMS: usize = 16;
@@ -15,17 +23,48 @@ const ALL_NODES: &str = "all nodes";
 
 pub(super) fn problems(reconciled: &Reconciled<'_>, started_empty_at: Option<&Time>) -> Vec<ProblemStatus> {
     let own = [expired_certificate(reconciled.observed), started_empty_at.map(|at| started_empty(reconciled, at))];
-    let is_own =
-        |problem: &ProblemStatus| problem.code == Reason::CertificateExpired.as_str() || problem.subject == ALL_NODES;
     let of_nodes = of_nodes(reconciled).into_iter().filter(|problem| !is_own(problem));
-    own.into_iter().flatten().chain(of_nodes).take(MAX_PROBLEMS).collect()
+    // These come last, because the first problem is the reason of `Degraded`.
+    let of_spec = [differing_users(reconciled.observed), small_volumes(reconciled.observed)];
+    own.into_iter().flatten().chain(of_nodes).chain(of_spec.into_iter().flatten()).take(MAX_PROBLEMS).collect()
+}
+
+/// Whether the operator finds this problem itself, so that it must not be carried over from the previous status.
+fn is_own(problem: &ProblemStatus) -> bool {
+    matches!(problem.code.parse(), Ok(Reason::CertificateExpired | Reason::UsersDiffer | Reason::VolumeTooSmall))
+        || problem.subject == ALL_NODES
+}
+
+/// Reports users without permissions, and names in the spec that are no users. An unusable Secret says nothing about
+/// them.
+fn differing_users(observed: &Observed) -> Option<ProblemStatus> {
+    let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
+    let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
+    (!differences.is_empty()).then(|| ProblemStatus {
+        code: Reason::UsersDiffer.to_string(),
+        subject: String::new(),
+        message: text_limits::message(&differences.join("; ")),
+    })
+}
+
+fn small_volumes(observed: &Observed) -> Option<ProblemStatus> {
+    let spec = Some(&observed.kubernetes.cluster.spec).filter(|spec| spec.storage.is_some())?;
+    let TooSmall { has, needs, enough } = volumes::too_small(spec, &observed.kubernetes.volume_claims)?;
+    let message = format!(
+        "a volume has {} and needs {}: set storage.size to {}, and wait until the storage class has enlarged the \
+         volumes",
+        human_readable(has),
+        human_readable(needs),
+        enough.0
+    );
+    Some(ProblemStatus { code: Reason::VolumeTooSmall.to_string(), subject: String::new(), message })
 }
 
 /// Reports the loss of all keys. The first message is kept, because later statistics count the new keys.
 fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
     let previous = reconciled.previous;
     let known = previous.problems.iter().find(|problem| problem.subject == ALL_NODES);
-    if let Some(known) = known.filter(|_| previous.started_empty_at.as_ref() == Some(at)) {
+    if let Some(known) = known.filter(|_| previous.internal.started_empty_at.as_ref() == Some(at)) {
         return known.clone();
     }
     let keys = previous.statistics.as_ref().map(|statistics| statistics.keys).filter(|keys| *keys > 0);

@@ -7,7 +7,7 @@ use mizuya_wire::{
 
 use super::Reconciled;
 use crate::{
-    crd::{DEFAULT_REPLICAS, Mode, SizingStatus},
+    crd::{DEFAULT_REPLICAS, Mode, SizingState},
     logic::{
         autoscale::{self, CpuUsage, SizingGoal, Usage},
         observed::{KubernetesState, Observed, node_sizes::Size},
@@ -19,16 +19,16 @@ use crate::{
 const FULL_PERCENT: u64 = 95;
 
 /// Recomputes the recommendation, unless the size is changing or a member is missing.
-pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
+pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingState> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
     if kubernetes.cluster.spec.mode != Mode::Ha {
         return None;
     }
-    let previous = previous.sizing.as_ref();
+    let previous = previous.internal.sizing.as_ref();
     if kubernetes.cluster.spec.paused || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
         // Reset the timer: time without an evaluation must not count toward `shrinkAfter`.
-        return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
+        return previous.map(|old| SizingState { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
     let is_steady = matches!(plan.progress, ClusterProgress::Complete | ClusterProgress::Blocked { .. });
     let usage = observed.nodes.newest_reply().filter(|_| is_steady).and_then(|reply| usage(observed, reply));

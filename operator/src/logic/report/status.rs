@@ -7,8 +7,8 @@ use mizuya_wire::{quorum::Consistency, settings::parse_duration};
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
     crd::{
-        Binding, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, LoadsStatus, OperatorStatus,
-        PlannedChange, Ports, QuorumStatus, ReplicasFrom,
+        Binding, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, InternalStatus, LoadsStatus,
+        OperatorStatus, PlannedChange, Ports, QuorumStatus, ReplicasFrom, SizingStatus,
     },
     logic::{
         children,
@@ -34,31 +34,22 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let ready = kubernetes.pods.values().filter(|pod| pod.is_serving()).count();
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
     let cluster_id = cluster_id(reconciled);
-    let started_empty_at = started_empty_at(reconciled, cluster_id.as_deref());
-    let is_applied = plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
-    let image = if is_applied {
+    let internal = internal(reconciled, cluster_id.as_deref());
+    let image = if is_applied(reconciled) {
         Some(plan.image.clone())
     } else {
         previous.image.clone().or_else(|| kubernetes.current_image())
     };
-    let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
-    let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete && !plan.is_stopped());
-    let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
-    let OperatorFacts { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress } =
-        observed.operator.clone();
-    let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {
         observed_generation: reconciled.generation(),
         replicas: pods as i32,
         replicas_from: kubernetes.replicas_from(),
-        corrected_replicas: corrected_replicas(reconciled),
         selector: id.selector(),
         ready: format!("{ready}/{}", plan.replicas),
         ready_replicas: ready as i32,
         updated_replicas: pods.saturating_sub(outdated) as i32,
         image: image.filter(|image| !image.is_empty()),
-        last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
-        last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
+        available_image: available_image(reconciled),
         volume_size: kubernetes.current_volume_size().map(|size| size.0.clone()),
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
         binding: Some(Binding { name: Child::Connection.name(&id.name) }),
@@ -67,12 +58,34 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         cluster_id,
         quorum: Some(quorum(observed, plan.replicas)),
         statistics: statistics::statistics(reconciled),
-        sizing: sizing::sizing(reconciled),
+        sizing: internal.sizing.clone().map(SizingStatus::from),
         loads: loads(reconciled),
         unmatched_rules: sizing::unmatched_rules(reconciled),
         progress: progress(reconciled),
         plan: if kubernetes.cluster.spec.paused { planned_changes(reconciled) } else { Vec::new() },
         certificates: certificates(reconciled).or_else(|| previous.certificates.clone()),
+        transfer: reconciled.observed.nodes.newest_reply().and_then(|reply| reply.transfer).map(quantity::progress),
+        problems: problems::problems(reconciled, internal.started_empty_at.as_ref()),
+        rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
+        conditions: Vec::new(),
+        internal,
+    }
+}
+
+fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalStatus {
+    let Reconciled { observed, plan, .. } = *reconciled;
+    let previous = &reconciled.previous.internal;
+    let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
+    let ready_image = Some(plan.image.clone()).filter(|_| is_applied(reconciled) && is_complete && !plan.is_stopped());
+    let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
+    let OperatorFacts { namespace, node_image, reads_nodes, forbids_external_services, forbids_egress } =
+        observed.operator.clone();
+    let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
+    InternalStatus {
+        corrected_replicas: corrected_replicas(reconciled),
+        last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
+        last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
+        started_empty_at: started_empty_at(reconciled, cluster_id),
         operator: Some(OperatorStatus {
             namespace,
             node_image,
@@ -81,14 +94,21 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
             forbids_egress,
         }),
         drain: drain(reconciled),
-        transfer: reconciled.observed.nodes.newest_reply().and_then(|reply| reply.transfer).map(quantity::progress),
-        restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),
+        restarting_pod: plan.restarting.map(|ordinal| observed.id().pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
-        problems: problems::problems(reconciled, started_empty_at.as_ref()),
-        started_empty_at,
-        rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
-        conditions: Vec::new(),
+        sizing: sizing::sizing(reconciled),
     }
+}
+
+/// Whether the children follow the spec.
+fn is_applied(reconciled: &Reconciled<'_>) -> bool {
+    reconciled.plan.invalid_spec.is_none() && !reconciled.observed.kubernetes.cluster.spec.paused
+}
+
+fn available_image(reconciled: &Reconciled<'_>) -> Option<String> {
+    let newest = &reconciled.observed.operator.node_image;
+    let uses_default_image = reconciled.observed.kubernetes.cluster.spec.image.is_none();
+    (uses_default_image && reconciled.plan.image != *newest).then(|| newest.clone())
 }
 
 /// Returns the ID that the nodes report, or the previous ID while any node still has it. So neither two clusters that
@@ -110,7 +130,7 @@ fn started_empty_at(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> Op
     if previous.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster_id) && previous.statistics.is_some() {
         return Some(Time(observed.now));
     }
-    previous.started_empty_at.clone().filter(|at| observed.now.as_second() - at.0.as_second() < LOSS_SECONDS)
+    previous.internal.started_empty_at.clone().filter(|at| observed.now.as_second() - at.0.as_second() < LOSS_SECONDS)
 }
 
 /// Computes `status.plan`. The amounts in its messages change constantly, so they are only refreshed along with the
@@ -158,7 +178,7 @@ fn loads(reconciled: &Reconciled<'_>) -> Option<LoadsStatus> {
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
     let written = reconciled.corrected_spec_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
-    written.or(reconciled.previous.corrected_replicas).filter(|_| is_unmanaged)
+    written.or(reconciled.previous.internal.corrected_replicas).filter(|_| is_unmanaged)
 }
 
 /// Returns the bytes of entries that the first `replicas` pods can hold, counting each key once.
@@ -208,12 +228,12 @@ fn progress(reconciled: &Reconciled<'_>) -> Option<String> {
     Some(text_limits::message(message))
 }
 
-/// Computes `status.drain`. A running drain keeps its start time and initial number of partitions.
+/// Computes `status.internal.drain`. A running drain keeps its start time and initial number of partitions.
 fn drain(reconciled: &Reconciled<'_>) -> Option<DrainStatus> {
     let drain = reconciled.plan.drain.as_ref()?;
     let pod = reconciled.observed.id().pod(drain.member);
     let intent = drain.intent.as_str();
-    let known = reconciled.previous.drain.clone().filter(|known| known.pod == pod && known.intent == intent);
+    let known = reconciled.previous.internal.drain.clone().filter(|known| known.pod == pod && known.intent == intent);
     Some(known.unwrap_or_else(|| DrainStatus {
         pod,
         intent: intent.to_owned(),

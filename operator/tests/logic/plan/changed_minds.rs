@@ -114,7 +114,7 @@ fn a_cache_that_the_user_stopped_without_volumes_reports_no_loss() {
     world.cluster.status.as_mut().unwrap().cluster_id = Some("former".into());
     world.edit(|spec| spec.replicas = 3);
     settle(&mut world);
-    assert_eq!(world.cluster.status.unwrap().started_empty_at, None);
+    assert_eq!(world.cluster.status.unwrap().internal.started_empty_at, None);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn replacing_the_only_pod_while_it_is_empty_reports_no_loss() {
     world.run_until("evict 0");
     world.cluster.status.as_mut().unwrap().cluster_id = Some("former".into());
     world.run_until_rest(600);
-    assert_eq!(world.cluster.status.unwrap().started_empty_at, None);
+    assert_eq!(world.cluster.status.unwrap().internal.started_empty_at, None);
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn a_roll_stops_at_the_first_pod_that_stays_pending_whatever_has_changed() {
     assert!(message(&world.decide().1.progress).contains("quickstart-4 has not come back from its restart"));
     world.kubernetes.without_room.clear();
     world.run_until_rest(300);
-    assert_eq!(world.cluster.status.unwrap().restarting_pod, None);
+    assert_eq!(world.cluster.status.unwrap().internal.restarting_pod, None);
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn replicas_that_nobody_set_are_ignored() {
     world.run(30);
     assert_eq!(world.kubernetes.replicas(), 4);
     let status = world.cluster.status.clone().unwrap();
-    assert!(status.conditions.iter().any(|c| c.type_ == "ReplicasUnmanaged" && c.status == "True"));
+    assert_eq!(status.replicas_from, mizuya_operator::crd::ReplicasFrom::Default);
     world.somebody_applies(&json!({ "f:spec": { "f:replicas": {} } }));
     world.edit(|spec| spec.replicas = 3);
     world.run_until_rest(120);

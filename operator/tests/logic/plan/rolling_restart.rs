@@ -208,16 +208,13 @@ fn an_operator_with_a_newer_image_updates_nodes_only_if_update_is_automatic() {
     world.operator.node_image = "node:2".into();
     let before = world.writes;
     world.run(60);
-    let condition = |world: &World| {
-        let status = world.cluster.status.clone().unwrap();
-        status.conditions.into_iter().find(|c| c.type_ == "UpdateAvailable").unwrap().status
-    };
-    assert_eq!(condition(&world), "True");
+    assert_eq!(world.cluster.status.as_ref().unwrap().available_image.as_deref(), Some("node:2"));
     assert_eq!(world.writes, before + 1, "one status");
     assert_eq!(world.story, [""; 0]);
     world.edit(|spec| spec.update.automatic = true);
     world.run_until_rest(300);
     assert_eq!(world.kubernetes.pods[&0].image, "node:2");
+    assert_eq!(world.cluster.status.unwrap().available_image, None);
 }
 
 #[test]

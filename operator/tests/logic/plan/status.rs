@@ -235,7 +235,7 @@ fn a_pod_for_invalidation_that_has_no_log_is_explained() {
 
 #[test]
 fn a_certificate_that_has_expired_is_a_problem() {
-    for (year, expected) in [(2020, "tls.crt expired at 2020-01-01T00:00:00Z"), (2100, "no node reports a problem")] {
+    for (year, expected) in [(2020, "tls.crt expired at 2020-01-01T00:00:00Z"), (2100, "no problem is known")] {
         let mut params = rcgen::CertificateParams::new(["cache".to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         let key = rcgen::KeyPair::generate().unwrap();
@@ -249,4 +249,46 @@ fn a_certificate_that_has_expired_is_a_problem() {
         let degraded = condition(world.cluster.status.as_ref().unwrap(), "Degraded");
         assert!(degraded.message.contains(expected), "{degraded:?}");
     }
+}
+
+/// Reconciles once, and returns the messages of the events with this reason.
+fn events(world: &mut World, reason: &str) -> Vec<String> {
+    let (observed, plan) = world.decide();
+    let events = report(&observed, &plan, &ApplyOutcome::default()).events;
+    world.run(1);
+    events.into_iter().filter(|event| event.reason == reason).map(|event| event.message).collect()
+}
+
+#[test]
+fn a_plain_cache_has_only_conditions_to_wait_for() {
+    let conditions = World::settled(3).cluster.status.unwrap().conditions;
+    let kinds: Vec<&str> = conditions.iter().map(|condition| condition.type_.as_str()).collect();
+    assert_eq!(kinds, ["Available", "Ready", "Reconciling", "Stalled", "Degraded", "Resilient", "ZoneResilient"]);
+}
+
+#[test]
+fn each_unknown_user_is_a_problem_and_an_event_until_it_is_corrected_even_if_no_node_replies() {
+    let mut world = World::settled(3);
+    let degraded = |world: &World| condition(world.cluster.status.as_ref().unwrap(), "Degraded");
+    for user in ["shopp", "webb"] {
+        world.edit(|spec| spec.client_limits.commands_per_second = [(user.to_owned(), 1)].into());
+        assert!(events(&mut world, "UsersDiffer")[0].contains(user));
+        assert_eq!(events(&mut world, "UsersDiffer"), [""; 0]);
+        assert_eq!(degraded(&world).reason, "UsersDiffer");
+    }
+    world.silent = (0..3).map(|ordinal| (ordinal, i64::MAX)).collect();
+    world.edit(|spec| spec.client_limits.commands_per_second.clear());
+    world.run(1);
+    assert_eq!(degraded(&world).status, "False");
+}
+
+#[test]
+fn replicas_that_the_autoscaler_overrides_are_named_by_ready_and_by_one_event() {
+    let mut world = World::settled(3);
+    world.edit(|spec| spec.autoscaling = Some(mizuya_operator::crd::Autoscaling { min_replicas: 3, max_replicas: 5 }));
+    assert_eq!(events(&mut world, "ReplicasIgnored").len(), 1);
+    assert_eq!(events(&mut world, "ReplicasIgnored").len(), 0);
+    world.run_until_rest(120);
+    let ready = condition(world.cluster.status.as_ref().unwrap(), "Ready");
+    assert!(ready.message.contains("kubectl scale have no effect"), "{ready:?}");
 }

@@ -47,15 +47,15 @@ fn a_cache_of_an_earlier_version_keeps_its_volumes_and_its_manifest_can_be_repla
 #[test]
 fn volumes_that_are_too_small_are_reported_until_a_new_size_enlarges_them_without_a_restart() {
     let mut world = cache("4Gi", Some("1Gi"));
-    let large_enough = |world: &World| condition(world.cluster.status.as_ref().unwrap(), "VolumesLargeEnough");
-    let small = large_enough(&world);
-    assert_eq!((small.status.as_str(), small.reason.as_str()), ("False", "TooSmall"));
+    let degraded = |world: &World| condition(world.cluster.status.as_ref().unwrap(), "Degraded");
+    let small = degraded(&world);
+    assert_eq!((small.status.as_str(), small.reason.as_str()), ("True", "VolumeTooSmall"));
     for part in ["a volume has 1.0Gi", "storage.size", "12Gi"] {
         assert!(small.message.contains(part), "{part}: {}", small.message);
     }
     world.edit(|spec| spec.storage.as_mut().unwrap().size = Some("12Gi".into()));
     world.run_until_rest(60);
-    assert_eq!(large_enough(&world).status, "True");
+    assert_eq!(degraded(&world).status, "False");
     assert_eq!((size(&world), world.steps(&["enlarge"]).len()), ("12Gi", 3));
     assert_eq!(world.steps(&["evict", "delete volume"]), [""; 0]);
 }

@@ -38,7 +38,7 @@ fn zone_annotations(world: &World) -> Vec<&String> {
     steps
 }
 
-/// The field of the pods that has their zone, and the reason of the condition `ZonesKnown`.
+/// The field of the pods that has their zone, and the reason of the condition `ZoneResilient`, if it exists.
 fn zone_field(world: &World) -> (Option<String>, String) {
     let set = &world.kubernetes.children[&Child::StatefulSet];
     let sources = set.pointer("/spec/template/spec/volumes/0/projected/sources").and_then(Value::as_array).unwrap();
@@ -50,8 +50,8 @@ fn zone_field(world: &World) -> (Option<String>, String) {
     assert_eq!(field.is_some(), set.to_string().contains("MIZUYA_ZONE_FILE"));
     let observed = world.observe();
     let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
-    let known = status.conditions.into_iter().find(|condition| condition.type_ == "ZonesKnown").unwrap();
-    (field, known.reason)
+    let known = status.conditions.into_iter().find(|condition| condition.type_ == "ZoneResilient");
+    (field, known.map(|known| known.reason).unwrap_or_default())
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn each_pod_is_annotated_once_with_the_zone_of_its_kubernetes_node() {
         (0..3).zip(["a", "b", "c"]).map(|(pod, zone)| format!("annotate {} with zone {zone}", name(pod))).collect();
     assert_eq!(zone_annotations(&world), expected.iter().collect::<Vec<_>>());
     let field = "metadata.annotations['cache.mizuya.dev/zone']".to_owned();
-    assert_eq!(zone_field(&world), (Some(field), "ZonesAssigned".to_owned()));
+    assert_eq!(zone_field(&world), (Some(field), "SurvivesZoneLoss".to_owned()));
     // The cache node read its zone at startup, so a later change of the label is ignored.
     world.story.clear();
     world.zones.insert("machine-0".to_owned(), "d".to_owned());
@@ -97,7 +97,7 @@ fn without_the_right_to_read_kubernetes_nodes_zones_come_from_a_label_or_are_off
     }
     let world =
         cluster_in_zones(Placement { zones: Zones::Disabled, ..Placement::default() }, KubernetesNodes::Readable);
-    assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, "ZonesOff".to_owned())));
+    assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, String::new())));
 }
 
 #[test]

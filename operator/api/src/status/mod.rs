@@ -1,10 +1,16 @@
 //! The status of a CacheCluster: what the operator reports to users and autoscalers.
 
+mod internal;
+mod sizing;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub use internal::{DrainStatus, InternalStatus, OperatorStatus};
+pub use sizing::{SizingReason, SizingState, SizingStatus};
 
 /// Observed state of the cache at the last reconcile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -15,12 +21,9 @@ pub struct CacheClusterStatus {
     pub observed_generation: Option<i64>,
     /// Number of pods that exist. Autoscalers read it.
     pub replicas: i32,
-    /// Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).
+    /// Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`),
+    /// in which case the cache keeps its size.
     pub replicas_from: ReplicasFrom,
-    /// The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default
-    /// of 3 does not misstate the size. Absent once a user or autoscaler sets it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub corrected_replicas: Option<i32>,
     /// Label selector of the pods. Autoscalers read it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub selector: String,
@@ -34,14 +37,10 @@ pub struct CacheClusterStatus {
     /// Image that the nodes should run. During a rolling restart, some still run the previous one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node
-    /// runs with the current image.
+    /// The operator's default image, if the nodes run another one and `spec.image` is unset. To update the nodes, set
+    /// `spec.image` to it, or set `spec.update.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_ready_image: Option<String>,
-    /// Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this
-    /// capacity is never blocked for lack of memory.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_ready_capacity: Option<i64>,
+    pub available_image: Option<String>,
     /// Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_size: Option<String>,
@@ -61,16 +60,13 @@ pub struct CacheClusterStatus {
     /// ID of the running cluster. A new ID means that the cache restarted without its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// When the cache lost its keys because all nodes were down. Removed after an hour.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub started_empty_at: Option<Time>,
     /// Effective quorums.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumStatus>,
     /// Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statistics: Option<Statistics>,
-    /// Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
+    /// Recommended number of nodes. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingStatus>,
     /// Effective limits on database connections. Absent without `spec.postgres.loads`.
@@ -89,23 +85,11 @@ pub struct CacheClusterStatus {
     /// Expiry and rotation of the certificates for mutual TLS between the nodes and the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificateStatus>,
-    /// The operator that manages this cache.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub operator: Option<OperatorStatus>,
-    /// The node that is being drained. Absent when there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain: Option<DrainStatus>,
     /// The progress of the copies that are being built, such as `1.5Gi moved, 6Gi left, about 40 s`. Absent when no
     /// data moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer: Option<String>,
-    /// The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub restarting_pod: Option<String>,
-    /// When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scale_down_cancelled_at: Option<Time>,
-    /// Problems that nodes report, each with its fix.
+    /// Problems that the nodes or the operator have found, each with its fix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ProblemStatus>,
     /// Number of connections rejected on the peer port because the caller had no certificate of this cache, since the
@@ -116,6 +100,9 @@ pub struct CacheClusterStatus {
     /// that. `Stalled`: a user has to fix something first. `kubectl describe` shows these and others with reasons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+    /// The operator's bookkeeping between reconciles. Not covered by the compatibility promise: any release may change
+    /// it, so don't read it in scripts or health checks.
+    pub internal: InternalStatus,
 }
 
 /// The source of `spec.replicas` (rule O4, number of nodes).
@@ -133,71 +120,6 @@ pub enum ReplicasFrom {
     Spec,
     /// An autoscaler or `kubectl scale`.
     Scale,
-}
-
-/// The recommended size, and the autoscaler's entire state.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct SizingStatus {
-    /// Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
-    pub recommended_replicas: i32,
-    /// Machine-readable reason for the recommendation, such as `RightSized` or `TooManyMisses`. `message` explains it.
-    pub reason: SizingReason,
-    /// Human-readable explanation of the recommendation.
-    pub message: String,
-    /// The size that would reach an 80 % hit ratio, and the size above which more nodes would not help.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub advice: String,
-    /// When `message` was last updated.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub at: Option<Time>,
-    /// Number of nodes when the recommendation was made.
-    pub observed_replicas: i32,
-    /// Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
-    pub needed_replicas: i32,
-    /// Start of the period in which fewer nodes would have met the miss target.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub oversized_since: Option<Time>,
-    /// Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sufficient_replicas: Option<i32>,
-    /// Start of the period in which the entries would have fit comfortably with one node fewer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub underused_since: Option<Time>,
-    /// Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shrunk_at: Option<Time>,
-    /// Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub acceptable_capacity: Option<i64>,
-}
-
-/// Why a size is recommended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum SizingReason {
-    /// There are too few reads for an estimate.
-    #[default]
-    TooFewReads,
-    /// More nodes would hardly help, and fewer would cost too many misses.
-    RightSized,
-    /// More nodes would help once the current nodes are full.
-    WarmingUp,
-    /// Some nodes are full and others are not, so more nodes would not help.
-    Uneven,
-    /// More nodes would avoid many misses.
-    TooManyMisses,
-    /// Entries with `evictLast` need more nodes, or memory is filling up again after unused nodes were removed.
-    MemoryFilling,
-    /// The nodes use more than 70 % of the CPU in `resources`.
-    CpuBusy,
-    /// More nodes than `maxReplicas` would help.
-    AtMaximum,
-    /// Fewer nodes would suffice, but `shrinkAfter` has not elapsed yet.
-    ShrinkPending,
-    /// Fewer nodes have sufficed for `shrinkAfter`.
-    Oversized,
-    /// The entries would fit comfortably with one node fewer.
-    Underused,
 }
 
 /// One effect of a change of the spec.
@@ -255,24 +177,6 @@ pub struct Binding {
     /// Name of the Secret, which has `host`, `port` and `uri`, and where they apply `username`, `password` and
     /// `ca.crt`.
     pub name: String,
-}
-
-/// How the operator was installed. `kubectl mizuya plan` needs it to plan as the operator does.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct OperatorStatus {
-    /// Namespace that the operator runs in.
-    pub namespace: String,
-    /// The operator's default node image.
-    pub node_image: String,
-    /// Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
-    pub reads_nodes: bool,
-    /// Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
-    #[serde(default)]
-    pub forbids_external_services: bool,
-    /// Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
-    #[serde(default)]
-    pub forbids_egress: bool,
 }
 
 /// A port that firewalls must allow.
@@ -350,27 +254,13 @@ pub struct Accuracy {
     pub at_least_percent: String,
 }
 
-/// A node that is being drained.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DrainStatus {
-    /// Name of the pod.
-    pub pod: String,
-    /// `depart`: the pod will be removed. `restart`: it will be replaced.
-    pub intent: String,
-    /// When the drain started.
-    pub since: Time,
-    /// Number of partitions to move when the drain started.
-    pub partitions: i32,
-}
-
-/// A problem that a node reports.
+/// A problem that a node or the operator has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemStatus {
     /// Machine-readable reason, such as `EnvironmentMismatch`.
     pub code: String,
-    /// Node or address that has the problem.
+    /// Node, address or object that has the problem.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub subject: String,
     /// What is wrong and how to fix it.
