@@ -165,8 +165,11 @@ spec:
                     type: object
                   idleTimeout:
                     description: Closes connections that have sent nothing for this long, such as `10m`, except subscribers and `MONITOR` clients. If unset, idle connections stay open. A change applies to an open connection from its next command.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   maxConnections:
                     default: 10000
                     description: 'Maximum number of client connections per node. Further connections are rejected. Default: `10000`.'
@@ -177,17 +180,17 @@ spec:
                 - fieldPath: .maxConnections
                   message: clientLimits.maxConnections must be at least 1; leave it out for 10000
                   rule: self.maxConnections >= 1
-                - fieldPath: .idleTimeout
-                  message: clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections
-                  rule: '!has(self.idleTimeout) || self.idleTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
               defaultMap:
                 description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
                 maxLength: 1024
                 type: string
               defaultTtl:
                 description: TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes effect without a restart.
-                maxLength: 16
+                maxLength: 32
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
               environment:
                 default: lan
                 description: 'Network distance between the nodes, which selects the failure detector''s timeouts: `local` (one host), `lan` (one data center) or `wan` (several). A change causes two rolling restarts. Default: `lan`.'
@@ -202,13 +205,14 @@ spec:
                 properties:
                   nearCacheTtl:
                     description: How long a node may serve a hot key that another node owns from its near cache, from `1ms` to `100ms`. A `GET` can then return a value that is this stale, but never older than what the client wrote or read through the same node. Ignored if `readQuorum` is above 1. If unset, there is no near cache.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                    - message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
+                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''100ms'')'
                 type: object
-                x-kubernetes-validations:
-                - fieldPath: .nearCacheTtl
-                  message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
-                  rule: '!has(self.nearCacheTtl) || self.nearCacheTtl.matches(''^([1-9][0-9]?|100)ms$'')'
               image:
                 description: Container image of the nodes. If unset, a new cache gets the operator's default image, and an existing cache keeps its image; see `update`. A change causes a rolling restart.
                 maxLength: 1024
@@ -243,8 +247,13 @@ spec:
               leaveTimeout:
                 default: 5s
                 description: 'How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the volume saves the rest. A change causes a rolling restart. Default: `5s`.'
-                maxLength: 1024
+                maxLength: 32
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                - message: leaveTimeout must be at most 4m, because a pod has 5 minutes to stop
+                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) <= duration(''4m'')'
               logging:
                 default:
                   level: info
@@ -268,8 +277,11 @@ spec:
                   properties:
                     defaultTtl:
                       description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     name:
                       description: Name of the map.
                       maxLength: 256
@@ -292,8 +304,13 @@ spec:
                             properties:
                               delay:
                                 description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
-                                maxLength: 16
+                                maxLength: 32
                                 type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                                - message: 'drill: delay must be between 1ms and 10s'
+                                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
                               maxReadsPerSecond:
                                 description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                                 format: int32
@@ -319,32 +336,49 @@ spec:
                             type: boolean
                           fillTimeout:
                             description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                            maxLength: 16
+                            maxLength: 32
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                            - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
+                              rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                           fillWindow:
                             description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                            maxLength: 16
+                            maxLength: 32
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                           jitterPercent:
                             description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                             format: int32
                             type: integer
                           maxMemory:
                             description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
-                            maxLength: 16
-                            type: string
+                            maxLength: 32
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                              rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
                           negativeTtl:
                             description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                            maxLength: 16
+                            maxLength: 32
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                           prefix:
                             description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
                             maxLength: 1024
                             type: string
                           serveStale:
                             description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                            maxLength: 16
+                            maxLength: 32
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                           shadow:
                             description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
                             type: boolean
@@ -353,14 +387,6 @@ spec:
                         - fieldPath: .database
                           message: database must be between 0 and 15; leave it out for all databases
                           rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                        - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
-                          rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
-                        - fieldPath: .fillTimeout
-                          message: fillTimeout must be a duration such as 45s, and at most 1h
-                          rule: '!has(self.fillTimeout) || self.fillTimeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(self.fillTimeout) <= duration(''1h'')'
-                        - fieldPath: .maxMemory
-                          message: maxMemory must be a whole size with its unit, such as 64Mi
-                          rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
                         - fieldPath: .jitterPercent
                           message: jitterPercent must be between 0 and 90
                           rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
@@ -370,8 +396,8 @@ spec:
                           message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
                           rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
                         - fieldPath: .drill
-                          message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
-                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
+                          message: 'drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out'
+                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)'
                       maxItems: 32
                       type: array
                   required:
@@ -403,13 +429,12 @@ spec:
                     type: string
                   maxMemory:
                     description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory, and at most 64Mi.
-                    maxLength: 1024
-                    type: string
+                    maxLength: 32
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                      rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
                 type: object
-                x-kubernetes-validations:
-                - fieldPath: .maxMemory
-                  message: memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the memory limit
-                  rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
                 description: '`ha`: a replicated cluster. `single`: one node; omit `replicas` or set it to 1. `disabled`: nothing is stored, and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the cache must be stopped and have no volumes. Default: `ha`.'
@@ -703,12 +728,22 @@ spec:
                       type: integer
                     defaultTtl:
                       description: TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If unset, such responses are not cached. `no-store`, `no-cache` and `private` still apply.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: defaultTtl must be in whole seconds, as in HTTP, such as 5s or 2m'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')).getMilliseconds() % 1000 == 0'
                     errorTtl:
                       description: 'TTL of errors: status 5xx and 429, timeouts, failed connections, and 404 and 410 without a TTL of their own. The default is `1s`, the maximum `5m`. With `0s`, errors are not cached.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')).getMilliseconds() % 1000 == 0 && duration(self.replace(''d'', ''00h'')) <= duration(''5m'')'
                     ignoreHeaders:
                       description: Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients share the responses, including clients without it.
                       items:
@@ -741,15 +776,23 @@ spec:
                           type: array
                         ttl:
                           description: TTL of a cached response, such as `1h`.
-                          maxLength: 16
+                          maxLength: 32
                           type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                       required:
                       - ttl
                       type: object
                     timeout:
                       description: Timeout for the origin to begin a response, after which clients get status 504. The default is `60s`, the maximum `1h`.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: timeout must be a duration from 1ms to 1h, such as 90s'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                     url:
                       description: Base URL of the origin, such as `http://catalog.default.svc:8080`.
                       maxLength: 1024
@@ -1657,8 +1700,13 @@ spec:
                     properties:
                       maxAge:
                         description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
-                        maxLength: 16
+                        maxLength: 32
                         type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                          rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                        - message: loads.maxAge must be a duration of at least 1s
+                          rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1s'')'
                       maxConnections:
                         default: 12
                         description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
@@ -1692,8 +1740,13 @@ spec:
                               type: string
                             ttl:
                               description: TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such as `REVOKE`.
-                              maxLength: 16
+                              maxLength: 32
                               type: string
+                              x-kubernetes-validations:
+                              - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              - message: 'loads: ttl must be a duration above zero, such as 1h'
+                                rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'')'
                           required:
                           - columns
                           - key
@@ -1707,9 +1760,6 @@ spec:
                           - fieldPath: .table
                             message: 'loads: table must be a schema and a name without quotes, such as public.users'
                             rule: self.table.matches('^[^."]+[.][^."]+$')
-                          - fieldPath: .ttl
-                            message: 'loads: ttl must be a duration such as 1h'
-                            rule: self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')
                         maxItems: 32
                         minItems: 1
                         type: array
@@ -1726,9 +1776,6 @@ spec:
                     - secretName
                     type: object
                     x-kubernetes-validations:
-                    - fieldPath: .maxAge
-                      message: loads.maxAge must be a duration of at least 1s
-                      rule: '!has(self.maxAge) || self.maxAge.matches(''^[0-9]{1,6}(ms|s|m|h)$'') && duration(self.maxAge) >= duration(''1s'')'
                     - fieldPath: .maxConnections
                       message: loads.maxConnections must be between 1 and 1000
                       rule: self.maxConnections >= 1 && self.maxConnections <= 1000
@@ -1787,8 +1834,11 @@ spec:
                   repairAfter:
                     default: 10m
                     description: 'How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don''t wait. A full cache waits as long before it evicts entries to spread its copies over zones again. Default: `10m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   writeQuorum:
                     default: 1
                     description: 'Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused. Replication is synchronous even with `1`: a write waits for every in-sync copy. Default: `1`.'
@@ -1802,9 +1852,6 @@ spec:
                 - fieldPath: .writeQuorum
                   message: 'replication.writeQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.writeQuorum >= 1 && self.writeQuorum <= self.factor
-                - fieldPath: .repairAfter
-                  message: replication.repairAfter must be a duration such as 10m
-                  rule: self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')
                 - fieldPath: .readQuorum
                   message: 'replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.readQuorum >= 1 && self.readQuorum <= self.factor
@@ -1849,8 +1896,13 @@ spec:
                       properties:
                         delay:
                           description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
-                          maxLength: 16
+                          maxLength: 32
                           type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                          - message: 'drill: delay must be between 1ms and 10s'
+                            rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
                         maxReadsPerSecond:
                           description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                           format: int32
@@ -1876,32 +1928,49 @@ spec:
                       type: boolean
                     fillTimeout:
                       description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                     fillWindow:
                       description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     jitterPercent:
                       description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                       format: int32
                       type: integer
                     maxMemory:
                       description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
-                      maxLength: 16
-                      type: string
+                      maxLength: 32
+                      x-kubernetes-int-or-string: true
+                      x-kubernetes-validations:
+                      - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                        rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
                     negativeTtl:
                       description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     prefix:
                       description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
                       maxLength: 1024
                       type: string
                     serveStale:
                       description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     shadow:
                       description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
                       type: boolean
@@ -1910,14 +1979,6 @@ spec:
                   - fieldPath: .database
                     message: database must be between 0 and 15; leave it out for all databases
                     rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                  - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
-                    rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
-                  - fieldPath: .fillTimeout
-                    message: fillTimeout must be a duration such as 45s, and at most 1h
-                    rule: '!has(self.fillTimeout) || self.fillTimeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(self.fillTimeout) <= duration(''1h'')'
-                  - fieldPath: .maxMemory
-                    message: maxMemory must be a whole size with its unit, such as 64Mi
-                    rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
                   - fieldPath: .jitterPercent
                     message: jitterPercent must be between 0 and 90
                     rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
@@ -1927,8 +1988,8 @@ spec:
                     message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
                     rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
                   - fieldPath: .drill
-                    message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
-                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
+                    message: 'drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out'
+                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)'
                 maxItems: 128
                 type: array
               scaleDown:
@@ -1944,8 +2005,11 @@ spec:
                     type: boolean
                   drainTimeout:
                     description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   extraMisses:
                     default: 25
                     description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
@@ -1954,19 +2018,16 @@ spec:
                   stabilization:
                     default: 5m
                     description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. Unlike the stabilization window of an HPA, it delays no other scale-down. Default: `5m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .stabilization
-                  message: scaleDown.stabilization must be a duration such as 5m, 30s or 0s
-                  rule: self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')
                 - fieldPath: .extraMisses
                   message: scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25
                   rule: self.extraMisses >= 0 && self.extraMisses <= 1000
-                - fieldPath: .drainTimeout
-                  message: scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit
-                  rule: '!has(self.drainTimeout) || self.drainTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
               service:
                 default:
                   ipFamilyPolicy: SingleStack
@@ -2050,17 +2111,19 @@ spec:
                     type: integer
                   shrinkAfter:
                     default: 24h
-                    description: 'How long a smaller size must have been sufficient before nodes are removed, such as `72h` to outlast a weekend. All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows. Default: `24h`.'
-                    maxLength: 1024
+                    description: 'How long a smaller size must have been sufficient before nodes are removed, such as `3d` to outlast a weekend. All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows. Default: `24h`.'
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                    - message: sizing.shrinkAfter must be at least 1m, such as 24h
+                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1m'')'
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .extraMisses
                   message: sizing.extraMisses must be a percentage between 1 and 1000, such as 10
                   rule: self.extraMisses >= 1 && self.extraMisses <= 1000
-                - fieldPath: .shrinkAfter
-                  message: sizing.shrinkAfter must be a duration in minutes or hours, such as 24h
-                  rule: self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')
               storage:
                 description: A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is only in memory. `{}` sizes the volumes from the memory limit. Adding or removing it causes a rolling restart, which keeps the keys.
                 properties:
@@ -2078,8 +2141,11 @@ spec:
                   restoreTimeout:
                     default: 5m
                     description: 'How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change restarts no pod, and also applies to a wait that has begun. Default: `5m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   retention:
                     default:
                       whenDeleted: Delete
@@ -2103,13 +2169,19 @@ spec:
                     type: object
                   size:
                     description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: `status.problems` reports when they have become too small.'
-                    maxLength: 1024
-                    type: string
+                    maxLength: 32
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                      rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
                   snapshotInterval:
                     default: 5m
                     description: 'Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   storageClassName:
                     description: Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it again.
                     maxLength: 1024
@@ -2118,22 +2190,13 @@ spec:
                 x-kubernetes-validations:
                 - fieldPath: .size
                   message: 'storage.size cannot be lowered, because Kubernetes can''t shrink volumes: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
-                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))'
+                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(string(self.size)) || !quantity(string(self.size)).isLessThan(quantity(string(oldSelf.size)))'
                 - fieldPath: .storageClassName
                   message: 'storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
                 - fieldPath: .encryptionSecretName
                   message: 'storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the key, use the same Secret and add a line above the old key'
                   rule: '!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)'
-                - fieldPath: .size
-                  message: storage.size must be a whole size such as 12Gi; leave it out for three times the memory limit
-                  rule: '!has(self.size) || self.size.matches(''^[1-9][0-9]{0,14}(k|M|G|T|Ki|Mi|Gi|Ti)?$'')'
-                - fieldPath: .snapshotInterval
-                  message: storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots
-                  rule: self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')
-                - fieldPath: .restoreTimeout
-                  message: storage.restoreTimeout must be a duration such as 5m
-                  rule: self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
                 description: TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
@@ -2238,12 +2301,6 @@ spec:
             - fieldPath: .image
               message: image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the operator's default
               rule: '!has(self.image) || self.image.matches(''^[^ \t\n]{1,512}$'')'
-            - fieldPath: .leaveTimeout
-              message: leaveTimeout must be a duration such as 5s or 500ms, and at most 4m, because a pod has 5 minutes to stop
-              rule: self.leaveTimeout.matches('^[0-9]{1,6}(ms|s|m)$') && duration(self.leaveTimeout) <= duration('4m')
-            - fieldPath: .defaultTtl
-              message: defaultTtl must be a duration such as 1h
-              rule: (!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))
             - fieldPath: .maxConcurrentFills
               message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
               rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
@@ -2259,12 +2316,6 @@ spec:
             - fieldPath: .origins
               message: 'origins: caCertificate must be in PEM format: it begins with -----BEGIN CERTIFICATE-----'
               rule: '!has(self.origins) || self.origins.all(origin, !has(origin.caCertificate) || origin.caCertificate.startsWith(''-----BEGIN CERTIFICATE-----''))'
-            - fieldPath: .origins
-              message: 'origins: timeout must be a duration such as 90s or 5m, and at most 1h'
-              rule: '!has(self.origins) || self.origins.all(origin, !has(origin.timeout) || origin.timeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(origin.timeout) <= duration(''1h''))'
-            - fieldPath: .origins
-              message: 'origins: defaultTtl and errorTtl must be durations in whole seconds, such as 5s or 2m; errorTtl is at most 5m'
-              rule: '!has(self.origins) || self.origins.all(origin, (!has(origin.defaultTtl) || origin.defaultTtl.matches(''^[0-9]{1,6}(s|m|h)$'')) && (!has(origin.errorTtl) || origin.errorTtl.matches(''^[0-9]{1,3}(s|m)$'') && duration(origin.errorTtl) <= duration(''5m'')))'
             - fieldPath: .origins
               message: 'origins: warmCaches must be addresses such as https://cache.eu.example.com'
               rule: '!has(self.origins) || self.origins.all(origin, !has(origin.warmCaches) || origin.warmCaches.all(url, url.matches(''^https?://.+$'')))'
@@ -2285,7 +2336,7 @@ spec:
               rule: self.mode != 'disabled' || !has(self.storage)
             - fieldPath: .memory.maxMemory
               message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it'
-              rule: '!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(self.memory.maxMemory).isLessThan(quantity(''256Mi'')))'
+              rule: '!has(self.memory.maxMemory) || !isQuantity(string(self.memory.maxMemory)) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(string(self.memory.maxMemory)).isLessThan(quantity(''256Mi'')))'
             - fieldPath: .resources
               message: 'resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi'
               rule: '!has(self.resources) || !has(self.resources.limits) || !(''memory'' in self.resources.limits) || quantity(string(self.resources.limits[''memory''])).compareTo(quantity(''64Mi'')) >= 0'
@@ -2814,7 +2865,7 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - fieldPath: .spec.storage.size
           message: 'storage.size is below status.volumeSize, and Kubernetes can''t shrink volumes: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
-          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
+          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(string(self.spec.storage.size)) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(string(self.spec.storage.size)).isLessThan(quantity(oldSelf.status.volumeSize))'
     served: true
     storage: true
     subresources:

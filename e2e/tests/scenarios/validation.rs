@@ -63,6 +63,8 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
             &["perNode keeps one copy", "leave replication.factor out"],
         ),
         ("an image with a space", json!({ "image": "mizuya node" }), &["image", "without spaces"]),
+        ("a leave timeout of days", json!({ "leaveTimeout": "1d" }), &["leaveTimeout", "at most 4m"]),
+        ("a size in thousandths", json!({ "memory": { "maxMemory": "128m" } }), &["maxMemory", "with its unit"]),
         ("a leave timeout without a unit", json!({ "leaveTimeout": "5" }), &["leaveTimeout", "5s"]),
         (
             "more memory for entries than there is",

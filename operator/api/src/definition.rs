@@ -54,9 +54,9 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     // Flux and Helm treat an object without a status as healthy. This default marks it as not yet reconciled.
     field_at(root, "status")?["default"] = json!({ "observedGeneration": -1 });
     for rule in RULES {
-        add_rule(root, rule)?;
-        if rule.path == KEY_RULE {
-            add_rule(root, &Rule { path: "spec.maps[].rules[]", ..*rule })?;
+        add_rule(root, rule.path, rule)?;
+        if let Some(below) = rule.path.strip_prefix(KEY_RULE) {
+            add_rule(root, &format!("spec.maps[].rules[]{below}"), rule)?;
         }
     }
     merge_conditions_by_type(root)?;
@@ -73,13 +73,13 @@ fn field_at<'a>(root: &'a mut Value, path: &str) -> Result<&'a mut Value, Schema
     Ok(field)
 }
 
-fn add_rule(root: &mut Value, rule: &Rule) -> Result<(), SchemaError> {
-    let field = field_at(root, rule.path)?;
+fn add_rule(root: &mut Value, path: &str, rule: &Rule) -> Result<(), SchemaError> {
+    let field = field_at(root, path)?;
     let mut entry = json!({ "rule": rule.rule, "message": rule.message });
     if !rule.field.is_empty() {
         entry["fieldPath"] = json!(rule.field);
     }
-    let object = field.as_object_mut().ok_or_else(|| SchemaError::NoSuchField(rule.path.to_owned()))?;
+    let object = field.as_object_mut().ok_or_else(|| SchemaError::NoSuchField(path.to_owned()))?;
     let list = object.entry("x-kubernetes-validations").or_insert_with(|| json!([]));
     if let Some(list) = list.as_array_mut() {
         list.push(entry);
@@ -209,6 +209,17 @@ mod tests {
                 _ => {}
             }
         });
+    }
+
+    /// The rules count a day as 100 hours.
+    #[test]
+    fn durations_are_compared_only_with_limits_below_a_day() {
+        let limits: Vec<&str> = RULES.iter().flat_map(|rule| rule.rule.split("duration('").skip(1)).collect();
+        assert!(!limits.is_empty());
+        for limit in limits {
+            let limit: crate::Duration = limit.split('\'').next().unwrap().parse().unwrap();
+            assert!(limit.0 < std::time::Duration::from_hours(24), "{limit}");
+        }
     }
 
     #[test]

@@ -5,6 +5,9 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 /// The pattern that the API server's own quantity parser uses.
 const QUANTITY: &str = r"^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$";
 
+/// The API server's error for a value that is not a size.
+pub const NOT_A_SIZE: &str = "must be a size with its unit, such as 64Mi or 1.5Gi";
+
 /// `auto` or a number.
 pub(super) fn member_quorum(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "x-kubernetes-int-or-string": true })
@@ -15,9 +18,15 @@ pub(super) fn any_object(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
-/// A duration string. The low length limit keeps the CEL rules on durations within the API server's cost budget.
-pub(super) fn duration(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "type": "string", "maxLength": 16 })
+/// A quantity of bytes. Without a unit it must be large, because `64` is rarely meant as bytes, nor `64m` as 0.064.
+pub(super) fn size(_: &mut SchemaGenerator) -> Schema {
+    let rule = "isQuantity(string(self)) && !quantity(string(self)).isLessThan(\
+                quantity(string(self).endsWith('k') || string(self).endsWith('Ki') ? '1k' : '1M'))";
+    json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "maxLength": 32,
+        "x-kubernetes-validations": [{ "rule": rule, "message": NOT_A_SIZE }],
+    })
 }
 
 /// A PEM bundle, large enough for all CA certificates of a company.

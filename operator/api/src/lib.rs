@@ -6,6 +6,7 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
 pub mod definition;
+mod duration;
 mod field_schemas;
 pub mod reference;
 #[allow(clippy::duplicated_attributes)] // each printer column repeats the same keys
@@ -14,6 +15,8 @@ mod status;
 pub mod validation_rules;
 
 pub use definition::crd;
+pub use duration::{Duration, InvalidDuration, NOT_A_DURATION};
+pub use field_schemas::NOT_A_SIZE;
 pub use mizuya_wire::Reason;
 pub use spec::{
     Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Egress, Environment, Eviction,

@@ -1,7 +1,10 @@
 //! The CEL validation rules of the CRD, as one table. Every message says how to fix the spec.
 //!
 //! The API server fills in defaults before it evaluates the rules, so a rule can read any field that has a default. A
-//! rule with `oldSelf` is only evaluated when an existing object changes.
+//! rule with `oldSelf` is only evaluated when an existing object changes. The schemas of durations and sizes have their
+//! own rule for the syntax.
+
+use crate::duration::is_duration;
 
 /// One entry of `x-kubernetes-validations`.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +23,7 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-/// The path of rules that apply to each item of both `spec.rules` and `spec.maps[].rules`.
+/// Rules at or below this path apply to each item of both `spec.rules` and `spec.maps[].rules`.
 pub const KEY_RULE: &str = "spec.rules[]";
 
 /// Builds the rule for a field that is immutable while the cache runs or has volumes.
@@ -35,6 +38,23 @@ macro_rules! fixed_while_running {
                 ". To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop \
                  them, set replicas to 0 and remove storage first"
             ),
+        )
+    };
+}
+
+/// Builds the rule for a duration's limits. A malformed value passes, because the type's own rule reports it.
+///
+/// CEL's durations have no days. So `2d` is compared as `200h`, which gives the same result for limits below a day.
+macro_rules! duration_rule {
+    ($path:literal, [$first:literal $(, $more:literal)*], $message:literal) => {
+        rule(
+            $path,
+            "",
+            concat!(
+                "!(", is_duration!(), ") || duration(self.replace('d', '00h'))", $first,
+                $(" && duration(self.replace('d', '00h'))", $more,)*
+            ),
+            $message,
         )
     };
 }
@@ -103,11 +123,10 @@ pub const RULES: &[Rule] = &[
         "self.extraMisses >= 1 && self.extraMisses <= 1000",
         "sizing.extraMisses must be a percentage between 1 and 1000, such as 10",
     ),
-    rule(
-        "spec.sizing",
-        ".shrinkAfter",
-        "self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')",
-        "sizing.shrinkAfter must be a duration in minutes or hours, such as 24h",
+    duration_rule!(
+        "spec.sizing.shrinkAfter",
+        [" >= duration('1m')"],
+        "sizing.shrinkAfter must be at least 1m, such as 24h"
     ),
     rule(
         "spec.replication",
@@ -120,12 +139,6 @@ pub const RULES: &[Rule] = &[
         ".writeQuorum",
         "self.writeQuorum >= 1 && self.writeQuorum <= self.factor",
         "replication.writeQuorum must be between 1 and replication.factor: lower it or raise the factor",
-    ),
-    rule(
-        "spec.replication",
-        ".repairAfter",
-        "self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "replication.repairAfter must be a duration such as 10m",
     ),
     rule(
         "spec.replication",
@@ -294,17 +307,10 @@ pub const RULES: &[Rule] = &[
         "image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the \
          operator's default",
     ),
-    rule(
-        "spec",
-        ".leaveTimeout",
-        "self.leaveTimeout.matches('^[0-9]{1,6}(ms|s|m)$') && duration(self.leaveTimeout) <= duration('4m')",
-        "leaveTimeout must be a duration such as 5s or 500ms, and at most 4m, because a pod has 5 minutes to stop",
-    ),
-    rule(
-        "spec.scaleDown",
-        ".stabilization",
-        "self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "scaleDown.stabilization must be a duration such as 5m, 30s or 0s",
+    duration_rule!(
+        "spec.leaveTimeout",
+        [" <= duration('4m')"],
+        "leaveTimeout must be at most 4m, because a pod has 5 minutes to stop"
     ),
     rule(
         "spec.scaleDown",
@@ -312,22 +318,16 @@ pub const RULES: &[Rule] = &[
         "self.extraMisses >= 0 && self.extraMisses <= 1000",
         "scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25",
     ),
-    rule(
-        "spec.scaleDown",
-        ".drainTimeout",
-        "!has(self.drainTimeout) || self.drainTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit",
-    ),
-    rule(
-        "spec.hotKeys",
-        ".nearCacheTtl",
-        "!has(self.nearCacheTtl) || self.nearCacheTtl.matches('^([1-9][0-9]?|100)ms$')",
-        "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off",
+    duration_rule!(
+        "spec.hotKeys.nearCacheTtl",
+        [" >= duration('1ms')", " <= duration('100ms')"],
+        "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off"
     ),
     rule(
         "spec.storage",
         ".size",
-        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
+        "!has(self.size) || !has(oldSelf.size) || !isQuantity(string(self.size)) || \
+         !quantity(string(self.size)).isLessThan(quantity(string(oldSelf.size)))",
         "storage.size cannot be lowered, because Kubernetes can't shrink volumes: remove storage, wait until the cache \
          is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
@@ -335,9 +335,10 @@ pub const RULES: &[Rule] = &[
     rule(
         "",
         ".spec.storage.size",
-        "!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || \
+        "!has(self.spec.storage) || !has(self.spec.storage.size) || \
+         !isQuantity(string(self.spec.storage.size)) || \
          !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
-         !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
+         !quantity(string(self.spec.storage.size)).isLessThan(quantity(oldSelf.status.volumeSize))",
         "storage.size is below status.volumeSize, and Kubernetes can't shrink volumes: raise it or leave it out. For \
          smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage \
          again",
@@ -363,19 +364,6 @@ pub const RULES: &[Rule] = &[
         "clientLimits.maxConnections must be at least 1; leave it out for 10000",
     ),
     rule(
-        "spec.clientLimits",
-        ".idleTimeout",
-        "!has(self.idleTimeout) || self.idleTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections",
-    ),
-    rule(
-        "spec",
-        ".defaultTtl",
-        "(!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))",
-        "defaultTtl must be a duration such as 1h",
-    ),
-    rule(
         "spec",
         ".maxConcurrentFills",
         "!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000",
@@ -387,25 +375,10 @@ pub const RULES: &[Rule] = &[
         "!has(self.database) || self.database >= 0 && self.database <= 15",
         "database must be between 0 and 15; leave it out for all databases",
     ),
-    rule(
-        KEY_RULE,
-        "",
-        "(!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))",
-        "serveStale, negativeTtl and fillWindow must be durations such as 30s",
-    ),
-    rule(
-        KEY_RULE,
-        ".fillTimeout",
-        "!has(self.fillTimeout) || self.fillTimeout.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self.fillTimeout) <= duration('1h')",
-        "fillTimeout must be a duration such as 45s, and at most 1h",
-    ),
-    rule(
-        KEY_RULE,
-        ".maxMemory",
-        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$')",
-        "maxMemory must be a whole size with its unit, such as 64Mi",
+    duration_rule!(
+        "spec.rules[].fillTimeout",
+        [" >= duration('1ms')", " <= duration('1h')"],
+        "fillTimeout must be a duration from 1ms to 1h, such as 45s"
     ),
     rule(
         KEY_RULE,
@@ -427,12 +400,16 @@ pub const RULES: &[Rule] = &[
          (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)",
         "drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1",
     ),
+    duration_rule!(
+        "spec.rules[].drill.delay",
+        [" >= duration('1ms')", " <= duration('10s')"],
+        "drill: delay must be between 1ms and 10s"
+    ),
     rule(
         KEY_RULE,
         ".drill",
-        "!has(self.drill) || !has(self.drill.delay) || \
-         !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches('^([1-9][0-9]{0,3}ms|[1-9]s|10s)$')",
-        "drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses",
+        "!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)",
+        "drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
     rule(
         "spec.maps[]",
@@ -472,20 +449,20 @@ pub const RULES: &[Rule] = &[
         "!has(self.origins) || self.origins.all(origin, !has(origin.caCertificate) || origin.caCertificate.startsWith('-----BEGIN CERTIFICATE-----'))",
         "origins: caCertificate must be in PEM format: it begins with -----BEGIN CERTIFICATE-----",
     ),
-    rule(
-        "spec",
-        ".origins",
-        "!has(self.origins) || self.origins.all(origin, !has(origin.timeout) || \
-         origin.timeout.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(origin.timeout) <= duration('1h'))",
-        "origins: timeout must be a duration such as 90s or 5m, and at most 1h",
+    duration_rule!(
+        "spec.origins[].timeout",
+        [" >= duration('1ms')", " <= duration('1h')"],
+        "origins: timeout must be a duration from 1ms to 1h, such as 90s"
     ),
-    rule(
-        "spec",
-        ".origins",
-        "!has(self.origins) || self.origins.all(origin, \
-         (!has(origin.defaultTtl) || origin.defaultTtl.matches('^[0-9]{1,6}(s|m|h)$')) && (!has(origin.errorTtl) || \
-         origin.errorTtl.matches('^[0-9]{1,3}(s|m)$') && duration(origin.errorTtl) <= duration('5m')))",
-        "origins: defaultTtl and errorTtl must be durations in whole seconds, such as 5s or 2m; errorTtl is at most 5m",
+    duration_rule!(
+        "spec.origins[].defaultTtl",
+        [".getMilliseconds() % 1000 == 0"],
+        "origins: defaultTtl must be in whole seconds, as in HTTP, such as 5s or 2m"
+    ),
+    duration_rule!(
+        "spec.origins[].errorTtl",
+        [".getMilliseconds() % 1000 == 0", " <= duration('5m')"],
+        "origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m"
     ),
     rule(
         "spec",
@@ -559,11 +536,10 @@ pub const RULES: &[Rule] = &[
         "loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 \
          nodes and set replication.memberCountQuorum to auto",
     ),
-    rule(
-        "spec.postgres.loads",
-        ".maxAge",
-        "!has(self.maxAge) || self.maxAge.matches('^[0-9]{1,6}(ms|s|m|h)$') && duration(self.maxAge) >= duration('1s')",
-        "loads.maxAge must be a duration of at least 1s",
+    duration_rule!(
+        "spec.postgres.loads.maxAge",
+        [" >= duration('1s')"],
+        "loads.maxAge must be a duration of at least 1s"
     ),
     rule(
         "spec.postgres.loads",
@@ -591,29 +567,10 @@ pub const RULES: &[Rule] = &[
         "self.table.matches('^[^.\"]+[.][^.\"]+$')",
         "loads: table must be a schema and a name without quotes, such as public.users",
     ),
-    rule(
-        "spec.postgres.loads.rows[]",
-        ".ttl",
-        "self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')",
-        "loads: ttl must be a duration such as 1h",
-    ),
-    rule(
-        "spec.storage",
-        ".size",
-        "!has(self.size) || self.size.matches('^[1-9][0-9]{0,14}(k|M|G|T|Ki|Mi|Gi|Ti)?$')",
-        "storage.size must be a whole size such as 12Gi; leave it out for three times the memory limit",
-    ),
-    rule(
-        "spec.storage",
-        ".snapshotInterval",
-        "self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots",
-    ),
-    rule(
-        "spec.storage",
-        ".restoreTimeout",
-        "self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "storage.restoreTimeout must be a duration such as 5m",
+    duration_rule!(
+        "spec.postgres.loads.rows[].ttl",
+        [" >= duration('1ms')"],
+        "loads: ttl must be a duration above zero, such as 1h"
     ),
     rule(
         "spec",
@@ -622,21 +579,14 @@ pub const RULES: &[Rule] = &[
         "mode disabled stores nothing: leave storage out, or set mode to ha",
     ),
     rule(
-        "spec.memory",
-        ".maxMemory",
-        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$')",
-        "memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the \
-         memory limit",
-    ),
-    rule(
         "spec",
         ".memory.maxMemory",
-        "!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || \
+        "!has(self.memory.maxMemory) || !isQuantity(string(self.memory.maxMemory)) || \
          (has(self.resources) && has(self.resources.limits) && 'memory' in self.resources.limits ? \
-         quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits['memory']))) : \
+         quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.limits['memory']))) : \
          has(self.resources) && has(self.resources.requests) && 'memory' in self.resources.requests ? \
-         quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests['memory']))) : \
-         quantity(self.memory.maxMemory).isLessThan(quantity('256Mi')))",
+         quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.requests['memory']))) : \
+         quantity(string(self.memory.maxMemory)).isLessThan(quantity('256Mi')))",
         "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node \
          needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
     ),

@@ -4,7 +4,7 @@
 use mizuya_wire::quorum::Quorums;
 
 use super::{
-    children::{DesiredState, RenderError, config_map, duration},
+    children::{DesiredState, RenderError, bytes, config_map},
     observed::KubernetesState,
 };
 use crate::crd::{CacheCluster, Mode, ReplicasFrom, ServiceType};
@@ -13,10 +13,7 @@ use crate::crd::{CacheCluster, Mode, ReplicasFrom, ServiceType};
 pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
     let spec = &desired.cluster.spec;
     config_map::settings(desired)?;
-    duration("scaleDown.stabilization", &spec.scale_down.stabilization)?;
-    if let Some(timeout) = &spec.scale_down.drain_timeout {
-        duration("scaleDown.drainTimeout", timeout)?;
-    }
+    bytes("storage.size", spec.storage.as_ref().and_then(|storage| storage.size.as_ref()))?;
     let gossip = spec.ports.gossip_port();
     if spec.ports.gossip.is_some_and(|given| given != gossip) {
         return Err(RenderError::Settings(format!(

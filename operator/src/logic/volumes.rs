@@ -5,7 +5,6 @@
 //! expands them: changing the memory should not provision storage as a side effect.
 
 use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::api::resource::Quantity};
-use mizuya_wire::settings::parse_bytes;
 
 use super::{
     children::{pod_size::memory_limit, pod_template::DATA_VOLUME},
@@ -77,7 +76,7 @@ impl Claim {
 /// Returns the claim size for a new `StatefulSet`. Existing claims count too, because they may have been expanded since
 /// the spec was written.
 pub fn size_of_new_claims(spec: &CacheClusterSpec, existing: &[Claim]) -> Quantity {
-    let given = spec.storage.as_ref().and_then(|storage| storage.size.clone()).map(Quantity);
+    let given = spec.storage.as_ref().and_then(|storage| storage.size.clone());
     let known = existing.iter().filter_map(|claim| claim.requested.clone()).chain(given);
     known.max_by_key(quantity::bytes).unwrap_or_else(|| size_for_memory(spec))
 }
@@ -93,8 +92,8 @@ pub fn size_for_memory(spec: &CacheClusterSpec) -> Quantity {
 /// claims were created. Returns `None` if all are large enough.
 pub fn too_small(spec: &CacheClusterSpec, claims: &[Claim]) -> Option<TooSmall> {
     let limit = quantity::bytes(&memory_limit(spec))?;
-    let entries = spec.memory.max_memory.as_deref().and_then(parse_bytes).unwrap_or(limit / 100 * ENTRIES_PERCENT);
-    let given = spec.storage.as_ref().and_then(|storage| storage.size.clone()).map(Quantity);
+    let entries = spec.memory.max_memory.as_ref().and_then(quantity::bytes).unwrap_or(limit / 100 * ENTRIES_PERCENT);
+    let given = spec.storage.as_ref().and_then(|storage| storage.size.clone());
     let given_bytes = given.as_ref().and_then(quantity::bytes).unwrap_or_default();
     let needs = entries.saturating_mul(2).saturating_add(RESERVE).max(given_bytes);
     let is_small = |claim: &&Claim| claim.bytes().is_some_and(|bytes| bytes < needs);
@@ -112,7 +111,7 @@ mod tests {
         let limits = |memory: &str| [("memory".to_owned(), Quantity(memory.to_owned()))].into();
         CacheClusterSpec {
             resources: memory.map(|memory| Resources { limits: limits(memory), ..Resources::default() }),
-            storage: Some(Storage { size: size.map(str::to_owned), ..Storage::default() }),
+            storage: Some(Storage { size: size.map(|size| Quantity(size.to_owned())), ..Storage::default() }),
             ..CacheClusterSpec::default()
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Whether a real API server refuses them is tested end to end.
 
-use mizuya_operator::crd::validation_rules::RULES;
+use mizuya_operator::crd::{NOT_A_DURATION, NOT_A_SIZE, validation_rules::RULES};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -29,7 +29,7 @@ fn every_rule_has_a_cluster_that_violates_it() {
 
 #[test]
 fn every_error_comes_from_a_rule_or_from_the_schema() {
-    let of_the_schema = ["supported values", "must be of type integer", "should match"];
+    let of_the_schema = ["supported values", "must be of type integer", "should match", NOT_A_DURATION, NOT_A_SIZE];
     for case in table() {
         let from_rule = RULES.iter().any(|rule| rule.message.contains(&case.refused));
         let from_schema = of_the_schema.iter().any(|text| case.refused.contains(text));

@@ -15,9 +15,9 @@
 - name: sizing-without-extra-misses
   spec: {sizing: {extraMisses: 0}}
   refused: 'sizing.extraMisses must be a percentage'
-- name: sizing-in-days
-  spec: {sizing: {shrinkAfter: 3d}}
-  refused: 'sizing.shrinkAfter must be a duration in minutes or hours'
+- name: sizing-in-seconds
+  spec: {sizing: {shrinkAfter: 30s}}
+  refused: 'sizing.shrinkAfter must be at least 1m'
 - name: scale-down-with-negative-misses
   spec: {scaleDown: {extraMisses: -1}}
   refused: 'scaleDown.extraMisses must be a percentage'
@@ -104,28 +104,28 @@
   refused: 'leave it out for the operator''s default'
 - name: leave-soon
   spec: {leaveTimeout: soon}
-  refused: 'leaveTimeout must be a duration such as 5s or 500ms'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: leave-too-late
   spec: {leaveTimeout: 10m}
   refused: 'at most 4m, because a pod has 5 minutes to stop'
 - name: repair-later
   spec: {replication: {repairAfter: later}}
-  refused: 'repairAfter must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: restore-later
   spec: {storage: {restoreTimeout: later}}
-  refused: 'restoreTimeout must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: stabilization-later
   spec: {scaleDown: {stabilization: later}}
-  refused: 'scaleDown.stabilization must be a duration such as 5m'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: drain-timeout-never
   spec: {scaleDown: {drainTimeout: never}}
-  refused: 'scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: memory-lots
   spec: {memory: {maxMemory: lots}}
-  refused: 'memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-without-unit
   spec: {memory: {maxMemory: '128'}}
-  refused: 'memory.maxMemory must be a whole size with its unit'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-above-default-limit
   spec: {memory: {maxMemory: 1Gi}}
   refused: 'memory.maxMemory must be below the memory limit'
@@ -187,7 +187,7 @@
   refused: 'clientLimits.maxConnections must be at least 1'
 - name: idle-for-a-while
   spec: {clientLimits: {idleTimeout: a while}}
-  refused: 'clientLimits.idleTimeout must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: pod-network-without-a-prefix
   spec: {service: {podNetworks: [10.244.0.0]}}
   refused: 'should match'
@@ -196,19 +196,19 @@
   refused: 'should match'
 - name: default-ttl
   spec: {defaultTtl: a while}
-  refused: 'defaultTtl must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: serve-stale
   spec: {rules: [{serveStale: 1 minute}]}
-  refused: 'serveStale, negativeTtl and fillWindow must be durations'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: fill-timeout
   spec: {rules: [{fillTimeout: 2h}]}
-  refused: 'fillTimeout must be a duration such as 45s, and at most 1h'
+  refused: 'fillTimeout must be a duration from 1ms to 1h'
 - name: memory-of-some-keys
   spec: {rules: [{maxMemory: 10 %}]}
-  refused: 'maxMemory must be a whole size'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-of-some-keys-without-unit
   spec: {rules: [{maxMemory: '64'}]}
-  refused: 'maxMemory must be a whole size with its unit'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: jitter
   spec: {rules: [{jitterPercent: 100}]}
   refused: 'jitterPercent must be between 0 and 90'
@@ -250,10 +250,10 @@
   refused: 'resources.requests.memory must be at least 64Mi'
 - name: storage-of-no-size
   spec: {storage: {size: a lot}}
-  refused: 'storage.size must be a whole size'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: snapshots-now-and-then
   spec: {storage: {snapshotInterval: sometimes}}
-  refused: 'storage.snapshotInterval must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: disabled-with-storage
   spec: {mode: disabled, replicas: 1, storage: {}}
   refused: 'mode disabled stores nothing: leave storage out'
@@ -277,7 +277,7 @@
   refused: 'origins: timeout must be a duration'
 - name: origin-error-ttl-below-a-second
   spec: {origins: [{name: a, port: 8090, url: 'http://a', errorTtl: 100ms}]}
-  refused: 'origins: defaultTtl and errorTtl must be durations in whole seconds'
+  refused: 'origins: errorTtl must be in whole seconds'
 - name: origins-at-one-port
   spec: {origins: [{name: a, port: 8090, url: 'http://a'}, {name: b, port: 8090, url: 'http://b'}]}
   refused: 'origins: each needs a unique name'
@@ -378,3 +378,33 @@
 - name: client-certificates-without-a-ca
   spec: {tls: {requireClientCertificate: true}}
   refused: 'requireClientCertificate needs the CA of your clients'
+- name: origin-ttl-with-a-fraction
+  spec: {origins: [{name: a, port: 8090, url: 'http://a', defaultTtl: 1d1.5s}]}
+  refused: 'origins: defaultTtl must be in whole seconds'
+- name: drill-with-a-delay-and-a-limit
+  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 1s, maxReadsPerSecond: 5}}]}
+  refused: 'drill: maxReadsPerSecond has no effect with delay'
+- name: leave-in-a-day
+  spec: {leaveTimeout: 1d}
+  refused: 'leaveTimeout must be at most 4m'
+- name: leave-a-moment-too-late
+  spec: {leaveTimeout: 3m60.001s}
+  refused: 'leaveTimeout must be at most 4m'
+- name: fill-timeout-of-a-day
+  spec: {rules: [{fillTimeout: 1d}]}
+  refused: 'fillTimeout must be a duration from 1ms to 1h'
+- name: units-out-of-order
+  spec: {defaultTtl: 30m1h}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: empty-duration
+  spec: {defaultTtl: ''}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: ttl-of-posts-in-words
+  spec: {origins: [{name: a, port: 8090, url: 'http://a', requestBodies: {ttl: long}}]}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: memory-in-thousandths
+  spec: {memory: {maxMemory: 128m}}
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
+- name: fractional-memory-above-limit
+  spec: {memory: {maxMemory: 1.5Gi}, resources: {limits: {memory: 1500Mi}}}
+  refused: 'memory.maxMemory must be below the memory limit'

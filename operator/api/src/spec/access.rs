@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::field_schemas;
+use crate::{duration::Duration, field_schemas};
 
 /// Client authentication and ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -65,7 +65,7 @@ pub struct ClientLimits {
     /// Closes connections that have sent nothing for this long, such as `10m`, except subscribers and `MONITOR`
     /// clients. If unset, idle connections stay open. A change applies to an open connection from its next command.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub idle_timeout: Option<String>,
+    pub idle_timeout: Option<Duration>,
     /// Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user
     /// share the limit. Clients above it are throttled, not rejected. Users without an entry have no limit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

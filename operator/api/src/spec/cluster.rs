@@ -4,7 +4,7 @@ use mizuya_wire::{quorum::MemberQuorum, settings};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::field_schemas;
+use crate::{duration::Duration, field_schemas};
 
 /// The topology of a cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -73,7 +73,7 @@ pub struct Replication {
     /// then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries
     /// with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don't wait. A full cache
     /// waits as long before it evicts entries to spread its copies over zones again.
-    pub repair_after: String,
+    pub repair_after: Duration,
 }
 
 impl Default for Replication {
@@ -83,7 +83,7 @@ impl Default for Replication {
             read_quorum: 1,
             write_quorum: 1,
             member_count_quorum: MemberQuorum::Auto,
-            repair_after: "10m".to_owned(),
+            repair_after: Duration::from_mins(10),
         }
     }
 }
@@ -96,7 +96,7 @@ pub struct HotKeys {
     /// can then return a value that is this stale, but never older than what the client wrote or read through the same
     /// node. Ignored if `readQuorum` is above 1. If unset, there is no near cache.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub near_cache_ttl: Option<String>,
+    pub near_cache_ttl: Option<Duration>,
 }
 
 /// Selects which cross-partition commands are atomic.

@@ -4,7 +4,7 @@ use mizuya_wire::settings::loads::DEFAULT_CONNECTIONS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::field_schemas;
+use crate::duration::Duration;
 
 /// The database connection, and the keys to load on a miss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,8 +23,7 @@ pub struct Loads {
     /// the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If
     /// unset, cached rows are served until their `ttl` ends, even while the stream is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub max_age: Option<String>,
+    pub max_age: Option<Duration>,
     /// Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed
     /// columns of all rows.
     #[serde(default)]
@@ -62,6 +61,5 @@ pub struct LoadedRows {
     pub columns: Vec<String>,
     /// TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such
     /// as `REVOKE`.
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub ttl: String,
+    pub ttl: Duration,
 }

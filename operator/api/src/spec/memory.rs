@@ -1,11 +1,14 @@
 //! Memory limits and eviction.
 
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::field_schemas;
+
 /// Memory limit and eviction policy of each node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Memory {
     /// Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The
@@ -13,7 +16,8 @@ pub struct Memory {
     /// setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory,
     /// and at most 64Mi.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_memory: Option<String>,
+    #[schemars(schema_with = "field_schemas::size")]
+    pub max_memory: Option<Quantity>,
     /// Eviction policy: `lru` (least recently used), `lfu` (least frequently used), or `auto` for whichever currently
     /// has the better hit ratio. `volatile-lru` is `lru`, but evicts keys without a TTL last.
     pub eviction: Eviction,

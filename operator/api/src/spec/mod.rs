@@ -18,7 +18,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
+use super::{DEFAULT_REPLICAS, duration::Duration, status::CacheClusterStatus};
 
 pub use access::{Auth, ClientLimits, Tls, TlsMode};
 pub use cluster::{Environment, HotKeys, Isolation, Mode, Replication};
@@ -184,8 +184,7 @@ pub struct CacheClusterSpec {
     /// TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes
     /// effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub default_ttl: Option<String>,
+    pub default_ttl: Option<Duration>,
     /// Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1
     /// to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's
     /// single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change
@@ -217,7 +216,7 @@ pub struct CacheClusterSpec {
     /// How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and
     /// keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the
     /// volume saves the rest. A change causes a rolling restart.
-    pub leave_timeout: String,
+    pub leave_timeout: Duration,
     /// Safety limits for removing nodes or memory. A change restarts no pod.
     pub scale_down: ScaleDown,
     /// Whether an operator upgrade also updates the nodes' image.
@@ -273,7 +272,7 @@ impl Default for CacheClusterSpec {
             origins: Vec::new(),
             default_map: None,
             partitions: 256,
-            leave_timeout: "5s".to_owned(),
+            leave_timeout: Duration::from_secs(5),
             scale_down: ScaleDown::default(),
             update: Update::default(),
             resources: None,

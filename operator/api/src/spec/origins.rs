@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::field_schemas;
+use crate::{duration::Duration, field_schemas};
 
 /// An HTTP service whose responses are cached as their `Cache-Control` headers allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -25,18 +25,15 @@ pub struct Origin {
     /// Timeout for the origin to begin a response, after which clients get status 504. The default is `60s`, the
     /// maximum `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub timeout: Option<String>,
+    pub timeout: Option<Duration>,
     /// TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If unset, such
     /// responses are not cached. `no-store`, `no-cache` and `private` still apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub default_ttl: Option<String>,
+    pub default_ttl: Option<Duration>,
     /// TTL of errors: status 5xx and 429, timeouts, failed connections, and 404 and 410 without a TTL of their own. The
     /// default is `1s`, the maximum `5m`. With `0s`, errors are not cached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub error_ttl: Option<String>,
+    pub error_ttl: Option<Duration>,
     /// Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`,
     /// `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and
     /// bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients
@@ -69,8 +66,7 @@ pub struct Origin {
 #[serde(rename_all = "camelCase")]
 pub struct RequestBodies {
     /// TTL of a cached response, such as `1h`.
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub ttl: String,
+    pub ttl: Duration,
     /// Top-level JSON fields that are excluded from the cache key, such as `metadata`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignore_fields: Vec<String>,

@@ -1,13 +1,13 @@
 //! Policies for keys, by prefix or by named map.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::field_schemas;
+use crate::{duration::Duration, field_schemas};
 
 /// Policies for one map of Olric clients.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NamedMap {
     /// Name of the map.
@@ -15,15 +15,14 @@ pub struct NamedMap {
     pub name: String,
     /// TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub default_ttl: Option<String>,
+    pub default_ttl: Option<Duration>,
     /// As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<KeyRule>,
 }
 
 /// The policy for all keys with a prefix.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyRule {
     /// Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
@@ -36,33 +35,29 @@ pub struct KeyRule {
     /// expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use
     /// it for locks, counters or sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub serve_stale: Option<String>,
+    pub serve_stale: Option<Duration>,
     /// Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not
     /// expire together.
     pub jitter_percent: i32,
     /// Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".
     /// Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub negative_ttl: Option<String>,
+    pub negative_ttl: Option<Duration>,
     /// Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was
     /// deleted expires when those 5 seconds end, because its client may have read the database before the change. The
     /// default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub fill_window: Option<String>,
+    pub fill_window: Option<Duration>,
     /// How long a client may take to fill a key (reload it from the database) before another client takes over, at most
     /// `1h`. Applies to `serveStale` and to Mizuya's commands `FETCH` and `FILL`: a late `FILL` stores nothing, and
     /// `FETCH … LEASE` overrides it. Default: `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub fill_timeout: Option<String>,
+    pub fill_timeout: Option<Duration>,
     /// Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with
     /// this prefix are evicted, even with `evictLast` or if the node has free memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub max_memory: Option<String>,
+    #[schemars(schema_with = "field_schemas::size")]
+    pub max_memory: Option<Quantity>,
     /// Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as
     /// sessions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -100,6 +95,5 @@ pub struct Drill {
     /// Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be
     /// combined with `maxReadsPerSecond`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::duration")]
-    pub delay: Option<String>,
+    pub delay: Option<Duration>,
 }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::DEFAULT_REPLICAS;
+use crate::{DEFAULT_REPLICAS, duration::Duration};
 
 /// The limits of the built-in autoscaler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,14 +27,14 @@ pub struct Sizing {
     /// Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or
     /// with four times the current nodes if that is fewer.
     pub extra_misses: i32,
-    /// How long a smaller size must have been sufficient before nodes are removed, such as `72h` to outlast a weekend.
+    /// How long a smaller size must have been sufficient before nodes are removed, such as `3d` to outlast a weekend.
     /// All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows.
-    pub shrink_after: String,
+    pub shrink_after: Duration,
 }
 
 impl Default for Sizing {
     fn default() -> Self {
-        Self { extra_misses: 10, shrink_after: "24h".to_owned() }
+        Self { extra_misses: 10, shrink_after: Duration::from_mins(24 * 60) }
     }
 }
 
@@ -44,7 +44,7 @@ impl Default for Sizing {
 pub struct ScaleDown {
     /// Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one
     /// starts. Unlike the stabilization window of an HPA, it delays no other scale-down.
-    pub stabilization: String,
+    pub stabilization: Duration,
     /// Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000),
     /// estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless
     /// `allowEviction` is set.
@@ -56,11 +56,11 @@ pub struct ScaleDown {
     /// Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there
     /// is no timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain_timeout: Option<String>,
+    pub drain_timeout: Option<Duration>,
 }
 
 impl Default for ScaleDown {
     fn default() -> Self {
-        Self { stabilization: "5m".to_owned(), extra_misses: 25, allow_eviction: false, drain_timeout: None }
+        Self { stabilization: Duration::from_mins(5), extra_misses: 25, allow_eviction: false, drain_timeout: None }
     }
 }

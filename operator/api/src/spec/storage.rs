@@ -1,11 +1,14 @@
 //! Volumes and snapshots.
 
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::{duration::Duration, field_schemas};
+
 /// Persistent volumes and snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Storage {
     /// Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`,
@@ -13,14 +16,15 @@ pub struct Storage {
     /// that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit:
     /// `status.problems` reports when they have become too small.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub size: Option<String>,
+    #[schemars(schema_with = "field_schemas::size")]
+    pub size: Option<Quantity>,
     /// Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it
     /// again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
     /// Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node
     /// writes a snapshot only at shutdown. A change causes a rolling restart.
-    pub snapshot_interval: String,
+    pub snapshot_interval: Duration,
     /// Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`:
     /// falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A
     /// change causes a rolling restart.
@@ -28,7 +32,7 @@ pub struct Storage {
     /// How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that
     /// the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change
     /// restarts no pod, and also applies to a wait that has begun.
-    pub restore_timeout: String,
+    pub restore_timeout: Duration,
     /// Whether volumes are deleted when they are no longer used.
     pub retention: Retention,
     /// Name of the Secret whose entry `key` encrypts snapshots: a random string of at least 16 characters. To rotate
@@ -43,9 +47,9 @@ impl Default for Storage {
         Self {
             size: None,
             storage_class_name: None,
-            snapshot_interval: "5m".to_owned(),
+            snapshot_interval: Duration::from_mins(5),
             restore: Restore::default(),
-            restore_timeout: "5m".to_owned(),
+            restore_timeout: Duration::from_mins(5),
             retention: Retention::default(),
             encryption_secret_name: None,
         }

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, path::PathBuf, process::ExitCode, time::Duratio
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use hyper::Uri;
-use mizuya_wire::settings::{Origin, parse_duration};
+use mizuya_wire::settings::Origin;
 use redis::{Client, IntoConnectionInfo, ProtocolVersion, RedisError};
 
 use self::{
@@ -158,7 +158,7 @@ async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cach
         skipped_prefixes: cache.spec().origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect(),
         loaded_keys: LoadedKeys::of(cache.spec())?,
         max_ttl: arguments.max_ttl,
-        default_ttl: cache.spec().default_ttl.as_deref().and_then(parse_duration),
+        default_ttl: cache.spec().default_ttl.map(Into::into),
         max_value_bytes: max_value_bytes(&cache.stats(&cache.ready_pod().await?).await?),
     };
     let target = Connection::open(Server::Cache(Box::new(cache))).await?;

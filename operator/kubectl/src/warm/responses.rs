@@ -120,8 +120,7 @@ type Connected = Option<SendRequest<Empty<Bytes>>>;
 /// Requests `path`, and retries after a 503, a timeout or a connection error. The last attempt's result is returned,
 /// even if it is a 503.
 async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
-    let origin_timeout = origin.timeout.as_deref().and_then(settings::parse_duration);
-    let limit = origin_timeout.unwrap_or(settings::Origin::DEFAULT_TIMEOUT) + TIMEOUT_MARGIN;
+    let limit = origin.timeout.map_or(settings::Origin::DEFAULT_TIMEOUT, Into::into) + TIMEOUT_MARGIN;
     let mut attempt = 1;
     loop {
         let response =

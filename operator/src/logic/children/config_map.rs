@@ -22,13 +22,13 @@ use mizuya_wire::{
     quorum::MemberQuorum,
     settings::{
         Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings,
-        Sizing, Tls, parse_bytes,
+        Sizing, Tls,
     },
 };
 
-use super::{DesiredState, RenderError, duration, invalidation, loads, pod_size::grace_period};
+use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};
 use crate::{
-    crd::{self, CacheCluster, CacheClusterSpec, LogLevel, TlsMode},
+    crd::{self, CacheClusterSpec, LogLevel, TlsMode},
     logic::{autoscale, drift, names::Child, users},
 };
 
@@ -91,14 +91,14 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         write_quorum: replication.write_quorum as u32,
         member_count_quorum: replication.member_count_quorum,
         settings_generation: desired.cluster.metadata.generation.unwrap_or_default() as u64,
-        leave_timeout: duration("leaveTimeout", &spec.leave_timeout)?,
+        leave_timeout: spec.leave_timeout.into(),
         grace_period: grace_period(spec),
-        repair_after: duration("replication.repairAfter", &replication.repair_after)?,
+        repair_after: replication.repair_after.into(),
         allow_eviction: spec.scale_down.allow_eviction,
         partitions: u16::try_from(spec.partitions).map_err(|_| {
             RenderError::Settings(format!("partitions: {} must be between 1 and 16384", spec.partitions))
         })?,
-        max_memory: max_memory(desired.cluster)?,
+        max_memory: bytes("memory.maxMemory", spec.memory.max_memory.as_ref())?,
         memory_limit: desired.memory_limit,
         eviction: spec.memory.eviction.into(),
         data_dir: spec.storage.as_ref().map(|_| DATA_FOLDER.to_owned()),
@@ -107,24 +107,21 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
             .as_ref()
             .and_then(|storage| storage.encryption_secret_name.as_ref())
             .map(|_| format!("{}/{}", DATA_KEY.0, DATA_KEY.1)),
-        snapshot_interval: duration("storage.snapshotInterval", &storage.snapshot_interval)?,
+        snapshot_interval: storage.snapshot_interval.into(),
         restore: storage.restore.into(),
-        restore_timeout: duration("storage.restoreTimeout", &storage.restore_timeout)?,
+        restore_timeout: storage.restore_timeout.into(),
         isolation: spec.isolation.into(),
         sizing: Sizing {
-            window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
+            window: autoscale::window(spec.sizing.shrink_after.into()),
             max_nodes: spec.autoscaling.map_or(0, |limits| number(limits.max_replicas)),
         },
-        near_cache_ttl: match &spec.hot_keys.near_cache_ttl {
-            Some(ttl) => duration("hotKeys.nearCacheTtl", ttl)?,
-            None => Settings::default().near_cache_ttl,
-        },
+        near_cache_ttl: spec.hot_keys.near_cache_ttl.map_or(Settings::default().near_cache_ttl, Duration::from),
         security: Security { dir: Some(SECURITY_FOLDER.to_owned()), insecure: false },
         auth: auth(spec.auth.as_ref(), desired.users)?,
         tls: tls(spec.tls.as_ref()),
         clients: client_settings(desired)?,
         maps,
-        origins: spec.origins.iter().map(origin).collect::<Result<_, _>>()?,
+        origins: spec.origins.iter().map(origin).collect(),
         loads: loads::settings(spec)?,
         watched_tables: spec.postgres.as_ref().map(invalidation::watched_tables).unwrap_or_default(),
         log: log_filter(spec.logging.level).to_owned(),
@@ -183,6 +180,11 @@ fn number(number: i32) -> u32 {
     u32::try_from(number).unwrap_or_default()
 }
 
+/// Converts an optional duration. In the nodes' settings, zero means unset.
+fn or_zero(duration: Option<crd::Duration>) -> Duration {
+    duration.unwrap_or_default().into()
+}
+
 fn client_settings(desired: &DesiredState<'_>) -> Result<ClientLimits, RenderError> {
     let cache = &desired.cluster.spec;
     let spec = &cache.client_limits;
@@ -197,10 +199,7 @@ fn client_settings(desired: &DesiredState<'_>) -> Result<ClientLimits, RenderErr
         pod_networks: cache.service.pod_networks.as_ref().map(|list| list.iter().map(network).collect()).transpose()?,
         max_connections: number(spec.max_connections),
         keyspace_events: desired.cluster.spec.keyspace_events.clone().unwrap_or_default(),
-        idle_timeout: match &spec.idle_timeout {
-            Some(timeout) => duration("clientLimits.idleTimeout", timeout)?,
-            None => Duration::ZERO,
-        },
+        idle_timeout: or_zero(spec.idle_timeout),
         commands_per_second: spec
             .commands_per_second
             .iter()
@@ -209,76 +208,69 @@ fn client_settings(desired: &DesiredState<'_>) -> Result<ClientLimits, RenderErr
     })
 }
 
-fn origin(spec: &crd::Origin) -> Result<Origin, RenderError> {
-    let bodies = |bodies: &crd::RequestBodies| {
-        let ttl = duration("origins: requestBodies.ttl", &bodies.ttl)?;
-        Ok(RequestBodies { ttl, ignore_fields: bodies.ignore_fields.clone() })
+fn origin(spec: &crd::Origin) -> Origin {
+    let bodies = |bodies: &crd::RequestBodies| RequestBodies {
+        ttl: bodies.ttl.into(),
+        ignore_fields: bodies.ignore_fields.clone(),
     };
-    let optional = |field: &str, text: &Option<String>| text.as_ref().map(|text| duration(field, text)).transpose();
-    Ok(Origin {
+    Origin {
         name: spec.name.clone(),
         // An out-of-range port becomes 0, which the settings' validation rejects.
         port: u16::try_from(spec.port).unwrap_or_default(),
         url: spec.url.clone(),
         max_concurrent_requests: spec.max_concurrent_requests.map(number),
-        timeout: optional("origins: timeout", &spec.timeout)?.unwrap_or(Origin::DEFAULT_TIMEOUT),
-        default_ttl: optional("origins: defaultTtl", &spec.default_ttl)?.unwrap_or_default(),
-        error_ttl: optional("origins: errorTtl", &spec.error_ttl)?.unwrap_or(Origin::DEFAULT_ERROR_TTL),
+        timeout: spec.timeout.map_or(Origin::DEFAULT_TIMEOUT, Duration::from),
+        default_ttl: or_zero(spec.default_ttl),
+        error_ttl: spec.error_ttl.map_or(Origin::DEFAULT_ERROR_TTL, Duration::from),
         ignore_headers: spec.ignore_headers.clone(),
-        request_bodies: spec.request_bodies.as_ref().map(bodies).transpose()?,
+        request_bodies: spec.request_bodies.as_ref().map(bodies),
         ca_certificate: spec.ca_certificate.clone(),
         compare_one_in: spec.compare_one_in.map_or(0, number),
         warm_caches: spec.warm_caches.clone(),
-    })
+    }
 }
 
 /// Converts the key policies. The first entry is the default map of Redis clients, if the spec configures it.
 fn maps(spec: &CacheClusterSpec) -> Result<Vec<MapSettings>, RenderError> {
     let redis = MapSettings {
         max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
-        ..map_settings(None, spec.default_ttl.as_deref(), &spec.rules)?
+        ..map_settings(None, spec.default_ttl, &spec.rules)?
     };
-    let named = spec.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl.as_deref(), &map.rules));
+    let named = spec.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl, &map.rules));
     (redis != MapSettings::default()).then_some(Ok(redis)).into_iter().chain(named).collect()
 }
 
 fn map_settings(
     name: Option<&str>,
-    default_ttl: Option<&str>,
+    default_ttl: Option<crd::Duration>,
     rules: &[crd::KeyRule],
 ) -> Result<MapSettings, RenderError> {
-    let time = |field: &str, text: &Option<String>| match text {
-        Some(text) => duration(&format!("rules: {field}"), text),
-        None => Ok(Duration::ZERO),
-    };
-    let drill = |drill: &crd::Drill| {
-        Ok(Drill {
-            percent: number(drill.percent),
-            until: u64::try_from(drill.until.0.as_second()).unwrap_or_default(),
-            max_reads_per_second: drill.max_reads_per_second.map_or(0, number),
-            delay: time("drill", &drill.delay)?,
-        })
+    let drill = |drill: &crd::Drill| Drill {
+        percent: number(drill.percent),
+        until: u64::try_from(drill.until.0.as_second()).unwrap_or_default(),
+        max_reads_per_second: drill.max_reads_per_second.map_or(0, number),
+        delay: or_zero(drill.delay),
     };
     let rule = |rule: &crd::KeyRule| {
         Ok(KeyRule {
             prefix: KeyRule::normalized_prefix(&rule.prefix),
             database: rule.database.map(|database| u8::try_from(database).unwrap_or(u8::MAX)),
-            serve_stale: time("serveStale", &rule.serve_stale)?,
+            serve_stale: or_zero(rule.serve_stale),
             jitter: number(rule.jitter_percent),
-            negative_ttl: time("negativeTtl", &rule.negative_ttl)?,
-            fill_window: time("fillWindow", &rule.fill_window)?,
-            fill_timeout: time("fillTimeout", &rule.fill_timeout)?,
+            negative_ttl: or_zero(rule.negative_ttl),
+            fill_window: or_zero(rule.fill_window),
+            fill_timeout: or_zero(rule.fill_timeout),
             enabled_percent: rule.enabled_percent.map(u32::try_from).and_then(Result::ok),
             shadow: rule.shadow,
-            max_memory: rule.max_memory.as_deref().and_then(parse_bytes).unwrap_or_default(),
+            max_memory: bytes("rules: maxMemory", rule.max_memory.as_ref())?.unwrap_or_default(),
             evict_last: rule.evict_last,
             compare_one_in: rule.compare_one_in.map_or(0, number),
-            drill: rule.drill.as_ref().map(drill).transpose()?,
+            drill: rule.drill.as_ref().map(drill),
         })
     };
     Ok(MapSettings {
         name: name.map(str::to_owned),
-        default_ttl: default_ttl.map_or(Ok(Duration::ZERO), |ttl| duration("defaultTtl", ttl))?,
+        default_ttl: or_zero(default_ttl),
         max_concurrent_fills: 0,
         rules: rules.iter().map(rule).collect::<Result<_, _>>()?,
     })
@@ -324,15 +316,6 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         fields.retain(|name, value| defaults.get(name) != Some(value));
     }
     Ok(drift::hash(&json))
-}
-
-fn max_memory(cluster: &CacheCluster) -> Result<Option<u64>, RenderError> {
-    let parse = |text: &String| {
-        parse_bytes(text).ok_or_else(|| {
-            RenderError::Settings(format!("memory.maxMemory: '{text}' is not a size; use a value such as 180Mi or 2Gi"))
-        })
-    };
-    cluster.spec.memory.max_memory.as_ref().map(parse).transpose()
 }
 
 /// Returns the wildcard listen address for `port`.

@@ -1,10 +1,8 @@
 //! Converts `spec.postgres.loads` to the settings that the nodes and the invalidation pod share.
 
-use std::time::Duration;
-
 use mizuya_wire::settings::loads::{Loads, Rows};
 
-use super::{RenderError, duration};
+use super::RenderError;
 use crate::crd::{self, CacheClusterSpec};
 
 /// Folder of the Secret with the database's address in a node's container.
@@ -18,7 +16,7 @@ pub fn settings(spec: &CacheClusterSpec) -> Result<Option<Loads>, RenderError> {
     Ok(Some(Loads {
         database_dir: DATABASE_FOLDER.to_owned(),
         max_connections: u32::try_from(loads.max_connections).unwrap_or_default(),
-        max_age: loads.max_age.as_deref().map_or(Ok(Duration::ZERO), |age| duration("loads.maxAge", age))?,
+        max_age: loads.max_age.unwrap_or_default().into(),
         public: loads.public,
         warm_caches_dir: loads.warm_caches_secret_name.as_ref().map(|_| WARM_CACHES_FOLDER.to_owned()),
         rows: loads.rows.iter().map(rows).collect::<Result<_, _>>()?,
@@ -30,6 +28,6 @@ fn rows(spec: &crd::LoadedRows) -> Result<Rows, RenderError> {
         key: spec.key.parse().map_err(|error| RenderError::Settings(format!("loads.rows: {error}")))?,
         table: spec.table.clone(),
         columns: spec.columns.clone(),
-        ttl: duration("loads.rows: ttl", &spec.ttl)?,
+        ttl: spec.ttl.into(),
     })
 }

@@ -14,10 +14,10 @@ pub mod service_account;
 pub mod services;
 pub mod stateful_set;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use mizuya_wire::settings::{Environments, parse_duration};
+use mizuya_wire::settings::Environments;
 use serde_json::Value;
 
 use self::disruption_budget::Budget;
@@ -25,8 +25,9 @@ use super::{
     drift,
     names::{Child, Identity, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
     operator_facts::OperatorFacts,
+    quantity,
 };
-use crate::crd::CacheCluster;
+use crate::crd::{CacheCluster, NOT_A_SIZE};
 
 /// Everything that the children are rendered from.
 #[derive(Clone, Debug)]
@@ -79,11 +80,13 @@ pub enum RenderError {
     Json(&'static str, String),
 }
 
-/// Parses the duration in the spec's field `field`.
-pub fn duration(field: &str, text: &str) -> Result<Duration, RenderError> {
-    parse_duration(text).ok_or_else(|| {
-        RenderError::Settings(format!("{field}: '{text}' is not a duration; use a value such as 5s, 500ms or 2m"))
-    })
+/// Converts the size in the spec's field `field`, if it is set. The API server also accepts sizes that are too large,
+/// or have too many decimals.
+pub fn bytes(field: &str, size: Option<&Quantity>) -> Result<Option<u64>, RenderError> {
+    let convert = |size: &Quantity| {
+        quantity::bytes(size).ok_or_else(|| RenderError::Settings(format!("{field}: '{}' {NOT_A_SIZE}", size.0)))
+    };
+    size.map(convert).transpose()
 }
 
 impl DesiredState<'_> {

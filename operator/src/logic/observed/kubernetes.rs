@@ -420,7 +420,7 @@ impl KubernetesState {
         requests.retain(|name, amount| name != "cpu" || amount.0 != DEFAULT_CPU || limits.contains_key("cpu"));
         let mut spec = self.cluster.spec.clone();
         spec.resources = Some(Resources { limits, requests });
-        spec.memory.max_memory = self.current_max_memory().map(|bytes| bytes.to_string());
+        spec.memory.max_memory = self.current_max_memory().map(|bytes| Quantity(bytes.to_string()));
         Some(spec)
     }
 

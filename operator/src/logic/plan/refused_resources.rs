@@ -3,7 +3,7 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use mizuya_wire::{Reason, memory::entries_budget, settings::parse_bytes};
+use mizuya_wire::{Reason, memory::entries_budget};
 
 use super::{
     capacity::{self, ClusterSize},
@@ -14,7 +14,7 @@ use crate::{
     crd::{CacheCluster, CacheClusterSpec},
     logic::{
         observed::{Observed, node_sizes::Size},
-        quantity::human_readable,
+        quantity::{self, human_readable},
     },
 };
 
@@ -37,7 +37,7 @@ pub fn refusal(observed: &Observed) -> Option<Refusal> {
 
 /// Bytes that entries may take on each node with this spec.
 pub fn memory_budget_of(spec: &CacheClusterSpec) -> u64 {
-    entries_budget(Size::of_spec(spec).memory, spec.memory.max_memory.as_deref().and_then(parse_bytes))
+    entries_budget(Size::of_spec(spec).memory, spec.memory.max_memory.as_ref().and_then(quantity::bytes))
 }
 
 fn exceeds_every_node(observed: &Observed) -> Option<ClusterProgress> {
@@ -64,7 +64,7 @@ fn exceeds_every_node(observed: &Observed) -> Option<ClusterProgress> {
 fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
-    let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
+    let max_memory = spec.memory.max_memory.as_ref().and_then(quantity::bytes);
     let budget = memory_budget_of(spec);
     let current_budget =
         Some(memory_budget_of(&kubernetes.spec_with_current_resources()?)).filter(|it| budget < *it)?;

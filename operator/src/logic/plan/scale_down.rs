@@ -28,7 +28,6 @@ use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary, StatusReply},
     quorum::MemberQuorum,
-    settings::parse_duration,
     wording::counted,
 };
 
@@ -40,7 +39,7 @@ use super::{
     safety_checks,
 };
 use crate::{
-    crd::{DrainStatus, RetentionPolicy},
+    crd::{DrainStatus, Duration, RetentionPolicy},
     logic::observed::{
         Intent, Observed, PodState, exited_processes,
         nodes::{is_leaving, is_stopped},
@@ -273,9 +272,9 @@ impl Removal<'_> {
     }
 
     /// Returns `scaleDown.drainTimeout` if the drain has exceeded it.
-    fn exceeded_timeout(&self) -> Option<&String> {
-        let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout.as_ref()?;
-        let seconds = parse_duration(limit)?.as_secs() as i64;
+    fn exceeded_timeout(&self) -> Option<Duration> {
+        let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout?;
+        let seconds = limit.0.as_secs() as i64;
         let since = self.drain_status()?.since.0;
         (self.observed.now.as_second() - since.as_second() > seconds).then_some(limit)
     }
@@ -296,7 +295,7 @@ impl Removal<'_> {
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
-        let wait = parse_duration(&cluster.spec.scale_down.stabilization)?;
+        let wait = cluster.spec.scale_down.stabilization.0;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
         (until > self.observed.now).then_some(until)
     }

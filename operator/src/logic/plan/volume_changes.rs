@@ -6,7 +6,7 @@
 //! The `StatefulSet` owns no claim, so deleting it deletes no volume. For `retention.whenDeleted: Delete` the
 //! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
 
-use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterS
 }
 
 fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
-    quantity::bytes(&Quantity(spec.storage.as_ref()?.size.clone()?))
+    quantity::bytes(spec.storage.as_ref()?.size.as_ref()?)
 }
 
 /// Whether the spec has volumes, and the `StatefulSet` has none yet.

@@ -2,7 +2,7 @@
 
 use mizuya_wire::{
     admin::{MemberState, MemberSummary, StatusReply, Totals},
-    settings::{KeyRule, parse_duration},
+    settings::KeyRule,
 };
 
 use super::Reconciled;
@@ -38,21 +38,21 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingState> {
         if let Some(previous) = previous.as_mut().filter(|_| usage.nodes < kubernetes.current_replicas()) {
             previous.needed_replicas = usage.nodes as i32;
         }
-        Some(autoscale::decide(previous.as_ref(), goal(observed, usage.nodes)?, &usage, observed.now))
+        autoscale::decide(previous.as_ref(), goal(observed, usage.nodes), &usage, observed.now)
     };
-    usage.and_then(decide).or_else(|| previous.cloned())
+    usage.map(decide).or_else(|| previous.cloned())
 }
 
-fn goal(observed: &Observed, nodes: u32) -> Option<SizingGoal> {
+fn goal(observed: &Observed, nodes: u32) -> SizingGoal {
     let spec = &observed.kubernetes.cluster.spec;
     let advised_min = (DEFAULT_REPLICAS.max(spec.replication.factor) as u32).min(nodes);
-    Some(SizingGoal {
+    SizingGoal {
         min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
         max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
         extra_misses: spec.sizing.extra_misses as u32,
         scale_down_misses: spec.scale_down.extra_misses as u32,
-        shrink_after: parse_duration(&spec.sizing.shrink_after)?,
-    })
+        shrink_after: spec.sizing.shrink_after.into(),
+    }
 }
 
 /// Returns the number of pods, without the last ones if they can't run, for example because of a quota.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use mizuya_wire::{quorum::Consistency, settings::parse_duration};
+use mizuya_wire::quorum::Consistency;
 
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
@@ -205,7 +205,7 @@ fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
     let cluster = &observed.kubernetes.cluster;
     let replicas = if cluster.spec.is_clustered() { replicas } else { replicas.min(1) };
     let quorums = validation::quorums(cluster, replicas);
-    let near_cache_ttl = cluster.spec.hot_keys.near_cache_ttl.as_deref().and_then(parse_duration).unwrap_or_default();
+    let near_cache_ttl = cluster.spec.hot_keys.near_cache_ttl.unwrap_or_default().into();
     // Clients on different Kubernetes nodes don't see each other's writes.
     let consistency = if cluster.spec.placement.per_node {
         Consistency::BestEffort

@@ -267,3 +267,33 @@ fn the_operators_flags_refuse_external_services_and_open_no_egress() {
     world.edit(|spec| spec.service.r#type = ServiceType::NodePort);
     assert!(world.decide().1.invalid_spec.unwrap().contains("--forbid-external-services"));
 }
+
+#[test]
+fn compound_durations_and_fractional_quantities_reach_the_nodes_and_the_volumes() {
+    let spec = serde_json::json!({
+        "leaveTimeout": "1m30s",
+        "defaultTtl": "14d",
+        "replication": { "repairAfter": "1h0m0s" },
+        "resources": { "limits": { "memory": "2Gi" } },
+        "memory": { "maxMemory": "1.5Gi" },
+        "rules": [{ "prefix": "a", "maxMemory": "0.5Gi" }, { "prefix": "b", "maxMemory": 2_000_000 }],
+        "storage": { "size": "4.5Gi" },
+    });
+    let mut world = World::settled_with(serde_json::from_value(spec).unwrap());
+    let settings = world.kubernetes.children[&Child::Settings]["data"]["settings.yaml"].as_str().unwrap();
+    for line in [
+        "leave_timeout: 90000ms",
+        "default_ttl: 1209600000ms",
+        "repair_after: 3600000ms",
+        "max_memory: 1610612736",
+        "max_memory: 536870912",
+        "max_memory: 2000000",
+    ] {
+        assert!(settings.contains(line), "{line}: {settings}");
+    }
+    assert_eq!(world.cluster.status.as_ref().unwrap().volume_size.as_deref(), Some("4.5Gi"));
+
+    world.edit(|spec| spec.rules[0].max_memory = Some(super::world::quantity("100Ei")));
+    let error = world.reconcile(usize::MAX).invalid_spec.unwrap();
+    assert!(error.starts_with("rules: maxMemory: '100Ei' must be a size"), "{error}");
+}

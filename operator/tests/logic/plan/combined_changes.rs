@@ -4,7 +4,7 @@ use mizuya_operator::logic::plan::progress::ClusterProgress;
 
 use super::{
     message, reason,
-    world::{World, memory},
+    world::{World, memory, quantity},
 };
 
 /// Fails if the cluster is `Stalled` on its way, which would fail a GitOps sync.
@@ -53,12 +53,12 @@ fn no_combination_of_size_and_memory_that_keeps_the_capacity_evicts_an_entry() {
 #[test]
 fn a_higher_max_memory_also_comes_before_the_removal() {
     let mut world = World::settled(4);
-    world.edit(|spec| spec.memory.max_memory = Some("100Mi".into()));
+    world.edit(|spec| spec.memory.max_memory = Some(quantity("100Mi")));
     world.run_until_rest(300);
     world.nodes.weight = 16 << 20; // 12 partitions of 16Mi; four nodes of 100Mi hold 200Mi twice
     world.edit(|spec| {
         spec.replicas = 3;
-        spec.memory.max_memory = Some("140Mi".into());
+        spec.memory.max_memory = Some(quantity("140Mi"));
     });
     finish_without_stalling(&mut world);
     assert!(!world.nodes.has_evicted);

@@ -337,7 +337,7 @@ fn the_drain_of_a_node_that_may_have_got_sigterm_is_not_cancelled() {
 fn a_drain_is_reported_only_after_its_timeout() {
     let mut observed = scaling_down(World::settled(3), "lower to 2");
     (0..3).for_each(|ordinal| edit_last_member(&mut observed, ordinal, |member| member.drained = false));
-    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".to_owned());
+    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".parse().unwrap());
     observed.now += Duration::from_mins(6);
     assert_each_prevents(
         &observed,

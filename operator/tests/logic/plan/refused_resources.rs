@@ -8,7 +8,7 @@ use mizuya_operator::{
 
 use super::{
     message, reason,
-    world::{World, memory},
+    world::{World, memory, quantity},
 };
 
 /// Four nodes of 256Mi that are two thirds full, on Kubernetes nodes of 16Gi whose size the operator can't read.
@@ -52,7 +52,7 @@ fn refused_resources_hold_back_neither_an_image_nor_more_nodes_nor_a_pod_that_wa
     let mut world = on_known_machines();
     world.edit(|spec| {
         spec.resources = Some(memory("256Gi"));
-        spec.memory.max_memory = Some("200Gi".into());
+        spec.memory.max_memory = Some(quantity("200Gi"));
         spec.image = Some("good:2".into());
         spec.replicas = 5;
     });
@@ -140,7 +140,7 @@ fn the_status_does_not_promise_every_key_while_a_missing_pod_causes_evictions() 
 #[test]
 fn less_memory_than_the_entries_need_is_blocked_until_evictions_are_allowed() {
     let lower_limit = |spec: &mut CacheClusterSpec| spec.resources = Some(memory("192Mi"));
-    let lower_max_memory = |spec: &mut CacheClusterSpec| spec.memory.max_memory = Some("96Mi".into());
+    let lower_max_memory = |spec: &mut CacheClusterSpec| spec.memory.max_memory = Some(quantity("96Mi"));
     for lower in [lower_limit, lower_max_memory] {
         let mut world = World::filled(3, "256Mi", 100);
         world.edit(lower);
@@ -176,7 +176,7 @@ fn a_lower_max_memory_reaches_the_settings_file_after_the_added_nodes_serve() {
     world.kubernetes.without_room.extend([3, 4, 5]);
     world.edit(|spec| {
         spec.replicas = 6;
-        spec.memory.max_memory = Some("80Mi".into());
+        spec.memory.max_memory = Some(quantity("80Mi"));
     });
     world.run(100);
     assert_eq!(world.observe().kubernetes.current_max_memory(), None);
@@ -202,7 +202,7 @@ fn the_entries_on_the_volumes_of_a_stopped_cache_count_too() {
 #[test]
 fn less_memory_than_the_fullest_node_needs_is_blocked() {
     let mut world = World::filled(3, "256Mi", 30);
-    world.edit(|spec| spec.memory.max_memory = Some("96Mi".into()));
+    world.edit(|spec| spec.memory.max_memory = Some(quantity("96Mi")));
     assert_ne!(reason(&world.decide().1.progress), "ScaleInBlocked");
     world.nodes.members.get_mut(&1).unwrap().bytes = 120 << 20;
     assert!(message(&world.decide().1.progress).contains("-1 holds 120Mi where 96Mi would fit"));

@@ -7,11 +7,11 @@ use mizuya_operator::{
 
 use super::{
     condition,
-    world::{World, memory},
+    world::{World, memory, quantity},
 };
 
 fn cache(memory_limit: &str, size: Option<&str>) -> World {
-    let storage = Some(Storage { size: size.map(str::to_owned), ..Storage::default() });
+    let storage = Some(Storage { size: size.map(quantity), ..Storage::default() });
     let mut world =
         World::new(CacheClusterSpec { storage, resources: Some(memory(memory_limit)), ..CacheClusterSpec::default() });
     world.run_until_rest(120);
@@ -53,7 +53,7 @@ fn volumes_that_are_too_small_are_reported_until_a_new_size_enlarges_them_withou
     for part in ["a volume has 1.0Gi", "storage.size", "12Gi"] {
         assert!(small.message.contains(part), "{part}: {}", small.message);
     }
-    world.edit(|spec| spec.storage.as_mut().unwrap().size = Some("12Gi".into()));
+    world.edit(|spec| spec.storage.as_mut().unwrap().size = Some(quantity("12Gi")));
     world.run_until_rest(60);
     assert_eq!(degraded(&world).status, "False");
     assert_eq!((size(&world), world.steps(&["enlarge"]).len()), ("12Gi", 3));

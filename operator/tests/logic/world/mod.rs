@@ -53,6 +53,11 @@ pub fn memory(limit: &str) -> Resources {
     Resources { limits: [("memory".to_owned(), Quantity(limit.to_owned()))].into(), ..Resources::default() }
 }
 
+/// A size for the spec, such as `1.5Gi`.
+pub fn quantity(text: &str) -> Quantity {
+    Quantity(text.to_owned())
+}
+
 /// A small random number generator with a seed.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
