@@ -100,13 +100,13 @@ spec:
                 writeQuorum: 1
               scaleDown:
                 allowEviction: false
-                extraMisses: 25
-                stabilization: 5m
+                cooldownAfterCancel: 5m
+                maxMissIncreasePercent: 25
               service:
                 ipFamilyPolicy: SingleStack
                 type: ClusterIP
               sizing:
-                extraMisses: 10
+                maxMissesAboveBestPercent: 10
                 shrinkAfter: 24h
               update:
                 automatic: false
@@ -303,7 +303,7 @@ spec:
                             description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                             properties:
                               delay:
-                                description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
+                                description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
                                 maxLength: 32
                                 type: string
                                 x-kubernetes-validations:
@@ -311,7 +311,7 @@ spec:
                                   rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                                 - message: 'drill: delay must be between 1ms and 10s'
                                   rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
-                              maxReadsPerSecond:
+                              maxMissesPerSecond:
                                 description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                                 format: int32
                                 type: integer
@@ -393,11 +393,11 @@ spec:
                         - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
                           rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
                         - fieldPath: .drill
-                          message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
-                          rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
+                          message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
+                          rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
                         - fieldPath: .drill
-                          message: 'drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out'
-                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)'
+                          message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
+                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
                       maxItems: 32
                       type: array
                   required:
@@ -1698,6 +1698,10 @@ spec:
                   loads:
                     description: 'Read-through caching: on a miss, the cache loads the row, with single-flight across all nodes, and a change of the row invalidates its key. Adding or removing it, or naming another Secret, causes a rolling restart; other changes need no restart.'
                     properties:
+                      allowAnonymous:
+                        default: false
+                        description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
+                        type: boolean
                       maxAge:
                         description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
                         maxLength: 32
@@ -1712,10 +1716,6 @@ spec:
                         description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
                         format: int32
                         type: integer
-                      public:
-                        default: false
-                        description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
-                        type: boolean
                       rows:
                         description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
                         items:
@@ -1895,7 +1895,7 @@ spec:
                       description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                       properties:
                         delay:
-                          description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
+                          description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -1903,7 +1903,7 @@ spec:
                             rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                           - message: 'drill: delay must be between 1ms and 10s'
                             rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
-                        maxReadsPerSecond:
+                        maxMissesPerSecond:
                           description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                           format: int32
                           type: integer
@@ -1985,24 +1985,32 @@ spec:
                   - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
                     rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
                   - fieldPath: .drill
-                    message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
-                    rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
+                    message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
+                    rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
                   - fieldPath: .drill
-                    message: 'drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out'
-                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)'
+                    message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
+                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
                 maxItems: 128
                 type: array
               scaleDown:
                 default:
                   allowEviction: false
-                  extraMisses: 25
-                  stabilization: 5m
+                  cooldownAfterCancel: 5m
+                  maxMissIncreasePercent: 25
                 description: Safety limits for removing nodes or memory. A change restarts no pod.
                 properties:
                   allowEviction:
                     default: false
                     description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher `replication.factor`, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed pod, or of the higher factor, need their memory. Default: `false`.'
                     type: boolean
+                  cooldownAfterCancel:
+                    default: 5m
+                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. No other scale-down is delayed. Default: `5m`.'
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   drainTimeout:
                     description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
                     maxLength: 32
@@ -2010,24 +2018,16 @@ spec:
                     x-kubernetes-validations:
                     - message: must be a duration such as 500ms, 5s, 1h30m or 14d
                       rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                  extraMisses:
+                  maxMissIncreasePercent:
                     default: 25
                     description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
                     format: int32
                     type: integer
-                  stabilization:
-                    default: 5m
-                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. Unlike the stabilization window of an HPA, it delays no other scale-down. Default: `5m`.'
-                    maxLength: 32
-                    type: string
-                    x-kubernetes-validations:
-                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .extraMisses
-                  message: scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25
-                  rule: self.extraMisses >= 0 && self.extraMisses <= 1000
+                - fieldPath: .maxMissIncreasePercent
+                  message: scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25
+                  rule: self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000
               service:
                 default:
                   ipFamilyPolicy: SingleStack
@@ -2100,13 +2100,13 @@ spec:
                   rule: '!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches(''^[0-9a-fA-F.:]+/[0-9]{1,3}$''))'
               sizing:
                 default:
-                  extraMisses: 10
+                  maxMissesAboveBestPercent: 10
                   shrinkAfter: 24h
                 description: The target for `autoscaling` and for the recommendation in `status.sizing`.
                 properties:
-                  extraMisses:
+                  maxMissesAboveBestPercent:
                     default: 10
-                    description: 'Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or with four times the current nodes if that is fewer. Default: `10`.'
+                    description: 'By how many percent (1 to 1000) the misses may exceed those of the best size: `autoscaling.maxReplicas` nodes, or four times the current nodes if that is fewer. Default: `10`.'
                     format: int32
                     type: integer
                   shrinkAfter:
@@ -2121,9 +2121,9 @@ spec:
                       rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1m'')'
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .extraMisses
-                  message: sizing.extraMisses must be a percentage between 1 and 1000, such as 10
-                  rule: self.extraMisses >= 1 && self.extraMisses <= 1000
+                - fieldPath: .maxMissesAboveBestPercent
+                  message: sizing.maxMissesAboveBestPercent must be a percentage between 1 and 1000, such as 10
+                  rule: self.maxMissesAboveBestPercent >= 1 && self.maxMissesAboveBestPercent <= 1000
               storage:
                 description: A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is only in memory. `{}` sizes the volumes from the memory limit. Adding or removing it causes a rolling restart, which keeps the keys.
                 properties:
@@ -2326,8 +2326,8 @@ spec:
               message: 'postgres works in mode ha only: leave it out, or set mode to ha'
               rule: '!has(self.postgres) || self.mode == ''ha'''
             - fieldPath: .postgres.loads
-              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.public to true'
-              rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || has(self.auth) && !self.auth.allowAnonymous'
+              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.allowAnonymous to true'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || has(self.auth) && !self.auth.allowAnonymous'
             - fieldPath: .postgres.loads.maxAge
               message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
               rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
@@ -2510,14 +2510,14 @@ spec:
                     maxLength: 1024
                     type: string
                   scaleDownCancelledAt:
-                    description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
+                    description: When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
                     format: date-time
                     type: string
                   sizing:
                     description: The autoscaler's state.
                     properties:
                       acceptableCapacity:
-                        description: Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
+                        description: Smallest capacity in bytes, not counting replicas, that `scaleDown.maxMissIncreasePercent` allows.
                         format: int64
                         type: integer
                       advice:

@@ -68,7 +68,7 @@ pub async fn run(image: &str, memory: &str, only: &str) -> Result<()> {
         "image": image,
         "resources": { "limits": { "memory": memory } },
         "rules": [{ "prefix": "load:", "evictLast": true }],
-        "scaleDown": { "allowEviction": true, "stabilization": "0s" },
+        "scaleDown": { "allowEviction": true, "cooldownAfterCancel": "0s" },
     });
     cache.apply(&spec).await?;
     cache.wait_until_ready(TIMEOUT).await?;

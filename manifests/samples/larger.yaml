@@ -21,4 +21,4 @@ spec:
         value: cache
         effect: NoSchedule
   scaleDown:
-    stabilization: 10m
+    cooldownAfterCancel: 10m

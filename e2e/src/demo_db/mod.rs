@@ -71,7 +71,7 @@ pub async fn show(options: &Options) -> Result<()> {
         "postgres": {
             "secretName": NAME,
             "invalidation": { "tables": tables },
-            "loads": { "secretName": READER_SECRET, "public": true, "maxConnections": 20, "rows": rows },
+            "loads": { "secretName": READER_SECRET, "allowAnonymous": true, "maxConnections": 20, "rows": rows },
         },
     });
     cache.apply(&spec).await?;

@@ -94,7 +94,7 @@ async fn create(scenario: &Scenario, database: &Postgres) -> Result<Cache> {
     let cache = scenario.cache("shop");
     let spec = json!({
         "rules": [{ "prefix": "product:", "serveStale": "1m" }],
-        "postgres": { "secretName": "stream", "loads": { "secretName": "reader", "public": true, "rows": rows } },
+        "postgres": { "secretName": "stream", "loads": { "secretName": "reader", "allowAnonymous": true, "rows": rows } },
     });
     cache.apply(&spec).await?;
     wait_for_recovery(&cache).await?;

@@ -32,7 +32,7 @@ fn loads_read_missing_rows_follow_their_changes_and_warm_another_cache() {
         let europe = scenario.cache("europe");
         let rows = |key| json!({ "key": key, "table": "public.users", "columns": ["id", "mail"], "ttl": "1h" });
         let postgres = |loads| json!({ "secretName": "stream", "loads": loads });
-        let loads = json!({ "secretName": "reader", "public": true, "rows": [rows("user:{id}")] });
+        let loads = json!({ "secretName": "reader", "allowAnonymous": true, "rows": [rows("user:{id}")] });
         europe.apply(&json!({ "replicas": 1, "postgres": postgres(loads) })).await?;
         let loads = json!({
             "secretName": "reader", "maxConnections": 2, "maxAge": "20s", "warmCachesSecretName": "regions",

@@ -182,7 +182,7 @@ fn every_field() -> Value {
         "rules": [{ "prefix": "session:", "evictLast": true }],
         "scaleDown": { "allowEviction": true },
         "service": { "type": "NodePort", "sourceRanges": ["203.0.113.0/24"] },
-        "sizing": { "extraMisses": 20 },
+        "sizing": { "maxMissesAboveBestPercent": 20 },
         "storage": {},
         "tls": { "secretName": "certificate" },
         "update": { "automatic": true },

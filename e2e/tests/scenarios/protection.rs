@@ -63,7 +63,7 @@ fn protection_lets_one_client_at_a_time_ask_the_database_also_during_a_restart()
 fn protection_can_be_rehearsed_by_a_drill_that_stops_at_its_limit() {
     scenario("drill", LIMIT, async |scenario| {
         let cache = scenario.cache("pages");
-        let drill = json!({ "percent": 100, "until": "2099-01-01T00:00:00Z", "maxReadsPerSecond": 50 });
+        let drill = json!({ "percent": 100, "until": "2099-01-01T00:00:00Z", "maxMissesPerSecond": 50 });
         cache.apply(&json!({ "replicas": 1, "rules": [{ "prefix": "page:", "drill": drill }] })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let mut connection = Connection::open(cache.service_address().await?).await?;

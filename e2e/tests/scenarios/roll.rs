@@ -37,7 +37,7 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
             "replication": { "writeQuorum": 2 },
             "memory": { "maxMemory": "32Mi" },
             "rules": [{ "prefix": "", "evictLast": true }],
-            "scaleDown": { "stabilization": "0s" },
+            "scaleDown": { "cooldownAfterCancel": "0s" },
         });
         cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;

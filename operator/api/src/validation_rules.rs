@@ -119,9 +119,9 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.sizing",
-        ".extraMisses",
-        "self.extraMisses >= 1 && self.extraMisses <= 1000",
-        "sizing.extraMisses must be a percentage between 1 and 1000, such as 10",
+        ".maxMissesAboveBestPercent",
+        "self.maxMissesAboveBestPercent >= 1 && self.maxMissesAboveBestPercent <= 1000",
+        "sizing.maxMissesAboveBestPercent must be a percentage between 1 and 1000, such as 10",
     ),
     duration_rule!(
         "spec.sizing.shrinkAfter",
@@ -314,9 +314,9 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.scaleDown",
-        ".extraMisses",
-        "self.extraMisses >= 0 && self.extraMisses <= 1000",
-        "scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25",
+        ".maxMissIncreasePercent",
+        "self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000",
+        "scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25",
     ),
     duration_rule!(
         "spec.hotKeys.nearCacheTtl",
@@ -397,8 +397,8 @@ pub const RULES: &[Rule] = &[
         KEY_RULE,
         ".drill",
         "!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && \
-         (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)",
-        "drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1",
+         (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)",
+        "drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1",
     ),
     duration_rule!(
         "spec.rules[].drill.delay",
@@ -408,8 +408,8 @@ pub const RULES: &[Rule] = &[
     rule(
         KEY_RULE,
         ".drill",
-        "!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond)",
-        "drill: maxReadsPerSecond has no effect with delay, which causes no misses: leave it out",
+        "!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)",
+        "drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
     rule(
         "spec.maps[]",
@@ -511,10 +511,10 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".postgres.loads",
-        "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || \
+        "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || \
          has(self.auth) && !self.auth.allowAnonymous",
         "loads would let every client read these tables without a password: set auth without allowAnonymous, or set \
-         postgres.loads.public to true",
+         postgres.loads.allowAnonymous to true",
     ),
     rule(
         "spec.postgres",

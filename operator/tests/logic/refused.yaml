@@ -13,14 +13,14 @@
   spec: {autoscaling: {maxReplicas: 2}}
   refused: 'autoscaling.maxReplicas must be between minReplicas'
 - name: sizing-without-extra-misses
-  spec: {sizing: {extraMisses: 0}}
-  refused: 'sizing.extraMisses must be a percentage'
+  spec: {sizing: {maxMissesAboveBestPercent: 0}}
+  refused: 'sizing.maxMissesAboveBestPercent must be a percentage'
 - name: sizing-in-seconds
   spec: {sizing: {shrinkAfter: 30s}}
   refused: 'sizing.shrinkAfter must be at least 1m'
 - name: scale-down-with-negative-misses
-  spec: {scaleDown: {extraMisses: -1}}
-  refused: 'scaleDown.extraMisses must be a percentage'
+  spec: {scaleDown: {maxMissIncreasePercent: -1}}
+  refused: 'scaleDown.maxMissIncreasePercent must be a percentage'
 - name: too-many-replicas
   spec: {replicas: 300, partitions: 1024}
   refused: 'replicas must be at most 256; use several CacheClusters'
@@ -114,8 +114,8 @@
 - name: restore-later
   spec: {storage: {restoreTimeout: later}}
   refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
-- name: stabilization-later
-  spec: {scaleDown: {stabilization: later}}
+- name: cooldown-later
+  spec: {scaleDown: {cooldownAfterCancel: later}}
   refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: drain-timeout-never
   spec: {scaleDown: {drainTimeout: never}}
@@ -342,32 +342,32 @@
   spec: {auth: {secretName: users, allowAnonymous: true}, postgres: {secretName: stream, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads would let every client read'
 - name: loads-with-the-secret-of-the-stream
-  spec: {postgres: {secretName: stream, loads: {secretName: stream, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: stream, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'nodes must not get the Secret in postgres.secretName'
 - name: max-age-with-two-nodes
-  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-with-a-minority
-  spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-too-short
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge must be a duration'
 - name: loads-without-connections
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxConnections must be between'
 - name: loaded-key-with-two-columns
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'exactly one column in braces'
 - name: loaded-table-without-schema
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}}
   refused: 'table must be a schema and a name'
 - name: loaded-rows-without-ttl
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}}
   refused: 'loads: ttl must be a duration'
 - name: loaded-key-with-other-columns
-  before: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
+  before: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
   refused: 'the table and columns of a key cannot be changed'
 - name: anonymous-clients-without-permissions
   spec: {auth: {secretName: users, allowAnonymous: true, permissions: {shop: '~* +@all'}}}
@@ -382,8 +382,8 @@
   spec: {origins: [{name: a, port: 8090, url: 'http://a', defaultTtl: 1d1.5s}]}
   refused: 'origins: defaultTtl must be in whole seconds'
 - name: drill-with-a-delay-and-a-limit
-  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 1s, maxReadsPerSecond: 5}}]}
-  refused: 'drill: maxReadsPerSecond has no effect with delay'
+  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 1s, maxMissesPerSecond: 5}}]}
+  refused: 'drill: maxMissesPerSecond has no effect with delay'
 - name: leave-in-a-day
   spec: {leaveTimeout: 1d}
   refused: 'leaveTimeout must be at most 4m'

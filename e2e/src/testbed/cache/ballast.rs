@@ -58,12 +58,12 @@ impl Ballast {
         spec
     }
 
-    /// Like [`Self::spec`], with less memory and no scale-down stabilization. For tests that wait for re-replication
+    /// Like [`Self::spec`], with less memory and no scale-down cooldown. For tests that wait for re-replication
     /// several times.
     pub fn small_spec(spec: Value) -> Value {
         let mut spec = Self::spec(spec);
         spec["memory"]["maxMemory"] = "20Mi".into();
-        spec["scaleDown"]["stabilization"] = "0s".into();
+        spec["scaleDown"]["cooldownAfterCancel"] = "0s".into();
         spec
     }
 

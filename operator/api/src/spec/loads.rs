@@ -27,7 +27,7 @@ pub struct Loads {
     /// Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed
     /// columns of all rows.
     #[serde(default)]
-    pub public: bool,
+    pub allow_anonymous: bool,
     /// Name of a Secret with the addresses of other caches to keep warm, such as a cache in another region. Each value
     /// is an address such as `rediss://user:password@host:3320`; the optional key `ca.crt` has their CA certificates.
     /// This cache sends them the keys that it loads, and they load the rows from their own database.

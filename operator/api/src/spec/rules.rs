@@ -91,9 +91,9 @@ pub struct Drill {
     /// Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node
     /// enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_reads_per_second: Option<i32>,
+    pub max_misses_per_second: Option<i32>,
     /// Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be
-    /// combined with `maxReadsPerSecond`.
+    /// combined with `maxMissesPerSecond`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<Duration>,
 }

@@ -24,9 +24,9 @@ fn default_replicas() -> i32 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Sizing {
-    /// Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or
-    /// with four times the current nodes if that is fewer.
-    pub extra_misses: i32,
+    /// By how many percent (1 to 1000) the misses may exceed those of the best size: `autoscaling.maxReplicas` nodes,
+    /// or four times the current nodes if that is fewer.
+    pub max_misses_above_best_percent: i32,
     /// How long a smaller size must have been sufficient before nodes are removed, such as `3d` to outlast a weekend.
     /// All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows.
     pub shrink_after: Duration,
@@ -34,7 +34,7 @@ pub struct Sizing {
 
 impl Default for Sizing {
     fn default() -> Self {
-        Self { extra_misses: 10, shrink_after: Duration::from_mins(24 * 60) }
+        Self { max_misses_above_best_percent: 10, shrink_after: Duration::from_mins(24 * 60) }
     }
 }
 
@@ -43,12 +43,12 @@ impl Default for Sizing {
 #[serde(rename_all = "camelCase", default)]
 pub struct ScaleDown {
     /// Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one
-    /// starts. Unlike the stabilization window of an HPA, it delays no other scale-down.
-    pub stabilization: Duration,
+    /// starts. No other scale-down is delayed.
+    pub cooldown_after_cancel: Duration,
     /// Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000),
     /// estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless
     /// `allowEviction` is set.
-    pub extra_misses: i32,
+    pub max_miss_increase_percent: i32,
     /// Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher
     /// `replication.factor`, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if
     /// the copies of a removed pod, or of the higher factor, need their memory.
@@ -61,6 +61,11 @@ pub struct ScaleDown {
 
 impl Default for ScaleDown {
     fn default() -> Self {
-        Self { stabilization: Duration::from_mins(5), extra_misses: 25, allow_eviction: false, drain_timeout: None }
+        Self {
+            cooldown_after_cancel: Duration::from_mins(5),
+            max_miss_increase_percent: 25,
+            allow_eviction: false,
+            drain_timeout: None,
+        }
     }
 }

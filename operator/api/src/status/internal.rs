@@ -35,7 +35,7 @@ pub struct InternalStatus {
     /// The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restarting_pod: Option<String>,
-    /// When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
+    /// When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_down_cancelled_at: Option<Time>,
     /// The autoscaler's state.

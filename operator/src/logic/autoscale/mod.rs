@@ -1,9 +1,9 @@
 //! Recommends a number of nodes from the miss-ratio curve (rules Z3 to Z6).
 //!
 //! A cache is normally full, so memory usage is a poor signal. The target is instead that the database gets at most
-//! `extraMisses` % more queries than with `maxReplicas` nodes. [`decide`] is a pure function whose only state is its
-//! previous result, stored in `status.internal.sizing`. With `spec.autoscaling` the next reconcile follows that status,
-//! so a decision is persisted before it takes effect and survives an operator restart.
+//! `maxMissesAboveBestPercent` % more queries than with `maxReplicas` nodes. [`decide`] is a pure function whose only
+//! state is its previous result, stored in `status.internal.sizing`. With `spec.autoscaling` the next reconcile follows
+//! that status, so a decision is persisted before it takes effect and survives an operator restart.
 
 pub mod curve;
 
@@ -44,7 +44,7 @@ pub fn window(shrink_after: Duration) -> Duration {
 pub struct SizingGoal {
     pub min: u32,
     pub max: u32,
-    /// `sizing.extraMisses` and `scaleDown.extraMisses`, in percent.
+    /// `sizing.maxMissesAboveBestPercent` and `scaleDown.maxMissIncreasePercent`, in percent.
     pub extra_misses: u32,
     pub scale_down_misses: u32,
     pub shrink_after: Duration,
@@ -331,8 +331,9 @@ impl Decider<'_> {
         }
     }
 
-    /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most `scaleDown.extraMisses`
-    /// (rule Z7, scale-down of a full cache). Ignores small changes, to avoid status writes.
+    /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most
+    /// `scaleDown.maxMissIncreasePercent` (rule Z7, scale-down of a full cache). Ignores small changes, to avoid status
+    /// writes.
     fn update_acceptable_capacity(&mut self) {
         let Some(hour) = &self.hour else {
             self.next.acceptable_capacity = None;

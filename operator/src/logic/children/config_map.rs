@@ -248,7 +248,7 @@ fn map_settings(
     let drill = |drill: &crd::Drill| Drill {
         percent: number(drill.percent),
         until: u64::try_from(drill.until.0.as_second()).unwrap_or_default(),
-        max_reads_per_second: drill.max_reads_per_second.map_or(0, number),
+        max_reads_per_second: drill.max_misses_per_second.map_or(0, number),
         delay: or_zero(drill.delay),
     };
     let rule = |rule: &crd::KeyRule| {

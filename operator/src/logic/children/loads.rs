@@ -17,7 +17,7 @@ pub fn settings(spec: &CacheClusterSpec) -> Result<Option<Loads>, RenderError> {
         database_dir: DATABASE_FOLDER.to_owned(),
         max_connections: u32::try_from(loads.max_connections).unwrap_or_default(),
         max_age: loads.max_age.unwrap_or_default().into(),
-        public: loads.public,
+        public: loads.allow_anonymous,
         warm_caches_dir: loads.warm_caches_secret_name.as_ref().map(|_| WARM_CACHES_FOLDER.to_owned()),
         rows: loads.rows.iter().map(rows).collect::<Result<_, _>>()?,
     }))

@@ -25,7 +25,7 @@ pub struct CancelledDrain {
     /// The ordinal of the member's pod.
     pub member: u32,
     /// Whether the drain was for a removal rather than a restart. The next removal then waits for
-    /// `scaleDown.stabilization`.
+    /// `scaleDown.cooldownAfterCancel`.
     pub was_removal: bool,
 }
 

@@ -140,17 +140,17 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
     let Some(curve) = observed.nodes.newest_reply().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
         return Err("there were too few recent reads to estimate the extra misses".to_owned());
     };
-    let limit = observed.kubernetes.cluster.spec.scale_down.extra_misses;
+    let limit = observed.kubernetes.cluster.spec.scale_down.max_miss_increase_percent;
     let present = ClusterSize::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
     if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
         return Err(format!(
-            "{}, while scaleDown.extraMisses allows {limit} % more",
+            "{}, while scaleDown.maxMissIncreasePercent allows {limit} % more",
             compare(&curve, cluster_size.nodes)
         ));
     }
     Err(match acceptable {
         Some(bytes) => format!(
-            "a capacity below {} would raise misses by more than {limit} % (scaleDown.extraMisses)",
+            "a capacity below {} would raise misses by more than {limit} % (scaleDown.maxMissIncreasePercent)",
             human_readable(bytes as u64)
         ),
         None => "the extra misses have not been estimated yet".to_owned(),

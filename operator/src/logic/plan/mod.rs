@@ -89,7 +89,7 @@ pub struct Plan {
     pub drain: Option<DrainProgress>,
     /// Ordinal of the pod that a rolling restart is replacing, until its replacement is ready.
     pub restarting: Option<u32>,
-    /// Whether this plan cancels a pod's removal. The next removal then waits for `scaleDown.stabilization`.
+    /// Whether this plan cancels a pod's removal. The next removal then waits for `scaleDown.cooldownAfterCancel`.
     pub cancels_removal: bool,
     /// How far the cluster is from its spec.
     pub progress: ClusterProgress,

@@ -3,7 +3,7 @@
 //! For 3 → 2 pods, each line is one or more reconciles:
 //!
 //! 1. Is enough memory and quorum left without pod 2? If not, the scale-down is `Blocked`.
-//! 2. Was a removal cancelled a short time ago? Then it waits for `scaleDown.stabilization`.
+//! 2. Was a removal cancelled a short time ago? Then it waits for `scaleDown.cooldownAfterCancel`.
 //! 3. Are all other pods healthy ([`safety_checks`])? Then the disruption budget is set to 0.
 //! 4. Cordon pod 2: it gets no new partitions.
 //! 5. Drain pod 2: its partitions move to the others.
@@ -105,7 +105,8 @@ impl Removal<'_> {
             return Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ScaleInBlocked, problem));
         }
         if let Some(until) = self.cooldown_end() {
-            let text = format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.stabilization)");
+            let text =
+                format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.cooldownAfterCancel)");
             return Operation::Idle.with_progress(in_progress(text));
         }
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
@@ -295,7 +296,7 @@ impl Removal<'_> {
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
-        let wait = cluster.spec.scale_down.stabilization.0;
+        let wait = cluster.spec.scale_down.cooldown_after_cancel.0;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
         (until > self.observed.now).then_some(until)
     }

@@ -49,8 +49,8 @@ fn goal(observed: &Observed, nodes: u32) -> SizingGoal {
     SizingGoal {
         min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
         max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
-        extra_misses: spec.sizing.extra_misses as u32,
-        scale_down_misses: spec.scale_down.extra_misses as u32,
+        extra_misses: spec.sizing.max_misses_above_best_percent as u32,
+        scale_down_misses: spec.scale_down.max_miss_increase_percent as u32,
         shrink_after: spec.sizing.shrink_after.into(),
     }
 }

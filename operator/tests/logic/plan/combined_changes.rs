@@ -117,7 +117,7 @@ fn a_blocked_scale_down_lets_a_roll_reach_every_pod_and_removes_none() {
 }
 
 #[test]
-fn a_roll_does_not_wait_for_the_stabilization_of_a_scale_down() {
+fn a_roll_does_not_wait_for_the_cooldown_of_a_scale_down() {
     let mut world = World::settled(4);
     world.edit(|spec| spec.replicas = 3);
     world.run_until("drain 3 depart");

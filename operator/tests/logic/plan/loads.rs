@@ -20,7 +20,7 @@ use super::{condition, message, world::World};
 
 fn spec(more: &Value) -> CacheClusterSpec {
     let rows = json!([{ "key": "user:{id}", "table": "public.users", "columns": ["id", "name"], "ttl": "1h" }]);
-    let mut loads = json!({ "secretName": "reader", "public": true, "rows": rows });
+    let mut loads = json!({ "secretName": "reader", "allowAnonymous": true, "rows": rows });
     loads.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     let spec = json!({ "postgres": { "secretName": "stream", "loads": loads } });
     serde_json::from_value(spec).unwrap()

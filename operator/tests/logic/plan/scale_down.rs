@@ -67,7 +67,7 @@ fn a_cancelled_scale_down_removes_nothing_and_leaves_nothing_cordoned() {
     assert!(world.story.contains(&"uncordon 3".to_owned()));
     assert!(!world.story.iter().any(|step| step.starts_with("lower")), "{:?}", world.story);
 
-    // The next removal waits for the stabilization time.
+    // The next removal waits for the cooldown.
     world.edit(|spec| spec.replicas = 3);
     world.run(250);
     assert_eq!(world.kubernetes.replicas(), 4);
@@ -76,7 +76,7 @@ fn a_cancelled_scale_down_removes_nothing_and_leaves_nothing_cordoned() {
 }
 
 #[test]
-fn without_a_cancelled_removal_nothing_waits_for_stabilization() {
+fn without_a_cancelled_removal_nothing_waits_for_a_cooldown() {
     let mut world = World::settled(4);
     world.edit(|spec| spec.replicas = 2);
     world.run_until_rest(120);
