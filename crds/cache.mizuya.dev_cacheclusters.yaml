@@ -82,6 +82,7 @@ spec:
                   enabled: true
                 policy: true
                 sameNamespace: true
+              olric: {}
               partitions: 256
               paused: false
               placement:
@@ -180,10 +181,6 @@ spec:
                 - fieldPath: .maxConnections
                   message: clientLimits.maxConnections must be at least 1; leave it out for 10000
                   rule: self.maxConnections >= 1
-              defaultMap:
-                description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
-                maxLength: 1024
-                type: string
               defaultTtl:
                 description: TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes effect without a restart.
                 maxLength: 32
@@ -218,7 +215,7 @@ spec:
                 maxLength: 1024
                 type: string
               imagePullSecrets:
-                description: Secrets with registry credentials, as in a pod. A change causes a rolling restart.
+                description: Secrets with registry credentials, as in a pod. They also apply to sidecars and to the invalidation pod. A change causes a rolling restart.
                 items:
                   description: LocalObjectReference contains enough information to let you locate the referenced object inside the same namespace.
                   properties:
@@ -270,145 +267,6 @@ spec:
                     - trace
                     type: string
                 type: object
-              maps:
-                description: Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also speak. Redis clients use `rules` and `defaultTtl` instead. A change takes effect within seconds, without a restart.
-                items:
-                  description: Policies for one map of Olric clients.
-                  properties:
-                    defaultTtl:
-                      description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
-                      maxLength: 32
-                      type: string
-                      x-kubernetes-validations:
-                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                    name:
-                      description: Name of the map.
-                      maxLength: 256
-                      type: string
-                    rules:
-                      description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
-                      items:
-                        description: The policy for all keys with a prefix.
-                        properties:
-                          compareOneIn:
-                            description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
-                            format: int32
-                            type: integer
-                          database:
-                            description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
-                            format: int32
-                            type: integer
-                          drill:
-                            description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
-                            properties:
-                              delay:
-                                description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                                - message: 'drill: delay must be between 1ms and 10s'
-                                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
-                              maxMissesPerSecond:
-                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
-                                format: int32
-                                type: integer
-                              percent:
-                                description: Percentage of the keys that are affected, from 1 to 100.
-                                format: int32
-                                type: integer
-                              until:
-                                description: When the drill ends, such as `2027-01-31T15:30:00Z`.
-                                format: date-time
-                                type: string
-                            required:
-                            - percent
-                            - until
-                            type: object
-                          enabledPercent:
-                            description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
-                            format: int32
-                            type: integer
-                          evictLast:
-                            description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
-                            type: boolean
-                          fillTimeout:
-                            description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                            maxLength: 32
-                            type: string
-                            x-kubernetes-validations:
-                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                            - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
-                              rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
-                          fillWindow:
-                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                            maxLength: 32
-                            type: string
-                            x-kubernetes-validations:
-                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                          jitterPercent:
-                            description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
-                            format: int32
-                            type: integer
-                          maxMemory:
-                            description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
-                            maxLength: 32
-                            x-kubernetes-int-or-string: true
-                            x-kubernetes-validations:
-                            - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                              rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
-                          negativeTtl:
-                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                            maxLength: 32
-                            type: string
-                            x-kubernetes-validations:
-                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                          prefix:
-                            description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
-                            maxLength: 1024
-                            type: string
-                          serveStale:
-                            description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                            maxLength: 32
-                            type: string
-                            x-kubernetes-validations:
-                            - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                              rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                          shadow:
-                            description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
-                            type: boolean
-                        type: object
-                        x-kubernetes-validations:
-                        - fieldPath: .database
-                          message: database must be between 0 and 15; leave it out for all databases
-                          rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                        - fieldPath: .jitterPercent
-                          message: jitterPercent must be between 0 and 90
-                          rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
-                        - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
-                          rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
-                        - fieldPath: .drill
-                          message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
-                          rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
-                        - fieldPath: .drill
-                          message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
-                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
-                      maxItems: 32
-                      type: array
-                  required:
-                  - name
-                  type: object
-                  x-kubernetes-validations:
-                  - fieldPath: .rules
-                    message: 'maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules'
-                    rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))'
-                maxItems: 32
-                type: array
               maxConcurrentFills:
                 description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
                 format: int32
@@ -713,6 +571,161 @@ spec:
                   rule: '!has(self.egress.rules) || self.policy && self.egress.enabled'
                 - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
                   rule: self.policy || self.sameNamespace && !has(self.clients)
+              olric:
+                default: {}
+                description: Settings for clients of Olric, a Go cache whose protocol the nodes also speak.
+                properties:
+                  defaultMap:
+                    description: Name of the map that Redis commands read and write. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
+                    maxLength: 1024
+                    type: string
+                  maps:
+                    description: Policies for the other maps (key namespaces). The default map has `spec.rules` and `spec.defaultTtl` instead. A change takes effect within seconds, without a restart.
+                    items:
+                      description: Policies for one map of Olric clients.
+                      properties:
+                        defaultTtl:
+                          description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                        name:
+                          description: Name of the map.
+                          maxLength: 256
+                          type: string
+                        rules:
+                          description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
+                          items:
+                            description: The policy for all keys with a prefix.
+                            properties:
+                              compareOneIn:
+                                description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
+                                format: int32
+                                type: integer
+                              database:
+                                description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
+                                format: int32
+                                type: integer
+                              drill:
+                                description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
+                                properties:
+                                  delay:
+                                    description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
+                                    maxLength: 32
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                                    - message: 'drill: delay must be between 1ms and 10s'
+                                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
+                                  maxMissesPerSecond:
+                                    description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
+                                    format: int32
+                                    type: integer
+                                  percent:
+                                    description: Percentage of the keys that are affected, from 1 to 100.
+                                    format: int32
+                                    type: integer
+                                  until:
+                                    description: When the drill ends, such as `2027-01-31T15:30:00Z`.
+                                    format: date-time
+                                    type: string
+                                required:
+                                - percent
+                                - until
+                                type: object
+                              enabledPercent:
+                                description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
+                                format: int32
+                                type: integer
+                              evictLast:
+                                description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
+                                type: boolean
+                              fillTimeout:
+                                description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                                - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
+                                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
+                              fillWindow:
+                                description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              jitterPercent:
+                                description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
+                                format: int32
+                                type: integer
+                              maxMemory:
+                                description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
+                                maxLength: 32
+                                x-kubernetes-int-or-string: true
+                                x-kubernetes-validations:
+                                - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                                  rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                              negativeTtl:
+                                description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              prefix:
+                                description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
+                                maxLength: 1024
+                                type: string
+                              serveStale:
+                                description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              shadow:
+                                description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
+                                type: boolean
+                            type: object
+                            x-kubernetes-validations:
+                            - fieldPath: .database
+                              message: database must be between 0 and 15; leave it out for all databases
+                              rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
+                            - fieldPath: .jitterPercent
+                              message: jitterPercent must be between 0 and 90
+                              rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
+                            - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
+                              rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
+                            - fieldPath: .drill
+                              message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
+                              rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
+                            - fieldPath: .drill
+                              message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
+                              rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
+                          maxItems: 32
+                          type: array
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .rules
+                        message: 'olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules'
+                        rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))'
+                    maxItems: 32
+                    type: array
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .defaultMap
+                  message: olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
+                  rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
+                - fieldPath: .maps
+                  message: 'olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
+                  rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
               origins:
                 description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does not. A change takes effect within seconds, without a restart.
                 items:
@@ -1615,7 +1628,7 @@ spec:
                         type: object
                     type: object
                   spec:
-                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
+                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -2274,9 +2287,9 @@ spec:
             - fieldPath: .partitions
               message: partitions cannot be changed, because they determine where each key is stored. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
               rule: (self.partitions == oldSelf.partitions) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
-            - fieldPath: .defaultMap
-              message: defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
-              rule: '((has(self.defaultMap) ? self.defaultMap : ''cc-relay'') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
+            - fieldPath: .olric.defaultMap
+              message: olric.defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: '((has(self.olric.defaultMap) ? self.olric.defaultMap : ''cc-relay'') == (has(oldSelf.olric.defaultMap) ? oldSelf.olric.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
             - fieldPath: .placement.perNode
               message: placement.perNode cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
               rule: (self.placement.perNode == oldSelf.placement.perNode) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
@@ -2295,18 +2308,12 @@ spec:
             - fieldPath: .service.sourceRanges
               message: 'only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true'
               rule: self.network.policy || self.service.type != 'NodePort' || !has(self.service.sourceRanges)
-            - fieldPath: .defaultMap
-              message: defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
-              rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
             - fieldPath: .image
               message: image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the operator's default
               rule: '!has(self.image) || self.image.matches(''^[^ \t\n]{1,512}$'')'
             - fieldPath: .maxConcurrentFills
               message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
               rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
-            - fieldPath: .maps
-              message: 'maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
-              rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
             - fieldPath: .origins
               message: 'origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, the gossip port (client + 2) and ports.http'
               rule: '!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))'
@@ -2839,7 +2846,7 @@ spec:
                 maxLength: 1024
                 type: string
               unmatchedRules:
-                description: Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
+                description: Prefixes of rules in `spec.rules` and `spec.olric.maps` that have matched no key on any node.
                 items:
                   maxLength: 1024
                   type: string

@@ -30,15 +30,15 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
             "resources": { "limits": { "memory": "32Mi", "cpu": 1 } },
             "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
         });
-        let additions = json!({
-            "containers": [sidecar], "imagePullSecrets": [{ "name": "registry" }], "securityContext": { "runAsUser": 4711 },
-        });
+        let additions = json!({ "containers": [sidecar], "securityContext": { "runAsUser": 4711 } });
+        let pull_secrets = json!([{ "name": "registry" }]);
         let metadata =
             json!({ "labels": { "example.com/zone": "west" }, "annotations": { "example.com/mesh": "off" } });
         let template = |spec: Value| json!({ "podTemplate": { "metadata": metadata, "spec": spec } });
         cache.patch(&json!({ "paused": true })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         cache.patch(&json!({ "placement": { "zoneLabel": "example.com/zone" } })).await?;
+        cache.patch(&json!({ "imagePullSecrets": pull_secrets })).await?;
         cache.patch(&template(additions.clone())).await?;
         let waiting = cache.wait_for_condition("Ready", "False", READY_LIMIT).await?;
         ensure!(waiting.reason == "Paused", "{waiting:?}");
@@ -50,7 +50,7 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         ensure!(metadata.labels.unwrap_or_default()["example.com/zone"] == "west", "the label is missing");
         ensure!(metadata.annotations.unwrap_or_default()["example.com/mesh"] == "off", "the annotation is missing");
         ensure!(spec.containers.len() == 2, "the sidecar is missing");
-        ensure!(json!(spec.image_pull_secrets) == additions["imagePullSecrets"], "the pull secret is missing");
+        ensure!(json!(spec.image_pull_secrets) == pull_secrets, "the pull secret is missing");
         ensure!(spec.security_context.unwrap_or_default().run_as_user == Some(4711), "it runs as another user");
         let mut node = cache.admin_client(&cache.pod(0), Credentials::Operator).await?;
         let members = node.status(StatusRequest {}).await?.into_inner().members;

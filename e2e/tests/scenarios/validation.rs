@@ -91,10 +91,10 @@ fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ("a database that doesn't exist", json!({ "rules": [{ "database": 16 }] }), &["between 0 and 15"]),
         (
             "stale values for Olric clients",
-            json!({ "maps": [{ "name": "olric", "rules": [{ "serveStale": "1m" }] }] }),
+            json!({ "olric": { "maps": [{ "name": "olric", "rules": [{ "serveStale": "1m" }] }] } }),
             &["serveStale", "use spec.rules"],
         ),
-        ("a Redis database as a named map", json!({ "maps": [{ "name": "db1" }] }), &["use spec.rules"]),
+        ("a Redis database as a named map", json!({ "olric": { "maps": [{ "name": "db1" }] } }), &["use spec.rules"]),
     ]
 }
 
@@ -104,7 +104,11 @@ fn immutable() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ("mode disabled", json!({ "mode": "disabled" }), &["mode cannot be changed", "enabledPercent: 0"]),
         ("other partitions", json!({ "partitions": 512 }), &["partitions cannot be changed", "warm --from"]),
         ("another port", json!({ "ports": { "client": 4000 } }), &["ports cannot be changed", "service.port"]),
-        ("another default map", json!({ "defaultMap": "other" }), &["defaultMap cannot be changed", "replicas to 0"]),
+        (
+            "another default map",
+            json!({ "olric": { "defaultMap": "other" } }),
+            &["defaultMap cannot be changed", "replicas to 0"],
+        ),
         (
             "a cache on each Kubernetes node",
             json!({ "mode": "single", "placement": { "perNode": true } }),

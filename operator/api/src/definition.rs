@@ -56,7 +56,7 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     for rule in RULES {
         add_rule(root, rule.path, rule)?;
         if let Some(below) = rule.path.strip_prefix(KEY_RULE) {
-            add_rule(root, &format!("spec.maps[].rules[]{below}"), rule)?;
+            add_rule(root, &format!("spec.olric.maps[].rules[]{below}"), rule)?;
         }
     }
     merge_conditions_by_type(root)?;

@@ -23,7 +23,7 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-/// Rules at or below this path apply to each item of both `spec.rules` and `spec.maps[].rules`.
+/// Rules at or below this path apply to each item of both `spec.rules` and `spec.olric.maps[].rules`.
 pub const KEY_RULE: &str = "spec.rules[]";
 
 /// Builds the rule for a field that is immutable while the cache runs or has volumes.
@@ -208,9 +208,10 @@ pub const RULES: &[Rule] = &[
         "partitions cannot be changed, because they determine where each key is stored"
     ),
     fixed_while_running!(
-        ".defaultMap",
-        "(has(self.defaultMap) ? self.defaultMap : 'cc-relay') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : 'cc-relay')",
-        "defaultMap cannot be changed while the cache runs"
+        ".olric.defaultMap",
+        "(has(self.olric.defaultMap) ? self.olric.defaultMap : 'cc-relay') == \
+         (has(oldSelf.olric.defaultMap) ? oldSelf.olric.defaultMap : 'cc-relay')",
+        "olric.defaultMap cannot be changed while the cache runs"
     ),
     fixed_while_running!(
         ".placement.perNode",
@@ -295,10 +296,10 @@ pub const RULES: &[Rule] = &[
         "network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true",
     ),
     rule(
-        "spec",
+        "spec.olric",
         ".defaultMap",
         "!has(self.defaultMap) || self.defaultMap.matches('^[A-Za-z0-9._:-]{1,64}$')",
-        "defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'",
+        "olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'",
     ),
     rule(
         "spec",
@@ -412,19 +413,19 @@ pub const RULES: &[Rule] = &[
         "drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
     rule(
-        "spec.maps[]",
+        "spec.olric.maps[]",
         ".rules",
         "!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && \
          !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))",
-        "maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them \
-         out, or use spec.rules",
+        "olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave \
+         them out, or use spec.rules",
     ),
     rule(
-        "spec",
+        "spec.olric",
         ".maps",
         "!has(self.maps) || self.maps.all(map, !map.name.matches('^(db([1-9]|1[0-5]))?$') && \
          map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
-        "maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
+        "olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
     ),
     rule(
         "spec",

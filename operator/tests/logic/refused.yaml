@@ -94,7 +94,7 @@
   spec: {partitions: 20000}
   refused: 'partitions must be between replicas and 16384; leave it out for 256'
 - name: map-with-space
-  spec: {defaultMap: 'my map'}
+  spec: {olric: {defaultMap: 'my map'}}
   refused: 'defaultMap must be 1 to 64 letters'
 - name: image-with-space
   spec: {image: 'mizuya node'}
@@ -161,7 +161,7 @@
   refused: 'partitions cannot be changed, because they determine where each key is stored'
 - name: map-changed
   before: {}
-  spec: {defaultMap: other}
+  spec: {olric: {defaultMap: other}}
   refused: 'defaultMap cannot be changed while the cache runs'
 - name: lowered-below-quorum
   before: {replicas: 3, replication: {memberCountQuorum: 3}}
@@ -228,7 +228,7 @@
   spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 0s}}]}
   refused: 'drill: delay must be between 1ms and 10s'
 - name: stale-for-olric
-  spec: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}
+  spec: {olric: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}}
   refused: 'maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only'
 - name: no-fills
   spec: {maxConcurrentFills: 0}
@@ -327,10 +327,10 @@
   spec: {rules: [{database: 16}]}
   refused: 'database must be between 0 and 15'
 - name: map-of-redis-clients
-  spec: {maps: [{name: db1}]}
+  spec: {olric: {maps: [{name: db1}]}}
   refused: 'this name is reserved for the keys of Redis clients'
 - name: rule-of-a-map
-  spec: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}
+  spec: {olric: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}}
   refused: 'jitterPercent must be between 0 and 90'
 - name: invalidation-of-nothing
   spec: {postgres: {secretName: stream}}

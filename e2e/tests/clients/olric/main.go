@@ -15,7 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// The map that Redis commands use, unless spec.defaultMap names another.
+// The map that Redis commands use, unless spec.olric.defaultMap names another.
 const defaultMap = "cc-relay"
 
 var ctx = context.Background()

@@ -6,6 +6,7 @@ mod loads;
 mod logging;
 mod memory;
 mod network;
+mod olric;
 mod origins;
 mod pods;
 mod postgres;
@@ -26,10 +27,11 @@ pub use loads::{LoadedRows, Loads};
 pub use logging::{LogLevel, Logging};
 pub use memory::{Eviction, Memory};
 pub use network::{Egress, ExternalTrafficPolicy, IpFamilyPolicy, Network, Ports, Service, ServiceType};
+pub use olric::{NamedMap, Olric};
 pub use origins::{Origin, RequestBodies};
 pub use pods::{Placement, PodMetadata, PodTemplate, Resources, Update, Zones};
 pub use postgres::{InvalidatedTable, Invalidation, Postgres};
-pub use rules::{Drill, KeyRule, NamedMap};
+pub use rules::{Drill, KeyRule};
 pub use scaling::{Autoscaling, ScaleDown, Sizing};
 pub use storage::{Restore, Retention, RetentionPolicy, Storage};
 
@@ -132,7 +134,8 @@ pub struct CacheClusterSpec {
     /// keeps its image; see `update`. A change causes a rolling restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Secrets with registry credentials, as in a pod. A change causes a rolling restart.
+    /// Secrets with registry credentials, as in a pod. They also apply to sidecars and to the invalidation pod. A
+    /// change causes a rolling restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<LocalObjectReference>,
     /// Network distance between the nodes, which selects the failure detector's timeouts: `local` (one host), `lan`
@@ -191,11 +194,6 @@ pub struct CacheClusterSpec {
     /// takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent_fills: Option<i32>,
-    /// Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also
-    /// speak. Redis clients use `rules` and `defaultTtl` instead. A change takes effect within seconds, without a
-    /// restart.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub maps: Vec<NamedMap>,
     /// Keeps the cache current with a PostgreSQL database. A separate invalidation pod streams committed changes from a
     /// logical replication slot. PostgreSQL needs `wal_level = logical`, a limit in `max_slot_wal_keep_size`, and the
     /// publication that `kubectl mizuya sql` prints. Only in mode `ha`.
@@ -206,10 +204,8 @@ pub struct CacheClusterSpec {
     /// not. A change takes effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
-    /// Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The
-    /// default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub default_map: Option<String>,
+    /// Settings for clients of Olric, a Go cache whose protocol the nodes also speak.
+    pub olric: Olric,
     /// Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change
     /// while the cache is stopped and has no volumes.
     pub partitions: i32,
@@ -267,10 +263,9 @@ impl Default for CacheClusterSpec {
             rules: Vec::new(),
             default_ttl: None,
             max_concurrent_fills: None,
-            maps: Vec::new(),
             postgres: None,
             origins: Vec::new(),
-            default_map: None,
+            olric: Olric::default(),
             partitions: 256,
             leave_timeout: Duration::from_secs(5),
             scale_down: ScaleDown::default(),

@@ -19,9 +19,9 @@ pub struct PodTemplate {
     /// Additional labels and annotations. They also apply to the invalidation pod.
     #[serde(default, skip_serializing_if = "PodMetadata::is_empty")]
     pub metadata: PodMetadata,
-    /// A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`,
-    /// `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`.
-    /// The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
+    /// A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `initContainers`,
+    /// `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own
+    /// container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::any_object")]
     pub spec: Option<Value>,

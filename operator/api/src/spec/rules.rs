@@ -1,25 +1,10 @@
-//! Policies for keys, by prefix or by named map.
+//! Policies for keys, by prefix.
 
 use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{duration::Duration, field_schemas};
-
-/// Policies for one map of Olric clients.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct NamedMap {
-    /// Name of the map.
-    #[schemars(length(max = 256))]
-    pub name: String,
-    /// TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub default_ttl: Option<Duration>,
-    /// As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<KeyRule>,
-}
 
 /// The policy for all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -63,7 +63,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     let id = &desired.id;
     let gossip = spec.ports.gossip_port();
     let peers = (0..desired.peers).map(|ordinal| format!("{}:{gossip}", id.member(ordinal)));
-    let default_map = spec.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
+    let default_map = spec.olric.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
     let mut maps = maps(spec)?;
     let replication = spec.effective_replication();
     let storage = spec.storage.clone().unwrap_or_default();
@@ -236,7 +236,7 @@ fn maps(spec: &CacheClusterSpec) -> Result<Vec<MapSettings>, RenderError> {
         max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
         ..map_settings(None, spec.default_ttl, &spec.rules)?
     };
-    let named = spec.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl, &map.rules));
+    let named = spec.olric.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl, &map.rules));
     (redis != MapSettings::default()).then_some(Ok(redis)).into_iter().chain(named).collect()
 }
 

@@ -185,16 +185,8 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
         ] } },
         { "name": "database", "secret": { "secretName": postgres.secret_name, "defaultMode": program_pod::FILE_MODE } },
     ]);
-    let more_pull_secrets =
-        additions.spec.and_then(|mut spec| spec.get_mut("imagePullSecrets")?.as_array_mut().map(std::mem::take));
-    let pull_secrets: Vec<Value> = spec
-        .image_pull_secrets
-        .iter()
-        .map(|secret| json!(secret))
-        .chain(more_pull_secrets.into_iter().flatten())
-        .collect();
-    if !pull_secrets.is_empty() {
-        pod["imagePullSecrets"] = json!(pull_secrets);
+    if !spec.image_pull_secrets.is_empty() {
+        pod["imagePullSecrets"] = json!(spec.image_pull_secrets);
     }
     if !spec.placement.node_selector.is_empty() {
         pod["nodeSelector"] = json!(spec.placement.node_selector);

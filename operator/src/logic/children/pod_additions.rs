@@ -16,12 +16,11 @@ use crate::{
 };
 
 /// Pod spec fields that users may set. `ALLOWED_IN_NODE` lists the fields of the cache's own container.
-const ALLOWED: [&str; 11] = [
+const ALLOWED: [&str; 10] = [
     "containers",
     "dnsConfig",
     "dnsPolicy",
     "hostAliases",
-    "imagePullSecrets",
     "initContainers",
     "runtimeClassName",
     "schedulerName",
@@ -31,9 +30,10 @@ const ALLOWED: [&str; 11] = [
 ];
 const ALLOWED_IN_NODE: [&str; 4] = ["env", "name", "securityContext", "volumeMounts"];
 /// For error messages: the spec field to use instead of a forbidden pod field.
-const SPEC_ALTERNATIVES: [(&str, &str); 8] = [
+const SPEC_ALTERNATIVES: [(&str, &str); 9] = [
     ("affinity", "spec.placement.affinity"),
     ("image", "spec.image"),
+    ("imagePullSecrets", "spec.imagePullSecrets of the CacheCluster"),
     ("nodeSelector", "spec.placement.nodeSelector"),
     ("priorityClassName", "spec.placement.priorityClassName"),
     ("resources", "spec.resources"),
@@ -190,7 +190,6 @@ mod tests {
             "metadata": { "labels": { "team": "shop" }, "annotations": { "linkerd.io/inject": "disabled" } },
             "spec": {
                 "securityContext": { "runAsUser": 1000 },
-                "imagePullSecrets": [{ "name": "registry" }],
                 "containers": [sidecar, { "name": CONTAINER, "env": [{ "name": "TZ", "value": "UTC" }] }],
                 "volumes": [{ "name": "scratch", "emptyDir": {} }],
             },
@@ -205,7 +204,6 @@ mod tests {
         assert_eq!(spec["containers"][0]["env"].as_array().unwrap().len(), 2);
         assert_eq!(spec["containers"][1]["resources"]["limits"], json!({ "cpu": "1", "memory": "32Mi" }));
         assert_eq!(spec["volumes"][1]["name"], "scratch");
-        assert_eq!(spec["imagePullSecrets"][0]["name"], "registry");
     }
 
     #[test]
@@ -228,6 +226,10 @@ mod tests {
             (
                 json!({ "spec": { "nodeSelector": {} } }),
                 "spec.nodeSelector belongs to the operator: use spec.placement.nodeSelector",
+            ),
+            (
+                json!({ "spec": { "imagePullSecrets": [{ "name": "registry" }] } }),
+                "spec.imagePullSecrets belongs to the operator: use spec.imagePullSecrets of the CacheCluster",
             ),
             (
                 json!({ "spec": { "hostNetwork": true } }),

@@ -83,14 +83,14 @@ pub fn is_orphan(id: &Identity, live: &Value) -> bool {
 fn difference(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> Option<String> {
     let files = kubernetes.children.get(&Child::Settings)?.get("data")?;
     let theirs = Settings::load(files.get(config_map::FILE)?.as_str()?).ok()?.settings;
-    let default_map = spec.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
+    let default_map = spec.olric.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
     let mode = if spec.is_clustered() && theirs.is_clustered() { theirs.mode } else { settings::Mode::from(spec.mode) };
     let fields = [
         ("mode", json!(theirs.mode), json!(mode)),
         ("partitions", json!(theirs.partitions), json!(spec.partitions)),
         ("ports.client", json!(theirs.bind_addr.port()), json!(spec.ports.client)),
         ("ports.http", json!(theirs.http_addr.port()), json!(spec.ports.http)),
-        ("defaultMap", json!(theirs.dmap_name), json!(default_map)),
+        ("olric.defaultMap", json!(theirs.dmap_name), json!(default_map)),
     ];
     let differs = fields.into_iter().find(|(_, theirs, ours)| theirs != ours);
     differs.map(|(name, theirs, _)| {

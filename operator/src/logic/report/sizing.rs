@@ -100,7 +100,7 @@ pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
         return previous.unmatched_rules.clone();
     };
     let spec = &observed.kubernetes.cluster.spec;
-    let rules = spec.rules.iter().chain(spec.maps.iter().flat_map(|map| &map.rules));
+    let rules = spec.rules.iter().chain(spec.olric.maps.iter().flat_map(|map| &map.rules));
     let is_unmatched = |prefix: &String| reply.unmatched_prefixes.contains(&KeyRule::normalized_prefix(prefix));
     rules.filter(|rule| rule.enabled_percent != Some(0)).map(|rule| rule.prefix.clone()).filter(is_unmatched).collect()
 }

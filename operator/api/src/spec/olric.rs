@@ -1,0 +1,36 @@
+//! The maps of Olric's clients.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::rules::KeyRule;
+use crate::duration::Duration;
+
+/// Olric's maps, which are namespaces of keys.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Olric {
+    /// Name of the map that Redis commands read and write. The default is `cc-relay`. Can only change while the cache
+    /// is stopped and has no volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_map: Option<String>,
+    /// Policies for the other maps (key namespaces). The default map has `spec.rules` and `spec.defaultTtl` instead. A
+    /// change takes effect within seconds, without a restart.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub maps: Vec<NamedMap>,
+}
+
+/// Policies for one map of Olric clients.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NamedMap {
+    /// Name of the map.
+    #[schemars(length(max = 256))]
+    pub name: String,
+    /// TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_ttl: Option<Duration>,
+    /// As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<KeyRule>,
+}
