@@ -91,10 +91,11 @@ async fn create(scenario: &Scenario, database: &Postgres) -> Result<Cache> {
     database.connect().await?.batch_execute(&table).await?;
     let rows =
         json!([{ "key": "product:{id}", "table": "public.products", "columns": ["id", "version"], "ttl": "1h" }]);
+    let loads = json!({ "secretName": "reader", "allowAnonymous": true, "rows": rows });
     let cache = scenario.cache("shop");
     let spec = json!({
         "rules": [{ "prefix": "product:", "serveStale": "1m" }],
-        "postgres": { "secretName": "stream", "loads": { "secretName": "reader", "allowAnonymous": true, "rows": rows } },
+        "postgres": { "secretName": "stream", "loads": loads },
     });
     cache.apply(&spec).await?;
     wait_for_recovery(&cache).await?;
