@@ -153,6 +153,25 @@ fn a_pod_is_ignored_only_if_it_is_certainly_lost_and_the_quorum_is_safe() {
 }
 
 #[test]
+fn a_member_without_a_vote_can_go_down_although_no_voter_is_to_spare() {
+    let mut world = World::settled(5);
+    world.kubernetes.lose_node(2, world.now, &mut world.nodes);
+    for _ in 0..120 {
+        world.tick();
+    }
+    let mut observed = world.observe();
+    edit_reply(&mut observed, 1, |reply| {
+        reply.voters_reachable = reply.member_quorum;
+        reply.members[4].has_vote = false;
+    });
+    assert_each_prevents(
+        &observed,
+        |o| safety_checks::others_are_healthy(o, 4).is_ok(),
+        &[("it has a vote", |o| edit_reply(o, 1, |r| r.members[4].has_vote = true))],
+    );
+}
+
+#[test]
 fn a_budget_of_zero_counts_only_once_kubernetes_enforces_it() {
     fn status(observed: &mut Observed) -> &mut PodDisruptionBudgetStatus {
         observed.kubernetes.disruption_budget.as_mut().unwrap().status.as_mut().unwrap()
