@@ -2448,6 +2448,9 @@ spec:
                 default: {}
                 description: 'The operator''s bookkeeping between reconciles. Not covered by the compatibility promise: any release may change it, so don''t read it in scripts or health checks.'
                 properties:
+                  cancelsRemoval:
+                    description: Whether a cancelled scale-down has left a member cordoned or leaving. The next reconcile then takes it back.
+                    type: boolean
                   correctedReplicas:
                     description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
                     format: int32

@@ -38,6 +38,9 @@ pub struct InternalStatus {
     /// When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_down_cancelled_at: Option<Time>,
+    /// Whether a cancelled scale-down has left a member cordoned or leaving. The next reconcile then takes it back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cancels_removal: bool,
     /// The autoscaler's state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingState>,

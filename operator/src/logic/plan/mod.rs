@@ -289,7 +289,11 @@ impl Plan {
             self.drain = unplanned_restart_drain(observed, operation.reserved_pod());
         }
         steps.extend(cancelled_evictions(observed, operation.reserved_pod()));
-        steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
+        // The uncordon erases the only trace of the removal, so the start of the cooldown must be stored first.
+        let is_stored = kubernetes.cluster.status.as_ref().is_some_and(|status| status.internal.cancels_removal);
+        if is_stored || !self.cancels_removal {
+            steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
+        }
         // Don't forget the members of a stopped cache: they will return.
         let members = self.replicas.max(desired.stopped_replicas.unwrap_or_default());
         let without_pod = scale_down::members_without_pod(observed, members);

@@ -96,6 +96,7 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
         drain: drain(reconciled),
         restarting_pod: plan.restarting.map(|ordinal| observed.id().pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
+        cancels_removal: plan.cancels_removal,
         sizing: sizing::sizing(reconciled),
     }
 }

@@ -76,6 +76,28 @@ fn a_cancelled_scale_down_removes_nothing_and_leaves_nothing_cordoned() {
 }
 
 #[test]
+fn the_cooldown_holds_even_if_no_status_is_written_after_the_uncordon() {
+    let mut world = World::settled(4);
+    world.edit(|spec| spec.replicas = 3);
+    world.run_until("drain 3 depart");
+    world.edit(|spec| spec.replicas = 4);
+    let mut stored = None;
+    for _ in 0..10 {
+        if world.steps(&["uncordon"]).is_empty() {
+            stored.clone_from(&world.cluster.status);
+            world.run(1);
+        }
+    }
+    assert_eq!(world.steps(&["uncordon"]), ["uncordon 3"]);
+    world.cluster.status = stored;
+
+    world.edit(|spec| spec.replicas = 3);
+    world.run(60);
+    assert_eq!(world.kubernetes.replicas(), 4);
+    assert!(message(&world.decide().1.progress).contains("scaleDown.cooldownAfterCancel"));
+}
+
+#[test]
 fn without_a_cancelled_removal_nothing_waits_for_a_cooldown() {
     let mut world = World::settled(4);
     world.edit(|spec| spec.replicas = 2);
@@ -246,9 +268,9 @@ fn a_cancelled_drain_is_the_only_step_of_its_reconcile() {
     world.edit(|spec| spec.replicas = 2);
     world.run_until("drain 2 depart");
     world.edit(|spec| spec.replicas = 3);
-    let steps = planned_steps(&mut world, 1);
-    let expected = vec![correct(Child::Settings, ".data.settings.yaml"), NodeCall::Uncordon { member: 2 }.into()];
-    assert_eq!(steps, [expected]);
+    let steps = planned_steps(&mut world, 2);
+    let expected = [correct(Child::Settings, ".data.settings.yaml"), NodeCall::Uncordon { member: 2 }.into()];
+    assert_eq!(steps, expected.map(|step| vec![step]));
 }
 
 #[test]
