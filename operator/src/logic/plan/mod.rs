@@ -198,7 +198,7 @@ fn next_operation(observed: &Observed) -> PlannedOperation {
     if current <= desired
         || has_surged
         || (becomes_single && first_is_outdated)
-        || volume_changes::pods_lack_volumes(kubernetes)
+        || volume_changes::blocks_removal(kubernetes)
     {
         return roll;
     }

@@ -50,6 +50,13 @@ pub fn pods_lack_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_some() && kubernetes.pods.values().any(|pod| pod.claim.is_none())
 }
 
+/// Whether Kubernetes would not remove the last pod, because a lower one lacks its volume: see [`pods_lack_volumes`].
+/// The last pod needs none to be removed.
+pub fn blocks_removal(kubernetes: &KubernetesState) -> bool {
+    let last = kubernetes.current_replicas().saturating_sub(1);
+    kubernetes.current_volume_size().is_some() && kubernetes.pods.range(..last).any(|(_, pod)| pod.claim.is_none())
+}
+
 /// Whether the `StatefulSet` must stay without claims for now, so that Kubernetes can create a missing pod: see
 /// [`pods_lack_volumes`]. The claims are added once all `replicas` pods serve.
 pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {

@@ -66,7 +66,16 @@ fn volumes_are_added_to_a_cache_that_needs_a_surge_pod() {
         settle(&mut world);
         assert_eq!(world.steps(&["delete StatefulSet", "lower"]), ["delete StatefulSet", "lower to 3"]);
         assert_eq!(pods_with_volumes(&world), 3);
+        assert_eq!(world.steps(&["evict"]), ["evict 0", "evict 1", "evict 2"]);
     }
+}
+
+#[test]
+fn the_surge_pod_of_a_single_node_gets_no_volume_before_it_is_removed() {
+    let mut world = World::filled(1, "256Mi", 50);
+    world.edit(|spec| spec.storage = Some(Storage::default()));
+    settle(&mut world);
+    assert_eq!(world.steps(&["evict", "lower"]), ["evict 0", "lower to 1"]);
 }
 
 #[test]
