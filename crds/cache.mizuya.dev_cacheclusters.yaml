@@ -288,10 +288,10 @@ spec:
                   maxMemory:
                     description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory, and at most 64Mi.
                     maxLength: 32
-                    x-kubernetes-int-or-string: true
+                    type: string
                     x-kubernetes-validations:
                     - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                      rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                      rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                 type: object
               mode:
                 default: ha
@@ -666,10 +666,10 @@ spec:
                               maxMemory:
                                 description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
                                 maxLength: 32
-                                x-kubernetes-int-or-string: true
+                                type: string
                                 x-kubernetes-validations:
                                 - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                                  rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                                  rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                               negativeTtl:
                                 description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
                                 maxLength: 32
@@ -1962,10 +1962,10 @@ spec:
                     maxMemory:
                       description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
                       maxLength: 32
-                      x-kubernetes-int-or-string: true
+                      type: string
                       x-kubernetes-validations:
                       - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                        rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                        rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                     negativeTtl:
                       description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
                       maxLength: 32
@@ -2183,10 +2183,10 @@ spec:
                   size:
                     description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: `status.problems` reports when they have become too small.'
                     maxLength: 32
-                    x-kubernetes-int-or-string: true
+                    type: string
                     x-kubernetes-validations:
                     - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                      rule: 'isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity(string(self).endsWith(''k'') || string(self).endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                      rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                   snapshotInterval:
                     default: 5m
                     description: 'Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
@@ -2203,7 +2203,7 @@ spec:
                 x-kubernetes-validations:
                 - fieldPath: .size
                   message: 'storage.size cannot be lowered, because Kubernetes can''t shrink volumes: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
-                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(string(self.size)) || !quantity(string(self.size)).isLessThan(quantity(string(oldSelf.size)))'
+                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))'
                 - fieldPath: .storageClassName
                   message: 'storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
@@ -2343,7 +2343,7 @@ spec:
               rule: self.mode != 'disabled' || !has(self.storage)
             - fieldPath: .memory.maxMemory
               message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it'
-              rule: '!has(self.memory.maxMemory) || !isQuantity(string(self.memory.maxMemory)) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(string(self.memory.maxMemory)).isLessThan(quantity(''256Mi'')))'
+              rule: '!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(self.memory.maxMemory).isLessThan(quantity(''256Mi'')))'
             - fieldPath: .resources
               message: 'resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi'
               rule: '!has(self.resources) || !has(self.resources.limits) || !(''memory'' in self.resources.limits) || quantity(string(self.resources.limits[''memory''])).compareTo(quantity(''64Mi'')) >= 0'
@@ -2875,7 +2875,7 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - fieldPath: .spec.storage.size
           message: 'storage.size is below status.volumeSize, and Kubernetes can''t shrink volumes: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
-          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(string(self.spec.storage.size)) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(string(self.spec.storage.size)).isLessThan(quantity(oldSelf.status.volumeSize))'
+          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
     served: true
     storage: true
     subresources:

@@ -19,11 +19,13 @@ pub(super) fn any_object(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// A quantity of bytes. Without a unit it must be large, because `64` is rarely meant as bytes, nor `64m` as 0.064.
+///
+/// Only a string: Kubernetes 1.30 ignores the length limit of an integer-or-string, and finds the rule too expensive.
 pub(super) fn size(_: &mut SchemaGenerator) -> Schema {
-    let rule = "isQuantity(string(self)) && !quantity(string(self)).isLessThan(\
-                quantity(string(self).endsWith('k') || string(self).endsWith('Ki') ? '1k' : '1M'))";
+    let rule = "isQuantity(self) && \
+                !quantity(self).isLessThan(quantity(self.endsWith('k') || self.endsWith('Ki') ? '1k' : '1M'))";
     json_schema!({
-        "x-kubernetes-int-or-string": true,
+        "type": "string",
         "maxLength": 32,
         "x-kubernetes-validations": [{ "rule": rule, "message": NOT_A_SIZE }],
     })

@@ -327,8 +327,8 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec.storage",
         ".size",
-        "!has(self.size) || !has(oldSelf.size) || !isQuantity(string(self.size)) || \
-         !quantity(string(self.size)).isLessThan(quantity(string(oldSelf.size)))",
+        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || \
+         !quantity(self.size).isLessThan(quantity(oldSelf.size))",
         "storage.size cannot be lowered, because Kubernetes can't shrink volumes: remove storage, wait until the cache \
          is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
@@ -337,9 +337,9 @@ pub const RULES: &[Rule] = &[
         "",
         ".spec.storage.size",
         "!has(self.spec.storage) || !has(self.spec.storage.size) || \
-         !isQuantity(string(self.spec.storage.size)) || \
+         !isQuantity(self.spec.storage.size) || \
          !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
-         !quantity(string(self.spec.storage.size)).isLessThan(quantity(oldSelf.status.volumeSize))",
+         !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
         "storage.size is below status.volumeSize, and Kubernetes can't shrink volumes: raise it or leave it out. For \
          smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage \
          again",
@@ -582,12 +582,12 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".memory.maxMemory",
-        "!has(self.memory.maxMemory) || !isQuantity(string(self.memory.maxMemory)) || \
+        "!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || \
          (has(self.resources) && has(self.resources.limits) && 'memory' in self.resources.limits ? \
-         quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.limits['memory']))) : \
+         quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits['memory']))) : \
          has(self.resources) && has(self.resources.requests) && 'memory' in self.resources.requests ? \
-         quantity(string(self.memory.maxMemory)).isLessThan(quantity(string(self.resources.requests['memory']))) : \
-         quantity(string(self.memory.maxMemory)).isLessThan(quantity('256Mi')))",
+         quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests['memory']))) : \
+         quantity(self.memory.maxMemory).isLessThan(quantity('256Mi')))",
         "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node \
          needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
     ),

@@ -276,7 +276,7 @@ fn compound_durations_and_fractional_quantities_reach_the_nodes_and_the_volumes(
         "replication": { "repairAfter": "1h0m0s" },
         "resources": { "limits": { "memory": "2Gi" } },
         "memory": { "maxMemory": "1.5Gi" },
-        "rules": [{ "prefix": "a", "maxMemory": "0.5Gi" }, { "prefix": "b", "maxMemory": 2_000_000 }],
+        "rules": [{ "prefix": "a", "maxMemory": "0.5Gi" }, { "prefix": "b", "maxMemory": "2M" }],
         "storage": { "size": "4.5Gi" },
     });
     let mut world = World::settled_with(serde_json::from_value(spec).unwrap());
