@@ -6,6 +6,7 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
 pub mod definition;
+mod duration;
 mod field_schemas;
 pub mod reference;
 #[allow(clippy::duplicated_attributes)] // each printer column repeats the same keys
@@ -14,17 +15,20 @@ mod status;
 pub mod validation_rules;
 
 pub use definition::crd;
+pub use duration::{Duration, InvalidDuration, NOT_A_DURATION};
+pub use field_schemas::NOT_A_SIZE;
 pub use mizuya_wire::Reason;
 pub use spec::{
     Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Egress, Environment, Eviction,
     ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
-    Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate, Ports,
-    Postgres, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown, Service,
+    Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Olric, Origin, Placement, PodMetadata, PodTemplate,
+    Ports, Postgres, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown, Service,
     ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
-    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,
-    OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingStatus, Statistics,
+    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, InternalStatus,
+    LoadsStatus, OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingState,
+    SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

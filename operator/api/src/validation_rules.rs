@@ -1,7 +1,10 @@
 //! The CEL validation rules of the CRD, as one table. Every message says how to fix the spec.
 //!
 //! The API server fills in defaults before it evaluates the rules, so a rule can read any field that has a default. A
-//! rule with `oldSelf` is only evaluated when an existing object changes.
+//! rule with `oldSelf` is only evaluated when an existing object changes. The schemas of durations and sizes have their
+//! own rule for the syntax.
+
+use crate::duration::is_duration;
 
 /// One entry of `x-kubernetes-validations`.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +23,7 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-/// The path of rules that apply to each item of both `spec.rules` and `spec.maps[].rules`.
+/// Rules at or below this path apply to each item of both `spec.rules` and `spec.olric.maps[].rules`.
 pub const KEY_RULE: &str = "spec.rules[]";
 
 /// Builds the rule for a field that is immutable while the cache runs or has volumes.
@@ -35,6 +38,23 @@ macro_rules! fixed_while_running {
                 ". To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop \
                  them, set replicas to 0 and remove storage first"
             ),
+        )
+    };
+}
+
+/// Builds the rule for a duration's limits. A malformed value passes, because the type's own rule reports it.
+///
+/// CEL's durations have no days. So `2d` is compared as `200h`, which gives the same result for limits below a day.
+macro_rules! duration_rule {
+    ($path:literal, [$first:literal $(, $more:literal)*], $message:literal) => {
+        rule(
+            $path,
+            "",
+            concat!(
+                "!(", is_duration!(), ") || duration(self.replace('d', '00h'))", $first,
+                $(" && duration(self.replace('d', '00h'))", $more,)*
+            ),
+            $message,
         )
     };
 }
@@ -99,15 +119,14 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.sizing",
-        ".extraMisses",
-        "self.extraMisses >= 1 && self.extraMisses <= 1000",
-        "sizing.extraMisses must be a percentage between 1 and 1000, such as 10",
+        ".maxMissesAboveBestPercent",
+        "self.maxMissesAboveBestPercent >= 1 && self.maxMissesAboveBestPercent <= 1000",
+        "sizing.maxMissesAboveBestPercent must be a percentage between 1 and 1000, such as 10",
     ),
-    rule(
-        "spec.sizing",
-        ".shrinkAfter",
-        "self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')",
-        "sizing.shrinkAfter must be a duration in minutes or hours, such as 24h",
+    duration_rule!(
+        "spec.sizing.shrinkAfter",
+        [" >= duration('1m')"],
+        "sizing.shrinkAfter must be at least 1m, such as 24h"
     ),
     rule(
         "spec.replication",
@@ -120,12 +139,6 @@ pub const RULES: &[Rule] = &[
         ".writeQuorum",
         "self.writeQuorum >= 1 && self.writeQuorum <= self.factor",
         "replication.writeQuorum must be between 1 and replication.factor: lower it or raise the factor",
-    ),
-    rule(
-        "spec.replication",
-        ".repairAfter",
-        "self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "replication.repairAfter must be a duration such as 10m",
     ),
     rule(
         "spec.replication",
@@ -195,9 +208,10 @@ pub const RULES: &[Rule] = &[
         "partitions cannot be changed, because they determine where each key is stored"
     ),
     fixed_while_running!(
-        ".defaultMap",
-        "(has(self.defaultMap) ? self.defaultMap : 'cc-relay') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : 'cc-relay')",
-        "defaultMap cannot be changed while the cache runs"
+        ".olric.defaultMap",
+        "(has(self.olric.defaultMap) ? self.olric.defaultMap : 'cc-relay') == \
+         (has(oldSelf.olric.defaultMap) ? oldSelf.olric.defaultMap : 'cc-relay')",
+        "olric.defaultMap cannot be changed while the cache runs"
     ),
     fixed_while_running!(
         ".placement.perNode",
@@ -282,10 +296,10 @@ pub const RULES: &[Rule] = &[
         "network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true",
     ),
     rule(
-        "spec",
+        "spec.olric",
         ".defaultMap",
         "!has(self.defaultMap) || self.defaultMap.matches('^[A-Za-z0-9._:-]{1,64}$')",
-        "defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'",
+        "olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'",
     ),
     rule(
         "spec",
@@ -294,40 +308,27 @@ pub const RULES: &[Rule] = &[
         "image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the \
          operator's default",
     ),
-    rule(
-        "spec",
-        ".leaveTimeout",
-        "self.leaveTimeout.matches('^[0-9]{1,6}(ms|s|m)$') && duration(self.leaveTimeout) <= duration('4m')",
-        "leaveTimeout must be a duration such as 5s or 500ms, and at most 4m, because a pod has 5 minutes to stop",
+    duration_rule!(
+        "spec.leaveTimeout",
+        [" <= duration('4m')"],
+        "leaveTimeout must be at most 4m, because a pod has 5 minutes to stop"
     ),
     rule(
         "spec.scaleDown",
-        ".stabilization",
-        "self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "scaleDown.stabilization must be a duration such as 5m, 30s or 0s",
+        ".maxMissIncreasePercent",
+        "self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000",
+        "scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25",
     ),
-    rule(
-        "spec.scaleDown",
-        ".extraMisses",
-        "self.extraMisses >= 0 && self.extraMisses <= 1000",
-        "scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25",
-    ),
-    rule(
-        "spec.scaleDown",
-        ".drainTimeout",
-        "!has(self.drainTimeout) || self.drainTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit",
-    ),
-    rule(
-        "spec.hotKeys",
-        ".nearCacheTtl",
-        "!has(self.nearCacheTtl) || self.nearCacheTtl.matches('^([1-9][0-9]?|100)ms$')",
-        "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off",
+    duration_rule!(
+        "spec.hotKeys.nearCacheTtl",
+        [" >= duration('1ms')", " <= duration('100ms')"],
+        "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off"
     ),
     rule(
         "spec.storage",
         ".size",
-        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
+        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || \
+         !quantity(self.size).isLessThan(quantity(oldSelf.size))",
         "storage.size cannot be lowered, because Kubernetes can't shrink volumes: remove storage, wait until the cache \
          is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
@@ -335,7 +336,8 @@ pub const RULES: &[Rule] = &[
     rule(
         "",
         ".spec.storage.size",
-        "!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || \
+        "!has(self.spec.storage) || !has(self.spec.storage.size) || \
+         !isQuantity(self.spec.storage.size) || \
          !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
          !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
         "storage.size is below status.volumeSize, and Kubernetes can't shrink volumes: raise it or leave it out. For \
@@ -363,19 +365,6 @@ pub const RULES: &[Rule] = &[
         "clientLimits.maxConnections must be at least 1; leave it out for 10000",
     ),
     rule(
-        "spec.clientLimits",
-        ".idleTimeout",
-        "!has(self.idleTimeout) || self.idleTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections",
-    ),
-    rule(
-        "spec",
-        ".defaultTtl",
-        "(!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))",
-        "defaultTtl must be a duration such as 1h",
-    ),
-    rule(
         "spec",
         ".maxConcurrentFills",
         "!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000",
@@ -387,25 +376,10 @@ pub const RULES: &[Rule] = &[
         "!has(self.database) || self.database >= 0 && self.database <= 15",
         "database must be between 0 and 15; leave it out for all databases",
     ),
-    rule(
-        KEY_RULE,
-        "",
-        "(!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))",
-        "serveStale, negativeTtl and fillWindow must be durations such as 30s",
-    ),
-    rule(
-        KEY_RULE,
-        ".fillTimeout",
-        "!has(self.fillTimeout) || self.fillTimeout.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self.fillTimeout) <= duration('1h')",
-        "fillTimeout must be a duration such as 45s, and at most 1h",
-    ),
-    rule(
-        KEY_RULE,
-        ".maxMemory",
-        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$')",
-        "maxMemory must be a whole size with its unit, such as 64Mi",
+    duration_rule!(
+        "spec.rules[].fillTimeout",
+        [" >= duration('1ms')", " <= duration('1h')"],
+        "fillTimeout must be a duration from 1ms to 1h, such as 45s"
     ),
     rule(
         KEY_RULE,
@@ -424,30 +398,34 @@ pub const RULES: &[Rule] = &[
         KEY_RULE,
         ".drill",
         "!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && \
-         (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)",
-        "drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1",
+         (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)",
+        "drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1",
+    ),
+    duration_rule!(
+        "spec.rules[].drill.delay",
+        [" >= duration('1ms')", " <= duration('10s')"],
+        "drill: delay must be between 1ms and 10s"
     ),
     rule(
         KEY_RULE,
         ".drill",
-        "!has(self.drill) || !has(self.drill.delay) || \
-         !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches('^([1-9][0-9]{0,3}ms|[1-9]s|10s)$')",
-        "drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses",
+        "!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)",
+        "drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
     rule(
-        "spec.maps[]",
+        "spec.olric.maps[]",
         ".rules",
         "!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && \
          !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))",
-        "maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them \
-         out, or use spec.rules",
+        "olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave \
+         them out, or use spec.rules",
     ),
     rule(
-        "spec",
+        "spec.olric",
         ".maps",
         "!has(self.maps) || self.maps.all(map, !map.name.matches('^(db([1-9]|1[0-5]))?$') && \
          map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
-        "maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
+        "olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
     ),
     rule(
         "spec",
@@ -472,20 +450,20 @@ pub const RULES: &[Rule] = &[
         "!has(self.origins) || self.origins.all(origin, !has(origin.caCertificate) || origin.caCertificate.startsWith('-----BEGIN CERTIFICATE-----'))",
         "origins: caCertificate must be in PEM format: it begins with -----BEGIN CERTIFICATE-----",
     ),
-    rule(
-        "spec",
-        ".origins",
-        "!has(self.origins) || self.origins.all(origin, !has(origin.timeout) || \
-         origin.timeout.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(origin.timeout) <= duration('1h'))",
-        "origins: timeout must be a duration such as 90s or 5m, and at most 1h",
+    duration_rule!(
+        "spec.origins[].timeout",
+        [" >= duration('1ms')", " <= duration('1h')"],
+        "origins: timeout must be a duration from 1ms to 1h, such as 90s"
     ),
-    rule(
-        "spec",
-        ".origins",
-        "!has(self.origins) || self.origins.all(origin, \
-         (!has(origin.defaultTtl) || origin.defaultTtl.matches('^[0-9]{1,6}(s|m|h)$')) && (!has(origin.errorTtl) || \
-         origin.errorTtl.matches('^[0-9]{1,3}(s|m)$') && duration(origin.errorTtl) <= duration('5m')))",
-        "origins: defaultTtl and errorTtl must be durations in whole seconds, such as 5s or 2m; errorTtl is at most 5m",
+    duration_rule!(
+        "spec.origins[].defaultTtl",
+        [".getMilliseconds() % 1000 == 0"],
+        "origins: defaultTtl must be in whole seconds, as in HTTP, such as 5s or 2m"
+    ),
+    duration_rule!(
+        "spec.origins[].errorTtl",
+        [".getMilliseconds() % 1000 == 0", " <= duration('5m')"],
+        "origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m"
     ),
     rule(
         "spec",
@@ -534,10 +512,10 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".postgres.loads",
-        "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || \
+        "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || \
          has(self.auth) && !self.auth.allowAnonymous",
         "loads would let every client read these tables without a password: set auth without allowAnonymous, or set \
-         postgres.loads.public to true",
+         postgres.loads.allowAnonymous to true",
     ),
     rule(
         "spec.postgres",
@@ -559,11 +537,10 @@ pub const RULES: &[Rule] = &[
         "loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 \
          nodes and set replication.memberCountQuorum to auto",
     ),
-    rule(
-        "spec.postgres.loads",
-        ".maxAge",
-        "!has(self.maxAge) || self.maxAge.matches('^[0-9]{1,6}(ms|s|m|h)$') && duration(self.maxAge) >= duration('1s')",
-        "loads.maxAge must be a duration of at least 1s",
+    duration_rule!(
+        "spec.postgres.loads.maxAge",
+        [" >= duration('1s')"],
+        "loads.maxAge must be a duration of at least 1s"
     ),
     rule(
         "spec.postgres.loads",
@@ -591,42 +568,16 @@ pub const RULES: &[Rule] = &[
         "self.table.matches('^[^.\"]+[.][^.\"]+$')",
         "loads: table must be a schema and a name without quotes, such as public.users",
     ),
-    rule(
-        "spec.postgres.loads.rows[]",
-        ".ttl",
-        "self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')",
-        "loads: ttl must be a duration such as 1h",
-    ),
-    rule(
-        "spec.storage",
-        ".size",
-        "!has(self.size) || self.size.matches('^[1-9][0-9]{0,14}(k|M|G|T|Ki|Mi|Gi|Ti)?$')",
-        "storage.size must be a whole size such as 12Gi; leave it out for three times the memory limit",
-    ),
-    rule(
-        "spec.storage",
-        ".snapshotInterval",
-        "self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots",
-    ),
-    rule(
-        "spec.storage",
-        ".restoreTimeout",
-        "self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')",
-        "storage.restoreTimeout must be a duration such as 5m",
+    duration_rule!(
+        "spec.postgres.loads.rows[].ttl",
+        [" >= duration('1ms')"],
+        "loads: ttl must be a duration above zero, such as 1h"
     ),
     rule(
         "spec",
         ".storage",
         "self.mode != 'disabled' || !has(self.storage)",
         "mode disabled stores nothing: leave storage out, or set mode to ha",
-    ),
-    rule(
-        "spec.memory",
-        ".maxMemory",
-        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$')",
-        "memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the \
-         memory limit",
     ),
     rule(
         "spec",

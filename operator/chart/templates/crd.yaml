@@ -85,6 +85,7 @@ spec:
                   enabled: true
                 policy: true
                 sameNamespace: true
+              olric: {}
               partitions: 256
               paused: false
               placement:
@@ -103,13 +104,13 @@ spec:
                 writeQuorum: 1
               scaleDown:
                 allowEviction: false
-                extraMisses: 25
-                stabilization: 5m
+                cooldownAfterCancel: 5m
+                maxMissIncreasePercent: 25
               service:
                 ipFamilyPolicy: SingleStack
                 type: ClusterIP
               sizing:
-                extraMisses: 10
+                maxMissesAboveBestPercent: 10
                 shrinkAfter: 24h
               update:
                 automatic: false
@@ -168,8 +169,11 @@ spec:
                     type: object
                   idleTimeout:
                     description: Closes connections that have sent nothing for this long, such as `10m`, except subscribers and `MONITOR` clients. If unset, idle connections stay open. A change applies to an open connection from its next command.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   maxConnections:
                     default: 10000
                     description: 'Maximum number of client connections per node. Further connections are rejected. Default: `10000`.'
@@ -180,17 +184,13 @@ spec:
                 - fieldPath: .maxConnections
                   message: clientLimits.maxConnections must be at least 1; leave it out for 10000
                   rule: self.maxConnections >= 1
-                - fieldPath: .idleTimeout
-                  message: clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections
-                  rule: '!has(self.idleTimeout) || self.idleTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
-              defaultMap:
-                description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
-                maxLength: 1024
-                type: string
               defaultTtl:
                 description: TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes effect without a restart.
-                maxLength: 16
+                maxLength: 32
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
               environment:
                 default: lan
                 description: 'Network distance between the nodes, which selects the failure detector''s timeouts: `local` (one host), `lan` (one data center) or `wan` (several). A change causes two rolling restarts. Default: `lan`.'
@@ -205,19 +205,20 @@ spec:
                 properties:
                   nearCacheTtl:
                     description: How long a node may serve a hot key that another node owns from its near cache, from `1ms` to `100ms`. A `GET` can then return a value that is this stale, but never older than what the client wrote or read through the same node. Ignored if `readQuorum` is above 1. If unset, there is no near cache.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                    - message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
+                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''100ms'')'
                 type: object
-                x-kubernetes-validations:
-                - fieldPath: .nearCacheTtl
-                  message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
-                  rule: '!has(self.nearCacheTtl) || self.nearCacheTtl.matches(''^([1-9][0-9]?|100)ms$'')'
               image:
                 description: Container image of the nodes. If unset, a new cache gets the operator's default image, and an existing cache keeps its image; see `update`. A change causes a rolling restart.
                 maxLength: 1024
                 type: string
               imagePullSecrets:
-                description: Secrets with registry credentials, as in a pod. A change causes a rolling restart.
+                description: Secrets with registry credentials, as in a pod. They also apply to sidecars and to the invalidation pod. A change causes a rolling restart.
                 items:
                   description: LocalObjectReference contains enough information to let you locate the referenced object inside the same namespace.
                   properties:
@@ -246,8 +247,13 @@ spec:
               leaveTimeout:
                 default: 5s
                 description: 'How long the handover of a stopping node may make no progress, at most `4m`. The node then stops anyway, and keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the volume saves the rest. A change causes a rolling restart. Default: `5s`.'
-                maxLength: 1024
+                maxLength: 32
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                - message: leaveTimeout must be at most 4m, because a pod has 5 minutes to stop
+                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) <= duration(''4m'')'
               logging:
                 default:
                   level: info
@@ -264,128 +270,6 @@ spec:
                     - trace
                     type: string
                 type: object
-              maps:
-                description: Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also speak. Redis clients use `rules` and `defaultTtl` instead. A change takes effect within seconds, without a restart.
-                items:
-                  description: Policies for one map of Olric clients.
-                  properties:
-                    defaultTtl:
-                      description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
-                      maxLength: 16
-                      type: string
-                    name:
-                      description: Name of the map.
-                      maxLength: 256
-                      type: string
-                    rules:
-                      description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
-                      items:
-                        description: The policy for all keys with a prefix.
-                        properties:
-                          compareOneIn:
-                            description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
-                            format: int32
-                            type: integer
-                          database:
-                            description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
-                            format: int32
-                            type: integer
-                          drill:
-                            description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
-                            properties:
-                              delay:
-                                description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
-                                maxLength: 16
-                                type: string
-                              maxReadsPerSecond:
-                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
-                                format: int32
-                                type: integer
-                              percent:
-                                description: Percentage of the keys that are affected, from 1 to 100.
-                                format: int32
-                                type: integer
-                              until:
-                                description: When the drill ends, such as `2027-01-31T15:30:00Z`.
-                                format: date-time
-                                type: string
-                            required:
-                            - percent
-                            - until
-                            type: object
-                          enabledPercent:
-                            description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
-                            format: int32
-                            type: integer
-                          evictLast:
-                            description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
-                            type: boolean
-                          fillTimeout:
-                            description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                            maxLength: 16
-                            type: string
-                          fillWindow:
-                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                            maxLength: 16
-                            type: string
-                          jitterPercent:
-                            description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
-                            format: int32
-                            type: integer
-                          maxMemory:
-                            description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
-                            maxLength: 16
-                            type: string
-                          negativeTtl:
-                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                            maxLength: 16
-                            type: string
-                          prefix:
-                            description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
-                            maxLength: 1024
-                            type: string
-                          serveStale:
-                            description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                            maxLength: 16
-                            type: string
-                          shadow:
-                            description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
-                            type: boolean
-                        type: object
-                        x-kubernetes-validations:
-                        - fieldPath: .database
-                          message: database must be between 0 and 15; leave it out for all databases
-                          rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                        - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
-                          rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
-                        - fieldPath: .fillTimeout
-                          message: fillTimeout must be a duration such as 45s, and at most 1h
-                          rule: '!has(self.fillTimeout) || self.fillTimeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(self.fillTimeout) <= duration(''1h'')'
-                        - fieldPath: .maxMemory
-                          message: maxMemory must be a whole size with its unit, such as 64Mi
-                          rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
-                        - fieldPath: .jitterPercent
-                          message: jitterPercent must be between 0 and 90
-                          rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
-                        - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
-                          rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
-                        - fieldPath: .drill
-                          message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
-                          rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
-                        - fieldPath: .drill
-                          message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
-                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
-                      maxItems: 32
-                      type: array
-                  required:
-                  - name
-                  type: object
-                  x-kubernetes-validations:
-                  - fieldPath: .rules
-                    message: 'maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules'
-                    rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))'
-                maxItems: 32
-                type: array
               maxConcurrentFills:
                 description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
                 format: int32
@@ -406,13 +290,12 @@ spec:
                     type: string
                   maxMemory:
                     description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory, and at most 64Mi.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                      rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                 type: object
-                x-kubernetes-validations:
-                - fieldPath: .maxMemory
-                  message: memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the memory limit
-                  rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
                 description: '`ha`: a replicated cluster. `single`: one node; omit `replicas` or set it to 1. `disabled`: nothing is stored, and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the cache must be stopped and have no volumes. Default: `ha`.'
@@ -691,6 +574,161 @@ spec:
                   rule: '!has(self.egress.rules) || self.policy && self.egress.enabled'
                 - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
                   rule: self.policy || self.sameNamespace && !has(self.clients)
+              olric:
+                default: {}
+                description: Settings for clients of Olric, a Go cache whose protocol the nodes also speak.
+                properties:
+                  defaultMap:
+                    description: Name of the map that Redis commands read and write. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
+                    maxLength: 1024
+                    type: string
+                  maps:
+                    description: Policies for the other maps (key namespaces). The default map has `spec.rules` and `spec.defaultTtl` instead. A change takes effect within seconds, without a restart.
+                    items:
+                      description: Policies for one map of Olric clients.
+                      properties:
+                        defaultTtl:
+                          description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                        name:
+                          description: Name of the map.
+                          maxLength: 256
+                          type: string
+                        rules:
+                          description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
+                          items:
+                            description: The policy for all keys with a prefix.
+                            properties:
+                              compareOneIn:
+                                description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
+                                format: int32
+                                type: integer
+                              database:
+                                description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
+                                format: int32
+                                type: integer
+                              drill:
+                                description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
+                                properties:
+                                  delay:
+                                    description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
+                                    maxLength: 32
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                                    - message: 'drill: delay must be between 1ms and 10s'
+                                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
+                                  maxMissesPerSecond:
+                                    description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
+                                    format: int32
+                                    type: integer
+                                  percent:
+                                    description: Percentage of the keys that are affected, from 1 to 100.
+                                    format: int32
+                                    type: integer
+                                  until:
+                                    description: When the drill ends, such as `2027-01-31T15:30:00Z`.
+                                    format: date-time
+                                    type: string
+                                required:
+                                - percent
+                                - until
+                                type: object
+                              enabledPercent:
+                                description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
+                                format: int32
+                                type: integer
+                              evictLast:
+                                description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
+                                type: boolean
+                              fillTimeout:
+                                description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                                - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
+                                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
+                              fillWindow:
+                                description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              jitterPercent:
+                                description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
+                                format: int32
+                                type: integer
+                              maxMemory:
+                                description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                                  rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
+                              negativeTtl:
+                                description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              prefix:
+                                description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
+                                maxLength: 1024
+                                type: string
+                              serveStale:
+                                description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              shadow:
+                                description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
+                                type: boolean
+                            type: object
+                            x-kubernetes-validations:
+                            - fieldPath: .database
+                              message: database must be between 0 and 15; leave it out for all databases
+                              rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
+                            - fieldPath: .jitterPercent
+                              message: jitterPercent must be between 0 and 90
+                              rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
+                            - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
+                              rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
+                            - fieldPath: .drill
+                              message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
+                              rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
+                            - fieldPath: .drill
+                              message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
+                              rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
+                          maxItems: 32
+                          type: array
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .rules
+                        message: 'olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules'
+                        rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))'
+                    maxItems: 32
+                    type: array
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .defaultMap
+                  message: olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
+                  rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
+                - fieldPath: .maps
+                  message: 'olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
+                  rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
               origins:
                 description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does not. A change takes effect within seconds, without a restart.
                 items:
@@ -706,12 +744,22 @@ spec:
                       type: integer
                     defaultTtl:
                       description: TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If unset, such responses are not cached. `no-store`, `no-cache` and `private` still apply.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: defaultTtl must be in whole seconds, as in HTTP, such as 5s or 2m'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')).getMilliseconds() % 1000 == 0'
                     errorTtl:
                       description: 'TTL of errors: status 5xx and 429, timeouts, failed connections, and 404 and 410 without a TTL of their own. The default is `1s`, the maximum `5m`. With `0s`, errors are not cached.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')).getMilliseconds() % 1000 == 0 && duration(self.replace(''d'', ''00h'')) <= duration(''5m'')'
                     ignoreHeaders:
                       description: Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients share the responses, including clients without it.
                       items:
@@ -744,15 +792,23 @@ spec:
                           type: array
                         ttl:
                           description: TTL of a cached response, such as `1h`.
-                          maxLength: 16
+                          maxLength: 32
                           type: string
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                       required:
                       - ttl
                       type: object
                     timeout:
                       description: Timeout for the origin to begin a response, after which clients get status 504. The default is `60s`, the maximum `1h`.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: 'origins: timeout must be a duration from 1ms to 1h, such as 90s'
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                     url:
                       description: Base URL of the origin, such as `http://catalog.default.svc:8080`.
                       maxLength: 1024
@@ -1575,7 +1631,7 @@ spec:
                         type: object
                     type: object
                   spec:
-                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
+                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext`, `shareProcessNamespace` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -1658,19 +1714,24 @@ spec:
                   loads:
                     description: 'Read-through caching: on a miss, the cache loads the row, with single-flight across all nodes, and a change of the row invalidates its key. Adding or removing it, or naming another Secret, causes a rolling restart; other changes need no restart.'
                     properties:
+                      allowAnonymous:
+                        default: false
+                        description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
+                        type: boolean
                       maxAge:
                         description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
-                        maxLength: 16
+                        maxLength: 32
                         type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                          rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                        - message: loads.maxAge must be a duration of at least 1s
+                          rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1s'')'
                       maxConnections:
                         default: 12
                         description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
                         format: int32
                         type: integer
-                      public:
-                        default: false
-                        description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
-                        type: boolean
                       rows:
                         description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
                         items:
@@ -1695,8 +1756,13 @@ spec:
                               type: string
                             ttl:
                               description: TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such as `REVOKE`.
-                              maxLength: 16
+                              maxLength: 32
                               type: string
+                              x-kubernetes-validations:
+                              - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                                rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                              - message: 'loads: ttl must be a duration above zero, such as 1h'
+                                rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'')'
                           required:
                           - columns
                           - key
@@ -1710,9 +1776,6 @@ spec:
                           - fieldPath: .table
                             message: 'loads: table must be a schema and a name without quotes, such as public.users'
                             rule: self.table.matches('^[^."]+[.][^."]+$')
-                          - fieldPath: .ttl
-                            message: 'loads: ttl must be a duration such as 1h'
-                            rule: self.ttl.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')
                         maxItems: 32
                         minItems: 1
                         type: array
@@ -1729,9 +1792,6 @@ spec:
                     - secretName
                     type: object
                     x-kubernetes-validations:
-                    - fieldPath: .maxAge
-                      message: loads.maxAge must be a duration of at least 1s
-                      rule: '!has(self.maxAge) || self.maxAge.matches(''^[0-9]{1,6}(ms|s|m|h)$'') && duration(self.maxAge) >= duration(''1s'')'
                     - fieldPath: .maxConnections
                       message: loads.maxConnections must be between 1 and 1000
                       rule: self.maxConnections >= 1 && self.maxConnections <= 1000
@@ -1790,8 +1850,11 @@ spec:
                   repairAfter:
                     default: 10m
                     description: 'How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until then, copies are rebuilt only into free memory, so a full cache keeps its keys but has fewer copies. Entries with `evictLast` are never evicted for a rebuild. The copies that `writeQuorum` needs don''t wait. A full cache waits as long before it evicts entries to spread its copies over zones again. Default: `10m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   writeQuorum:
                     default: 1
                     description: 'Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused. Replication is synchronous even with `1`: a write waits for every in-sync copy. Default: `1`.'
@@ -1805,9 +1868,6 @@ spec:
                 - fieldPath: .writeQuorum
                   message: 'replication.writeQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.writeQuorum >= 1 && self.writeQuorum <= self.factor
-                - fieldPath: .repairAfter
-                  message: replication.repairAfter must be a duration such as 10m
-                  rule: self.repairAfter.matches('^[0-9]{1,6}(ms|s|m|h)$')
                 - fieldPath: .readQuorum
                   message: 'replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.readQuorum >= 1 && self.readQuorum <= self.factor
@@ -1851,10 +1911,15 @@ spec:
                       description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                       properties:
                         delay:
-                          description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
-                          maxLength: 16
+                          description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
+                          maxLength: 32
                           type: string
-                        maxReadsPerSecond:
+                          x-kubernetes-validations:
+                          - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                            rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                          - message: 'drill: delay must be between 1ms and 10s'
+                            rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
+                        maxMissesPerSecond:
                           description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                           format: int32
                           type: integer
@@ -1879,32 +1944,49 @@ spec:
                       type: boolean
                     fillTimeout:
                       description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                      - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
+                        rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                     fillWindow:
                       description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     jitterPercent:
                       description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                       format: int32
                       type: integer
                     maxMemory:
                       description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                        rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                     negativeTtl:
                       description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     prefix:
                       description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
                       maxLength: 1024
                       type: string
                     serveStale:
                       description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                      maxLength: 16
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                        rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                     shadow:
                       description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
                       type: boolean
@@ -1913,63 +1995,55 @@ spec:
                   - fieldPath: .database
                     message: database must be between 0 and 15; leave it out for all databases
                     rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                  - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
-                    rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
-                  - fieldPath: .fillTimeout
-                    message: fillTimeout must be a duration such as 45s, and at most 1h
-                    rule: '!has(self.fillTimeout) || self.fillTimeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(self.fillTimeout) <= duration(''1h'')'
-                  - fieldPath: .maxMemory
-                    message: maxMemory must be a whole size with its unit, such as 64Mi
-                    rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
                   - fieldPath: .jitterPercent
                     message: jitterPercent must be between 0 and 90
                     rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
                   - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
                     rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
                   - fieldPath: .drill
-                    message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
-                    rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
+                    message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
+                    rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
                   - fieldPath: .drill
-                    message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
-                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
+                    message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
+                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
                 maxItems: 128
                 type: array
               scaleDown:
                 default:
                   allowEviction: false
-                  extraMisses: 25
-                  stabilization: 5m
+                  cooldownAfterCancel: 5m
+                  maxMissIncreasePercent: 25
                 description: Safety limits for removing nodes or memory. A change restarts no pod.
                 properties:
                   allowEviction:
                     default: false
                     description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher `replication.factor`, or a rolling restart while a pod is lost. Entries with `evictLast` are then evicted too if the copies of a removed pod, or of the higher factor, need their memory. Default: `false`.'
                     type: boolean
+                  cooldownAfterCancel:
+                    default: 5m
+                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. No other scale-down is delayed. Default: `5m`.'
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   drainTimeout:
                     description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
-                  extraMisses:
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                  maxMissIncreasePercent:
                     default: 25
                     description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
                     format: int32
                     type: integer
-                  stabilization:
-                    default: 5m
-                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. Unlike the stabilization window of an HPA, it delays no other scale-down. Default: `5m`.'
-                    maxLength: 1024
-                    type: string
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .stabilization
-                  message: scaleDown.stabilization must be a duration such as 5m, 30s or 0s
-                  rule: self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')
-                - fieldPath: .extraMisses
-                  message: scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25
-                  rule: self.extraMisses >= 0 && self.extraMisses <= 1000
-                - fieldPath: .drainTimeout
-                  message: scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit
-                  rule: '!has(self.drainTimeout) || self.drainTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
+                - fieldPath: .maxMissIncreasePercent
+                  message: scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25
+                  rule: self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000
               service:
                 default:
                   ipFamilyPolicy: SingleStack
@@ -2042,28 +2116,30 @@ spec:
                   rule: '!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches(''^[0-9a-fA-F.:]+/[0-9]{1,3}$''))'
               sizing:
                 default:
-                  extraMisses: 10
+                  maxMissesAboveBestPercent: 10
                   shrinkAfter: 24h
                 description: The target for `autoscaling` and for the recommendation in `status.sizing`.
                 properties:
-                  extraMisses:
+                  maxMissesAboveBestPercent:
                     default: 10
-                    description: 'Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or with four times the current nodes if that is fewer. Default: `10`.'
+                    description: 'By how many percent (1 to 1000) the misses may exceed those of the best size: `autoscaling.maxReplicas` nodes, or four times the current nodes if that is fewer. Default: `10`.'
                     format: int32
                     type: integer
                   shrinkAfter:
                     default: 24h
-                    description: 'How long a smaller size must have been sufficient before nodes are removed, such as `72h` to outlast a weekend. All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows. Default: `24h`.'
-                    maxLength: 1024
+                    description: 'How long a smaller size must have been sufficient before nodes are removed, such as `3d` to outlast a weekend. All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows. Default: `24h`.'
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
+                    - message: sizing.shrinkAfter must be at least 1m, such as 24h
+                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1m'')'
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .extraMisses
-                  message: sizing.extraMisses must be a percentage between 1 and 1000, such as 10
-                  rule: self.extraMisses >= 1 && self.extraMisses <= 1000
-                - fieldPath: .shrinkAfter
-                  message: sizing.shrinkAfter must be a duration in minutes or hours, such as 24h
-                  rule: self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')
+                - fieldPath: .maxMissesAboveBestPercent
+                  message: sizing.maxMissesAboveBestPercent must be a percentage between 1 and 1000, such as 10
+                  rule: self.maxMissesAboveBestPercent >= 1 && self.maxMissesAboveBestPercent <= 1000
               storage:
                 description: A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is only in memory. `{}` sizes the volumes from the memory limit. Adding or removing it causes a rolling restart, which keeps the keys.
                 properties:
@@ -2081,8 +2157,11 @@ spec:
                   restoreTimeout:
                     default: 5m
                     description: 'How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change restarts no pod, and also applies to a wait that has begun. Default: `5m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   retention:
                     default:
                       whenDeleted: Delete
@@ -2105,14 +2184,20 @@ spec:
                         type: string
                     type: object
                   size:
-                    description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: see the condition `VolumesLargeEnough`.'
-                    maxLength: 1024
+                    description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: `status.problems` reports when they have become too small.'
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a size with its unit, such as 64Mi or 1.5Gi
+                      rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
                   snapshotInterval:
                     default: 5m
                     description: 'Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
-                    maxLength: 1024
+                    maxLength: 32
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
+                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   storageClassName:
                     description: Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it again.
                     maxLength: 1024
@@ -2128,15 +2213,6 @@ spec:
                 - fieldPath: .encryptionSecretName
                   message: 'storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the key, use the same Secret and add a line above the old key'
                   rule: '!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)'
-                - fieldPath: .size
-                  message: storage.size must be a whole size such as 12Gi; leave it out for three times the memory limit
-                  rule: '!has(self.size) || self.size.matches(''^[1-9][0-9]{0,14}(k|M|G|T|Ki|Mi|Gi|Ti)?$'')'
-                - fieldPath: .snapshotInterval
-                  message: storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots
-                  rule: self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')
-                - fieldPath: .restoreTimeout
-                  message: storage.restoreTimeout must be a duration such as 5m
-                  rule: self.restoreTimeout.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
                 description: TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
@@ -2214,9 +2290,9 @@ spec:
             - fieldPath: .partitions
               message: partitions cannot be changed, because they determine where each key is stored. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
               rule: (self.partitions == oldSelf.partitions) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
-            - fieldPath: .defaultMap
-              message: defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
-              rule: '((has(self.defaultMap) ? self.defaultMap : ''cc-relay'') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
+            - fieldPath: .olric.defaultMap
+              message: olric.defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: '((has(self.olric.defaultMap) ? self.olric.defaultMap : ''cc-relay'') == (has(oldSelf.olric.defaultMap) ? oldSelf.olric.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
             - fieldPath: .placement.perNode
               message: placement.perNode cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
               rule: (self.placement.perNode == oldSelf.placement.perNode) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
@@ -2235,24 +2311,12 @@ spec:
             - fieldPath: .service.sourceRanges
               message: 'only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true'
               rule: self.network.policy || self.service.type != 'NodePort' || !has(self.service.sourceRanges)
-            - fieldPath: .defaultMap
-              message: defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
-              rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
             - fieldPath: .image
               message: image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the operator's default
               rule: '!has(self.image) || self.image.matches(''^[^ \t\n]{1,512}$'')'
-            - fieldPath: .leaveTimeout
-              message: leaveTimeout must be a duration such as 5s or 500ms, and at most 4m, because a pod has 5 minutes to stop
-              rule: self.leaveTimeout.matches('^[0-9]{1,6}(ms|s|m)$') && duration(self.leaveTimeout) <= duration('4m')
-            - fieldPath: .defaultTtl
-              message: defaultTtl must be a duration such as 1h
-              rule: (!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))
             - fieldPath: .maxConcurrentFills
               message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
               rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
-            - fieldPath: .maps
-              message: 'maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
-              rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
             - fieldPath: .origins
               message: 'origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, the gossip port (client + 2) and ports.http'
               rule: '!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))'
@@ -2263,12 +2327,6 @@ spec:
               message: 'origins: caCertificate must be in PEM format: it begins with -----BEGIN CERTIFICATE-----'
               rule: '!has(self.origins) || self.origins.all(origin, !has(origin.caCertificate) || origin.caCertificate.startsWith(''-----BEGIN CERTIFICATE-----''))'
             - fieldPath: .origins
-              message: 'origins: timeout must be a duration such as 90s or 5m, and at most 1h'
-              rule: '!has(self.origins) || self.origins.all(origin, !has(origin.timeout) || origin.timeout.matches(''^[1-9][0-9]{0,5}(ms|s|m|h)$'') && duration(origin.timeout) <= duration(''1h''))'
-            - fieldPath: .origins
-              message: 'origins: defaultTtl and errorTtl must be durations in whole seconds, such as 5s or 2m; errorTtl is at most 5m'
-              rule: '!has(self.origins) || self.origins.all(origin, (!has(origin.defaultTtl) || origin.defaultTtl.matches(''^[0-9]{1,6}(s|m|h)$'')) && (!has(origin.errorTtl) || origin.errorTtl.matches(''^[0-9]{1,3}(s|m)$'') && duration(origin.errorTtl) <= duration(''5m'')))'
-            - fieldPath: .origins
               message: 'origins: warmCaches must be addresses such as https://cache.eu.example.com'
               rule: '!has(self.origins) || self.origins.all(origin, !has(origin.warmCaches) || origin.warmCaches.all(url, url.matches(''^https?://.+$'')))'
             - fieldPath: .origins
@@ -2278,8 +2336,8 @@ spec:
               message: 'postgres works in mode ha only: leave it out, or set mode to ha'
               rule: '!has(self.postgres) || self.mode == ''ha'''
             - fieldPath: .postgres.loads
-              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.public to true'
-              rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.public || has(self.auth) && !self.auth.allowAnonymous'
+              message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.allowAnonymous to true'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || has(self.auth) && !self.auth.allowAnonymous'
             - fieldPath: .postgres.loads.maxAge
               message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
               rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
@@ -2303,6 +2361,10 @@ spec:
               observedGeneration: -1
             description: Observed state of the cache at the last reconcile.
             properties:
+              availableImage:
+                description: The operator's default image, if the nodes run another one and `spec.image` is unset. To update the nodes, set `spec.image` to it, or set `spec.update.automatic`.
+                maxLength: 1024
+                type: string
               binding:
                 description: The Secret with everything that a client needs to connect, as the Service Binding specification defines it.
                 properties:
@@ -2377,35 +2439,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              correctedReplicas:
-                description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
-                format: int32
-                type: integer
-              drain:
-                description: The node that is being drained. Absent when there is none.
-                properties:
-                  intent:
-                    description: '`depart`: the pod will be removed. `restart`: it will be replaced.'
-                    maxLength: 1024
-                    type: string
-                  partitions:
-                    description: Number of partitions to move when the drain started.
-                    format: int32
-                    type: integer
-                  pod:
-                    description: Name of the pod.
-                    maxLength: 1024
-                    type: string
-                  since:
-                    description: When the drain started.
-                    format: date-time
-                    type: string
-                required:
-                - intent
-                - partitions
-                - pod
-                - since
-                type: object
               endpoint:
                 description: Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
                 maxLength: 1024
@@ -2414,14 +2447,158 @@ spec:
                 description: Image that the nodes should run. During a rolling restart, some still run the previous one.
                 maxLength: 1024
                 type: string
-              lastReadyCapacity:
-                description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
-                format: int64
-                type: integer
-              lastReadyImage:
-                description: Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node runs with the current image.
-                maxLength: 1024
-                type: string
+              internal:
+                default: {}
+                description: 'The operator''s bookkeeping between reconciles. Not covered by the compatibility promise: any release may change it, so don''t read it in scripts or health checks.'
+                properties:
+                  cancelsRemoval:
+                    description: Whether a cancelled scale-down has left a member cordoned or leaving. The next reconcile then takes it back.
+                    type: boolean
+                  correctedReplicas:
+                    description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
+                    format: int32
+                    type: integer
+                  drain:
+                    description: The node that is being drained. Absent when there is none.
+                    properties:
+                      intent:
+                        description: '`depart`: the pod will be removed. `restart`: it will be replaced.'
+                        maxLength: 1024
+                        type: string
+                      partitions:
+                        description: Number of partitions to move when the drain started.
+                        format: int32
+                        type: integer
+                      pod:
+                        description: Name of the pod.
+                        maxLength: 1024
+                        type: string
+                      since:
+                        description: When the drain started.
+                        format: date-time
+                        type: string
+                    required:
+                    - intent
+                    - partitions
+                    - pod
+                    - since
+                    type: object
+                  lastReadyCapacity:
+                    description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
+                    format: int64
+                    type: integer
+                  lastReadyImage:
+                    description: Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node runs with the current image.
+                    maxLength: 1024
+                    type: string
+                  operator:
+                    description: The operator that manages this cache.
+                    properties:
+                      forbidsEgress:
+                        default: false
+                        description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
+                        type: boolean
+                      forbidsExternalServices:
+                        default: false
+                        description: Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
+                        type: boolean
+                      namespace:
+                        description: Namespace that the operator runs in.
+                        maxLength: 1024
+                        type: string
+                      nodeImage:
+                        description: The operator's default node image.
+                        maxLength: 1024
+                        type: string
+                      readsNodes:
+                        description: Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
+                        type: boolean
+                    required:
+                    - namespace
+                    - nodeImage
+                    - readsNodes
+                    type: object
+                  restartingPod:
+                    description: The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
+                    maxLength: 1024
+                    type: string
+                  scaleDownCancelledAt:
+                    description: When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
+                    format: date-time
+                    type: string
+                  sizing:
+                    description: The autoscaler's state.
+                    properties:
+                      acceptableCapacity:
+                        description: Smallest capacity in bytes, not counting replicas, that `scaleDown.maxMissIncreasePercent` allows.
+                        format: int64
+                        type: integer
+                      advice:
+                        description: As in `status.sizing`.
+                        maxLength: 1024
+                        type: string
+                      at:
+                        description: When `message` was last updated.
+                        format: date-time
+                        type: string
+                      message:
+                        default: ''
+                        description: As in `status.sizing`.
+                        maxLength: 1024
+                        type: string
+                      neededReplicas:
+                        default: 0
+                        description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
+                        format: int32
+                        type: integer
+                      observedReplicas:
+                        default: 0
+                        description: Number of nodes when the recommendation was made.
+                        format: int32
+                        type: integer
+                      oversizedSince:
+                        description: Start of the period in which fewer nodes would have met the miss target.
+                        format: date-time
+                        type: string
+                      reason:
+                        default: TooFewReads
+                        description: As in `status.sizing`.
+                        enum:
+                        - TooFewReads
+                        - RightSized
+                        - WarmingUp
+                        - Uneven
+                        - TooManyMisses
+                        - MemoryFilling
+                        - CpuBusy
+                        - AtMaximum
+                        - ShrinkPending
+                        - Oversized
+                        - Underused
+                        type: string
+                      recommendedReplicas:
+                        default: 0
+                        description: As in `status.sizing`.
+                        format: int32
+                        type: integer
+                      shrunkAt:
+                        description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
+                        format: date-time
+                        type: string
+                      sufficientReplicas:
+                        description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
+                        format: int32
+                        type: integer
+                      underusedSince:
+                        description: Start of the period in which the entries would have fit comfortably with one node fewer.
+                        format: date-time
+                        type: string
+                    type: object
+                  startedEmptyAt:
+                    description: When the cache lost its keys because all nodes were down. Removed after an hour.
+                    format: date-time
+                    type: string
+                type: object
               loads:
                 description: Effective limits on database connections. Absent without `spec.postgres.loads`.
                 properties:
@@ -2441,33 +2618,6 @@ spec:
                 description: '`metadata.generation` that this status describes.'
                 format: int64
                 type: integer
-              operator:
-                description: The operator that manages this cache.
-                properties:
-                  forbidsEgress:
-                    default: false
-                    description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
-                    type: boolean
-                  forbidsExternalServices:
-                    default: false
-                    description: Whether the operator refuses Services of the types `NodePort` and `LoadBalancer`.
-                    type: boolean
-                  namespace:
-                    description: Namespace that the operator runs in.
-                    maxLength: 1024
-                    type: string
-                  nodeImage:
-                    description: The operator's default node image.
-                    maxLength: 1024
-                    type: string
-                  readsNodes:
-                    description: Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
-                    type: boolean
-                required:
-                - namespace
-                - nodeImage
-                - readsNodes
-                type: object
               origins:
                 additionalProperties:
                   maxLength: 1024
@@ -2528,9 +2678,9 @@ spec:
                 maxItems: 32
                 type: array
               problems:
-                description: Problems that nodes report, each with its fix.
+                description: Problems that the nodes or the operator have found, each with its fix.
                 items:
-                  description: A problem that a node reports.
+                  description: A problem that a node or the operator has found.
                   properties:
                     code:
                       description: Machine-readable reason, such as `EnvironmentMismatch`.
@@ -2541,7 +2691,7 @@ spec:
                       maxLength: 1024
                       type: string
                     subject:
-                      description: Node or address that has the problem.
+                      description: Node, address or object that has the problem.
                       maxLength: 1024
                       type: string
                   required:
@@ -2594,57 +2744,27 @@ spec:
                 type: integer
               replicasFrom:
                 default: default
-                description: 'Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).'
+                description: 'Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`), in which case the cache keeps its size.'
                 enum:
                 - default
                 - spec
                 - scale
-                type: string
-              restartingPod:
-                description: The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
-                maxLength: 1024
-                type: string
-              scaleDownCancelledAt:
-                description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
-                format: date-time
                 type: string
               selector:
                 description: Label selector of the pods. Autoscalers read it.
                 maxLength: 1024
                 type: string
               sizing:
-                description: Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
+                description: Recommended number of nodes. Only in mode `ha`.
                 properties:
-                  acceptableCapacity:
-                    description: Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
-                    format: int64
-                    type: integer
                   advice:
                     description: The size that would reach an 80 % hit ratio, and the size above which more nodes would not help.
                     maxLength: 1024
-                    type: string
-                  at:
-                    description: When `message` was last updated.
-                    format: date-time
                     type: string
                   message:
                     default: ''
                     description: Human-readable explanation of the recommendation.
                     maxLength: 1024
-                    type: string
-                  neededReplicas:
-                    default: 0
-                    description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
-                    format: int32
-                    type: integer
-                  observedReplicas:
-                    default: 0
-                    description: Number of nodes when the recommendation was made.
-                    format: int32
-                    type: integer
-                  oversizedSince:
-                    description: Start of the period in which fewer nodes would have met the miss target.
-                    format: date-time
                     type: string
                   reason:
                     default: TooFewReads
@@ -2667,23 +2787,7 @@ spec:
                     description: Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
                     format: int32
                     type: integer
-                  shrunkAt:
-                    description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
-                    format: date-time
-                    type: string
-                  sufficientReplicas:
-                    description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
-                    format: int32
-                    type: integer
-                  underusedSince:
-                    description: Start of the period in which the entries would have fit comfortably with one node fewer.
-                    format: date-time
-                    type: string
                 type: object
-              startedEmptyAt:
-                description: When the cache lost its keys because all nodes were down. Removed after an hour.
-                format: date-time
-                type: string
               statistics:
                 description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
                 properties:
@@ -2748,7 +2852,7 @@ spec:
                 maxLength: 1024
                 type: string
               unmatchedRules:
-                description: Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
+                description: Prefixes of rules in `spec.rules` and `spec.olric.maps` that have matched no key on any node.
                 items:
                   maxLength: 1024
                   type: string

@@ -13,14 +13,14 @@
   spec: {autoscaling: {maxReplicas: 2}}
   refused: 'autoscaling.maxReplicas must be between minReplicas'
 - name: sizing-without-extra-misses
-  spec: {sizing: {extraMisses: 0}}
-  refused: 'sizing.extraMisses must be a percentage'
-- name: sizing-in-days
-  spec: {sizing: {shrinkAfter: 3d}}
-  refused: 'sizing.shrinkAfter must be a duration in minutes or hours'
+  spec: {sizing: {maxMissesAboveBestPercent: 0}}
+  refused: 'sizing.maxMissesAboveBestPercent must be a percentage'
+- name: sizing-in-seconds
+  spec: {sizing: {shrinkAfter: 30s}}
+  refused: 'sizing.shrinkAfter must be at least 1m'
 - name: scale-down-with-negative-misses
-  spec: {scaleDown: {extraMisses: -1}}
-  refused: 'scaleDown.extraMisses must be a percentage'
+  spec: {scaleDown: {maxMissIncreasePercent: -1}}
+  refused: 'scaleDown.maxMissIncreasePercent must be a percentage'
 - name: too-many-replicas
   spec: {replicas: 300, partitions: 1024}
   refused: 'replicas must be at most 256; use several CacheClusters'
@@ -94,7 +94,7 @@
   spec: {partitions: 20000}
   refused: 'partitions must be between replicas and 16384; leave it out for 256'
 - name: map-with-space
-  spec: {defaultMap: 'my map'}
+  spec: {olric: {defaultMap: 'my map'}}
   refused: 'defaultMap must be 1 to 64 letters'
 - name: image-with-space
   spec: {image: 'mizuya node'}
@@ -104,28 +104,28 @@
   refused: 'leave it out for the operator''s default'
 - name: leave-soon
   spec: {leaveTimeout: soon}
-  refused: 'leaveTimeout must be a duration such as 5s or 500ms'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: leave-too-late
   spec: {leaveTimeout: 10m}
   refused: 'at most 4m, because a pod has 5 minutes to stop'
 - name: repair-later
   spec: {replication: {repairAfter: later}}
-  refused: 'repairAfter must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: restore-later
   spec: {storage: {restoreTimeout: later}}
-  refused: 'restoreTimeout must be a duration'
-- name: stabilization-later
-  spec: {scaleDown: {stabilization: later}}
-  refused: 'scaleDown.stabilization must be a duration such as 5m'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: cooldown-later
+  spec: {scaleDown: {cooldownAfterCancel: later}}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: drain-timeout-never
   spec: {scaleDown: {drainTimeout: never}}
-  refused: 'scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: memory-lots
   spec: {memory: {maxMemory: lots}}
-  refused: 'memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-without-unit
   spec: {memory: {maxMemory: '128'}}
-  refused: 'memory.maxMemory must be a whole size with its unit'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-above-default-limit
   spec: {memory: {maxMemory: 1Gi}}
   refused: 'memory.maxMemory must be below the memory limit'
@@ -161,7 +161,7 @@
   refused: 'partitions cannot be changed, because they determine where each key is stored'
 - name: map-changed
   before: {}
-  spec: {defaultMap: other}
+  spec: {olric: {defaultMap: other}}
   refused: 'defaultMap cannot be changed while the cache runs'
 - name: lowered-below-quorum
   before: {replicas: 3, replication: {memberCountQuorum: 3}}
@@ -187,7 +187,7 @@
   refused: 'clientLimits.maxConnections must be at least 1'
 - name: idle-for-a-while
   spec: {clientLimits: {idleTimeout: a while}}
-  refused: 'clientLimits.idleTimeout must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: pod-network-without-a-prefix
   spec: {service: {podNetworks: [10.244.0.0]}}
   refused: 'should match'
@@ -196,19 +196,19 @@
   refused: 'should match'
 - name: default-ttl
   spec: {defaultTtl: a while}
-  refused: 'defaultTtl must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: serve-stale
   spec: {rules: [{serveStale: 1 minute}]}
-  refused: 'serveStale, negativeTtl and fillWindow must be durations'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: fill-timeout
   spec: {rules: [{fillTimeout: 2h}]}
-  refused: 'fillTimeout must be a duration such as 45s, and at most 1h'
+  refused: 'fillTimeout must be a duration from 1ms to 1h'
 - name: memory-of-some-keys
   spec: {rules: [{maxMemory: 10 %}]}
-  refused: 'maxMemory must be a whole size'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: memory-of-some-keys-without-unit
   spec: {rules: [{maxMemory: '64'}]}
-  refused: 'maxMemory must be a whole size with its unit'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: jitter
   spec: {rules: [{jitterPercent: 100}]}
   refused: 'jitterPercent must be between 0 and 90'
@@ -228,7 +228,7 @@
   spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 0s}}]}
   refused: 'drill: delay must be between 1ms and 10s'
 - name: stale-for-olric
-  spec: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}
+  spec: {olric: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}}
   refused: 'maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only'
 - name: no-fills
   spec: {maxConcurrentFills: 0}
@@ -250,10 +250,10 @@
   refused: 'resources.requests.memory must be at least 64Mi'
 - name: storage-of-no-size
   spec: {storage: {size: a lot}}
-  refused: 'storage.size must be a whole size'
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
 - name: snapshots-now-and-then
   spec: {storage: {snapshotInterval: sometimes}}
-  refused: 'storage.snapshotInterval must be a duration'
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: disabled-with-storage
   spec: {mode: disabled, replicas: 1, storage: {}}
   refused: 'mode disabled stores nothing: leave storage out'
@@ -277,7 +277,7 @@
   refused: 'origins: timeout must be a duration'
 - name: origin-error-ttl-below-a-second
   spec: {origins: [{name: a, port: 8090, url: 'http://a', errorTtl: 100ms}]}
-  refused: 'origins: defaultTtl and errorTtl must be durations in whole seconds'
+  refused: 'origins: errorTtl must be in whole seconds'
 - name: origins-at-one-port
   spec: {origins: [{name: a, port: 8090, url: 'http://a'}, {name: b, port: 8090, url: 'http://b'}]}
   refused: 'origins: each needs a unique name'
@@ -327,10 +327,10 @@
   spec: {rules: [{database: 16}]}
   refused: 'database must be between 0 and 15'
 - name: map-of-redis-clients
-  spec: {maps: [{name: db1}]}
+  spec: {olric: {maps: [{name: db1}]}}
   refused: 'this name is reserved for the keys of Redis clients'
 - name: rule-of-a-map
-  spec: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}
+  spec: {olric: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}}
   refused: 'jitterPercent must be between 0 and 90'
 - name: invalidation-of-nothing
   spec: {postgres: {secretName: stream}}
@@ -342,32 +342,32 @@
   spec: {auth: {secretName: users, allowAnonymous: true}, postgres: {secretName: stream, loads: {secretName: reader, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads would let every client read'
 - name: loads-with-the-secret-of-the-stream
-  spec: {postgres: {secretName: stream, loads: {secretName: stream, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: stream, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'nodes must not get the Secret in postgres.secretName'
 - name: max-age-with-two-nodes
-  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-with-a-minority
-  spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-too-short
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 100ms, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge must be a duration'
 - name: loads-without-connections
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxConnections: 0, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxConnections must be between'
 - name: loaded-key-with-two-columns
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{a}:{b}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'exactly one column in braces'
 - name: loaded-table-without-schema
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: users, columns: [id], ttl: 1h}]}}}
   refused: 'table must be a schema and a name'
 - name: loaded-rows-without-ttl
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 0s}]}}}
   refused: 'loads: ttl must be a duration'
 - name: loaded-key-with-other-columns
-  before: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
-  spec: {postgres: {secretName: stream, loads: {secretName: reader, public: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
+  before: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id, name], ttl: 1h}]}}}
   refused: 'the table and columns of a key cannot be changed'
 - name: anonymous-clients-without-permissions
   spec: {auth: {secretName: users, allowAnonymous: true, permissions: {shop: '~* +@all'}}}
@@ -378,3 +378,33 @@
 - name: client-certificates-without-a-ca
   spec: {tls: {requireClientCertificate: true}}
   refused: 'requireClientCertificate needs the CA of your clients'
+- name: origin-ttl-with-a-fraction
+  spec: {origins: [{name: a, port: 8090, url: 'http://a', defaultTtl: 1d1.5s}]}
+  refused: 'origins: defaultTtl must be in whole seconds'
+- name: drill-with-a-delay-and-a-limit
+  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 1s, maxMissesPerSecond: 5}}]}
+  refused: 'drill: maxMissesPerSecond has no effect with delay'
+- name: leave-in-a-day
+  spec: {leaveTimeout: 1d}
+  refused: 'leaveTimeout must be at most 4m'
+- name: leave-a-moment-too-late
+  spec: {leaveTimeout: 3m60.001s}
+  refused: 'leaveTimeout must be at most 4m'
+- name: fill-timeout-of-a-day
+  spec: {rules: [{fillTimeout: 1d}]}
+  refused: 'fillTimeout must be a duration from 1ms to 1h'
+- name: units-out-of-order
+  spec: {defaultTtl: 30m1h}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: empty-duration
+  spec: {defaultTtl: ''}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: ttl-of-posts-in-words
+  spec: {origins: [{name: a, port: 8090, url: 'http://a', requestBodies: {ttl: long}}]}
+  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
+- name: memory-in-thousandths
+  spec: {memory: {maxMemory: 128m}}
+  refused: 'must be a size with its unit, such as 64Mi or 1.5Gi'
+- name: fractional-memory-above-limit
+  spec: {memory: {maxMemory: 1.5Gi}, resources: {limits: {memory: 1500Mi}}}
+  refused: 'memory.maxMemory must be below the memory limit'

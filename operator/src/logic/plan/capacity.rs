@@ -128,25 +128,29 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
         return Err(format!("entries with evictLast alone take {}", human_readable(protected)));
     }
     // Use the value stored in the status, because nodes reset their windows when the first partition moves.
-    let acceptable =
-        observed.kubernetes.cluster.status.as_ref().and_then(|status| status.sizing.as_ref()?.acceptable_capacity);
+    let acceptable = observed
+        .kubernetes
+        .cluster
+        .status
+        .as_ref()
+        .and_then(|status| status.internal.sizing.as_ref()?.acceptable_capacity);
     if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
         return Ok(());
     }
     let Some(curve) = observed.nodes.newest_reply().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
         return Err("there were too few recent reads to estimate the extra misses".to_owned());
     };
-    let limit = observed.kubernetes.cluster.spec.scale_down.extra_misses;
+    let limit = observed.kubernetes.cluster.spec.scale_down.max_miss_increase_percent;
     let present = ClusterSize::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
     if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
         return Err(format!(
-            "{}, while scaleDown.extraMisses allows {limit} % more",
+            "{}, while scaleDown.maxMissIncreasePercent allows {limit} % more",
             compare(&curve, cluster_size.nodes)
         ));
     }
     Err(match acceptable {
         Some(bytes) => format!(
-            "a capacity below {} would raise misses by more than {limit} % (scaleDown.extraMisses)",
+            "a capacity below {} would raise misses by more than {limit} % (scaleDown.maxMissIncreasePercent)",
             human_readable(bytes as u64)
         ),
         None => "the extra misses have not been estimated yet".to_owned(),
@@ -155,7 +159,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
 
 /// The capacity when the cache last matched its spec.
 pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
-    observed.kubernetes.cluster.status.as_ref()?.last_ready_capacity?.try_into().ok()
+    observed.kubernetes.cluster.status.as_ref()?.internal.last_ready_capacity?.try_into().ok()
 }
 
 /// Estimates the bytes of all entries in the cache, without replicas. While some keys are not served, the last

@@ -3,7 +3,7 @@
 //! For 3 → 2 pods, each line is one or more reconciles:
 //!
 //! 1. Is enough memory and quorum left without pod 2? If not, the scale-down is `Blocked`.
-//! 2. Was a removal cancelled a short time ago? Then it waits for `scaleDown.stabilization`.
+//! 2. Was a removal cancelled a short time ago? Then it waits for `scaleDown.cooldownAfterCancel`.
 //! 3. Are all other pods healthy ([`safety_checks`])? Then the disruption budget is set to 0.
 //! 4. Cordon pod 2: it gets no new partitions.
 //! 5. Drain pod 2: its partitions move to the others.
@@ -28,7 +28,6 @@ use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary, StatusReply},
     quorum::MemberQuorum,
-    settings::parse_duration,
     wording::counted,
 };
 
@@ -40,7 +39,7 @@ use super::{
     safety_checks,
 };
 use crate::{
-    crd::{DrainStatus, RetentionPolicy},
+    crd::{DrainStatus, Duration, RetentionPolicy},
     logic::observed::{
         Intent, Observed, PodState, exited_processes,
         nodes::{is_leaving, is_stopped},
@@ -106,7 +105,8 @@ impl Removal<'_> {
             return Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ScaleInBlocked, problem));
         }
         if let Some(until) = self.cooldown_end() {
-            let text = format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.stabilization)");
+            let text =
+                format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.cooldownAfterCancel)");
             return Operation::Idle.with_progress(in_progress(text));
         }
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
@@ -269,13 +269,13 @@ impl Removal<'_> {
     /// The drain of this pod as the last reconcile reported it.
     fn drain_status(&self) -> Option<&DrainStatus> {
         let status = self.observed.kubernetes.cluster.status.as_ref()?;
-        status.drain.as_ref().filter(|drain| drain.pod == self.pod)
+        status.internal.drain.as_ref().filter(|drain| drain.pod == self.pod)
     }
 
     /// Returns `scaleDown.drainTimeout` if the drain has exceeded it.
-    fn exceeded_timeout(&self) -> Option<&String> {
-        let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout.as_ref()?;
-        let seconds = parse_duration(limit)?.as_secs() as i64;
+    fn exceeded_timeout(&self) -> Option<Duration> {
+        let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout?;
+        let seconds = limit.0.as_secs() as i64;
         let since = self.drain_status()?.since.0;
         (self.observed.now.as_second() - since.as_second() > seconds).then_some(limit)
     }
@@ -295,8 +295,8 @@ impl Removal<'_> {
     /// Returns the end of the cooldown after a cancelled removal, or `None` if no cooldown is running.
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
-        let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;
-        let wait = parse_duration(&cluster.spec.scale_down.stabilization)?;
+        let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
+        let wait = cluster.spec.scale_down.cooldown_after_cancel.0;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
         (until > self.observed.now).then_some(until)
     }

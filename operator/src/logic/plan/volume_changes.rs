@@ -6,7 +6,7 @@
 //! The `StatefulSet` owns no claim, so deleting it deletes no volume. For `retention.whenDeleted: Delete` the
 //! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
 
-use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterS
 }
 
 fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
-    quantity::bytes(&Quantity(spec.storage.as_ref()?.size.clone()?))
+    quantity::bytes(spec.storage.as_ref()?.size.as_ref()?)
 }
 
 /// Whether the spec has volumes, and the `StatefulSet` has none yet.
@@ -48,6 +48,13 @@ pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
 /// pod, and neither creates nor removes a pod with a higher ordinal.
 pub fn pods_lack_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_some() && kubernetes.pods.values().any(|pod| pod.claim.is_none())
+}
+
+/// Whether Kubernetes would not remove the last pod, because a lower one lacks its volume: see [`pods_lack_volumes`].
+/// The last pod needs none to be removed.
+pub fn blocks_removal(kubernetes: &KubernetesState) -> bool {
+    let last = kubernetes.current_replicas().saturating_sub(1);
+    kubernetes.current_volume_size().is_some() && kubernetes.pods.range(..last).any(|(_, pod)| pod.claim.is_none())
 }
 
 /// Whether the `StatefulSet` must stay without claims for now, so that Kubernetes can create a missing pod: see

@@ -2,12 +2,12 @@
 
 use mizuya_wire::{
     admin::{MemberState, MemberSummary, StatusReply, Totals},
-    settings::{KeyRule, parse_duration},
+    settings::KeyRule,
 };
 
 use super::Reconciled;
 use crate::{
-    crd::{DEFAULT_REPLICAS, Mode, SizingStatus},
+    crd::{DEFAULT_REPLICAS, Mode, SizingState},
     logic::{
         autoscale::{self, CpuUsage, SizingGoal, Usage},
         observed::{KubernetesState, Observed, node_sizes::Size},
@@ -19,16 +19,16 @@ use crate::{
 const FULL_PERCENT: u64 = 95;
 
 /// Recomputes the recommendation, unless the size is changing or a member is missing.
-pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
+pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingState> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
     if kubernetes.cluster.spec.mode != Mode::Ha {
         return None;
     }
-    let previous = previous.sizing.as_ref();
+    let previous = previous.internal.sizing.as_ref();
     if kubernetes.cluster.spec.paused || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
         // Reset the timer: time without an evaluation must not count toward `shrinkAfter`.
-        return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
+        return previous.map(|old| SizingState { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
     let is_steady = matches!(plan.progress, ClusterProgress::Complete | ClusterProgress::Blocked { .. });
     let usage = observed.nodes.newest_reply().filter(|_| is_steady).and_then(|reply| usage(observed, reply));
@@ -38,21 +38,21 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
         if let Some(previous) = previous.as_mut().filter(|_| usage.nodes < kubernetes.current_replicas()) {
             previous.needed_replicas = usage.nodes as i32;
         }
-        Some(autoscale::decide(previous.as_ref(), goal(observed, usage.nodes)?, &usage, observed.now))
+        autoscale::decide(previous.as_ref(), goal(observed, usage.nodes), &usage, observed.now)
     };
-    usage.and_then(decide).or_else(|| previous.cloned())
+    usage.map(decide).or_else(|| previous.cloned())
 }
 
-fn goal(observed: &Observed, nodes: u32) -> Option<SizingGoal> {
+fn goal(observed: &Observed, nodes: u32) -> SizingGoal {
     let spec = &observed.kubernetes.cluster.spec;
     let advised_min = (DEFAULT_REPLICAS.max(spec.replication.factor) as u32).min(nodes);
-    Some(SizingGoal {
+    SizingGoal {
         min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
         max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
-        extra_misses: spec.sizing.extra_misses as u32,
-        scale_down_misses: spec.scale_down.extra_misses as u32,
-        shrink_after: parse_duration(&spec.sizing.shrink_after)?,
-    })
+        extra_misses: spec.sizing.max_misses_above_best_percent as u32,
+        scale_down_misses: spec.scale_down.max_miss_increase_percent as u32,
+        shrink_after: spec.sizing.shrink_after.into(),
+    }
 }
 
 /// Returns the number of pods, without the last ones if they can't run, for example because of a quota.
@@ -100,7 +100,7 @@ pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
         return previous.unmatched_rules.clone();
     };
     let spec = &observed.kubernetes.cluster.spec;
-    let rules = spec.rules.iter().chain(spec.maps.iter().flat_map(|map| &map.rules));
+    let rules = spec.rules.iter().chain(spec.olric.maps.iter().flat_map(|map| &map.rules));
     let is_unmatched = |prefix: &String| reply.unmatched_prefixes.contains(&KeyRule::normalized_prefix(prefix));
     rules.filter(|rule| rule.enabled_percent != Some(0)).map(|rule| rule.prefix.clone()).filter(is_unmatched).collect()
 }

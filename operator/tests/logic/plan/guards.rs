@@ -153,6 +153,25 @@ fn a_pod_is_ignored_only_if_it_is_certainly_lost_and_the_quorum_is_safe() {
 }
 
 #[test]
+fn a_member_without_a_vote_can_go_down_although_no_voter_is_to_spare() {
+    let mut world = World::settled(5);
+    world.kubernetes.lose_node(2, world.now, &mut world.nodes);
+    for _ in 0..120 {
+        world.tick();
+    }
+    let mut observed = world.observe();
+    edit_reply(&mut observed, 1, |reply| {
+        reply.voters_reachable = reply.member_quorum;
+        reply.members[4].has_vote = false;
+    });
+    assert_each_prevents(
+        &observed,
+        |o| safety_checks::others_are_healthy(o, 4).is_ok(),
+        &[("it has a vote", |o| edit_reply(o, 1, |r| r.members[4].has_vote = true))],
+    );
+}
+
+#[test]
 fn a_budget_of_zero_counts_only_once_kubernetes_enforces_it() {
     fn status(observed: &mut Observed) -> &mut PodDisruptionBudgetStatus {
         observed.kubernetes.disruption_budget.as_mut().unwrap().status.as_mut().unwrap()
@@ -337,7 +356,7 @@ fn the_drain_of_a_node_that_may_have_got_sigterm_is_not_cancelled() {
 fn a_drain_is_reported_only_after_its_timeout() {
     let mut observed = scaling_down(World::settled(3), "lower to 2");
     (0..3).for_each(|ordinal| edit_last_member(&mut observed, ordinal, |member| member.drained = false));
-    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".to_owned());
+    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".parse().unwrap());
     observed.now += Duration::from_mins(6);
     assert_each_prevents(
         &observed,

@@ -194,7 +194,7 @@ fn an_older_pod_template_is_kept_until_the_image_changes() {
     assert_eq!(version(&world), NEWEST_VERSION.to_string());
     world.kubernetes.children.get_mut(&Child::StatefulSet).unwrap()["metadata"]["annotations"]
         [TEMPLATE_VERSION_ANNOTATION] = "0".into();
-    world.edit(|spec| spec.leave_timeout = "10s".into());
+    world.edit(|spec| spec.leave_timeout = "10s".parse().unwrap());
     world.run_until_rest(300);
     assert_eq!(version(&world), "0");
     world.edit(|spec| spec.image = Some("node:2".into()));
@@ -208,16 +208,13 @@ fn an_operator_with_a_newer_image_updates_nodes_only_if_update_is_automatic() {
     world.operator.node_image = "node:2".into();
     let before = world.writes;
     world.run(60);
-    let condition = |world: &World| {
-        let status = world.cluster.status.clone().unwrap();
-        status.conditions.into_iter().find(|c| c.type_ == "UpdateAvailable").unwrap().status
-    };
-    assert_eq!(condition(&world), "True");
+    assert_eq!(world.cluster.status.as_ref().unwrap().available_image.as_deref(), Some("node:2"));
     assert_eq!(world.writes, before + 1, "one status");
     assert_eq!(world.story, [""; 0]);
     world.edit(|spec| spec.update.automatic = true);
     world.run_until_rest(300);
     assert_eq!(world.kubernetes.pods[&0].image, "node:2");
+    assert_eq!(world.cluster.status.unwrap().available_image, None);
 }
 
 #[test]
@@ -232,7 +229,7 @@ fn live_settings_restart_no_pod_and_others_restart_all() {
     assert!(!world.story.iter().any(|step| step.starts_with("evict")), "{:?}", world.story);
 
     world.story.clear();
-    world.edit(|spec| spec.leave_timeout = "10s".into());
+    world.edit(|spec| spec.leave_timeout = "10s".parse().unwrap());
     world.run_until_rest(300);
     assert_eq!(world.story.iter().filter(|step| step.starts_with("evict")).count(), 3, "{:?}", world.story);
 }
