@@ -33,4 +33,6 @@ COPY --from=builder --chown=65532:65532 /empty /secrets
 COPY --from=builder --chown=65532:65532 /empty /data
 USER 65532:65532
 WORKDIR /data
+# As in Redis' image: no client of a container arrives on its loopback interface, and Docker publishes no port unasked.
+ENV MIZUYA_PROTECTED_MODE=no
 ENTRYPOINT ["/mizuya-node"]

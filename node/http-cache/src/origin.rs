@@ -138,6 +138,12 @@ fn reset_on_drop(socket: Socket) -> Socket {
     socket
 }
 
+/// Returns the innermost cause, if the request failed because no connection could be opened.
+pub(crate) fn connect_failure(error: &Error) -> Option<String> {
+    let error = error.downcast_ref::<legacy::Error>().filter(|error| error.is_connect())?;
+    std::iter::successors(error.source(), |&cause| cause.source()).last().map(ToString::to_string)
+}
+
 fn is_connection_lost(error: &legacy::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
     !error.is_connect() && cause.is_some_and(|cause| !cause.is_parse() && !cause.is_user())

@@ -15,7 +15,7 @@ use hyper::{
     header,
     http::request,
 };
-use mizuya_wire::settings::Origin as Settings;
+use mizuya_wire::{settings::Origin as Settings, stats::OriginTraffic};
 use tokio::time::error::Elapsed;
 
 use super::{
@@ -62,6 +62,17 @@ impl Proxy {
     /// Requests sent to the origin.
     pub fn origin_requests(&self) -> u64 {
         self.upstream.sent_requests()
+    }
+
+    /// Returns the counters for `/_stats`.
+    pub fn traffic(&self) -> OriginTraffic {
+        let failures = self.upstream.connect_failures.lock();
+        OriginTraffic {
+            name: self.upstream.settings.name.clone(),
+            requests: self.requests(),
+            connect_failures: failures.count,
+            connect_error: failures.last_cause.clone(),
+        }
     }
 
     /// Retries the invalidations that the cluster has missed. Must run as long as the proxy serves, and never returns.

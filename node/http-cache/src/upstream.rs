@@ -11,6 +11,7 @@ use std::{
 
 use hyper::{HeaderMap, Response, body::Incoming, http::request};
 use mizuya_wire::settings::Origin as Settings;
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
@@ -37,6 +38,12 @@ pub struct Resources {
     pub fallback: Arc<FallbackCache>,
 }
 
+#[derive(Default)]
+pub(crate) struct ConnectFailures {
+    pub(crate) count: u64,
+    pub(crate) last_cause: String,
+}
+
 pub(crate) struct Upstream {
     pub(crate) settings: Settings,
     pub(crate) header_rules: HeaderRules,
@@ -46,6 +53,7 @@ pub(crate) struct Upstream {
     pub(crate) memory: BodyMemory,
     pub(crate) load: Arc<Load>,
     pub(crate) warm_caches: Vec<Arc<OtherCache>>,
+    pub(crate) connect_failures: Mutex<ConnectFailures>,
     origin: Origin,
     sent: AtomicU64,
 }
@@ -60,6 +68,7 @@ impl Upstream {
             load: Load::new(settings.max_concurrent_requests),
             memory: BodyMemory(resources.body_memory),
             fallback: resources.fallback,
+            connect_failures: Mutex::default(),
             sent: AtomicU64::new(0),
             settings,
             cluster,
@@ -96,7 +105,13 @@ impl Upstream {
         let place = self.load.enter(self.cluster.nodes(), arrived).await?;
         self.sent.fetch_add(1, Ordering::Relaxed);
         let sent = Instant::now();
-        let response = self.origin.ask(parts, headers, body).await?;
+        let response = self.origin.ask(parts, headers, body).await.inspect_err(|error| {
+            if let Some(cause) = crate::origin::connect_failure(error) {
+                let mut failures = self.connect_failures.lock();
+                failures.count += 1;
+                failures.last_cause = cause;
+            }
+        })?;
         let status = response.status();
         self.load.took(sent.elapsed());
         self.load.answered(status, response.headers());

@@ -1,7 +1,11 @@
 //! Accepts connections of clients and gives each to a thread.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use mizuya_wire::settings::DataPort;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -9,7 +13,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{clients::Clients, connection, port::ClientPort};
+use super::{
+    access::{deny, is_denied},
+    clients::Clients,
+    connection,
+    port::{ClientPort, PortContext},
+    stream::Stream,
+};
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -19,16 +29,30 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const FINISH_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long sending an error to a refused client may take.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Further clients that protected mode refuses are closed without the reason. They don't count toward
+/// `max_connections`, so that they can't lock out the local ones.
+const MAX_DENYING: usize = 64;
+
+const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it has neither a password nor a bind \
+    address, and accepts only clients on the loopback interface. Restart it with passwords (--auth-dir DIR or \
+    auth.dir), or, if everybody who can reach it may read and change all keys, with --bind-addr 0.0.0.0:3320 or \
+    bind_addr\r\n";
 
 /// Serves clients until [`ClientPort::close`], then waits until the open connections have ended (rule L3, closed
 /// connections).
 pub async fn serve(listener: TcpListener, port: ClientPort) {
     let ClientPort { threads, context } = port;
     let mut connections = JoinSet::new();
+    let mut denying = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) if !context.admits() => drop(stream),
+                Ok((stream, client)) if is_denied(context.engine.settings(), DataPort::Client, client) => {
+                    if denying.len() < MAX_DENYING {
+                        denying.spawn(deny_remote(stream, context.clone()));
+                    }
+                }
                 Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
                 Ok((stream, _)) => {
                     let context = context.clone();
@@ -40,6 +64,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                 }
             },
             Some(_) = connections.join_next() => {}
+            Some(_) = denying.join_next() => {}
             () = context.admission.closed.cancelled() => break,
         }
     }
@@ -50,6 +75,14 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     context.admission.is_overdue.store(true, Ordering::Relaxed);
     if !have_ended(&mut connections, FINISH_TIMEOUT).await {
         tracing::warn!(connections = connections.len(), "clients did not finish in time; closing their connections");
+    }
+}
+
+async fn deny_remote(stream: TcpStream, context: Arc<PortContext>) {
+    match context.access.accept(stream, DENIED).await {
+        Ok(Stream::Plain(stream)) => deny(stream, DENIED).await,
+        Ok(Stream::Tls(stream)) => deny(stream, DENIED).await,
+        Err(_) => {}
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) enum FoundBy {
     Loader,
     /// The invalidation pod.
     Invalidation,
+    /// The reload of the settings file.
+    Reload,
 }
 
 /// The current problems, by code and subject.

@@ -72,5 +72,8 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
     let status = port.access.complete(port.engine.status());
-    Json(Stats::new(status, &port.engine.node().reports().topology(), port.clients.traffic()))
+    let mut stats = Stats::new(status, &port.engine.node().reports().topology(), port.clients.traffic());
+    port.access.complete_stats(&mut stats);
+    stats.origins = port.origins.traffic();
+    Json(stats)
 }

@@ -6,7 +6,10 @@ mod storage;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
-use mizuya_wire::settings::Origin;
+use mizuya_wire::{
+    settings::{DataPort, Origin},
+    stats::OriginTraffic,
+};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -22,7 +25,10 @@ use self::{
     storage::ClusterStorage,
 };
 use crate::{
-    client::{access::Access, stream::Stream},
+    client::{
+        access::{Access, deny, is_denied},
+        stream::Stream,
+    },
     engine::Engine,
     threads::{Threads, listen_at},
 };
@@ -41,6 +47,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 69\r\n\r\n\
     this port accepts only TLS connections; use an address with https://\n";
 
+/// The reply to other machines in protected mode. The end of the connection ends the body.
+const DENIED: &[u8] = b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
+    DENIED Mizuya is running in protected mode, because this port needs no password and there is no bind address, and \
+    accepts only clients on the loopback interface. If everybody who can reach it may use this service, restart it \
+    with --bind-addr 0.0.0.0:3320 or bind_addr\n";
+
 /// The services that are cached now, by name, and the connections of their clients.
 #[derive(Default)]
 pub(crate) struct Origins {
@@ -57,6 +69,10 @@ impl Origins {
             proxy.set_limit(new.max_concurrent_requests);
             origin.max_concurrent_requests = new.max_concurrent_requests;
         }
+    }
+
+    pub(crate) fn traffic(&self) -> Vec<OriginTraffic> {
+        self.proxies.lock().values().map(|proxy| proxy.traffic()).collect()
     }
 
     /// Returns for each origin its name, all requests, and the requests forwarded to it.
@@ -140,7 +156,7 @@ struct OriginPorts {
 impl OriginPorts {
     async fn serve(self, origin: Origin) {
         let engine = self.engine.clone();
-        let address = SocketAddr::new(engine.settings().bind_addr.ip(), origin.port);
+        let address = SocketAddr::new(engine.settings().client_address().ip(), origin.port);
         let listener = loop {
             match listen_at(&engine.settings().listen_at(address)) {
                 Ok(listener) => break listener,
@@ -165,10 +181,11 @@ impl OriginPorts {
         let mut connections = JoinSet::new();
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((stream, client)) => {
                     let max_bytes = self.engine.node().memory().max_bytes();
                     let Some(permit) = self.origins.connections.admit(max_bytes) else { continue };
-                    let proxy = proxy.clone();
+                    let is_denied = is_denied(self.engine.settings(), DataPort::Origin, client);
+                    let proxy = (!is_denied).then(|| proxy.clone());
                     let access = self.access.clone();
                     let socket = SockRef::from(&stream);
                     #[cfg(target_os = "linux")]
@@ -189,12 +206,14 @@ impl OriginPorts {
     }
 }
 
-async fn serve_client(stream: TcpStream, access: &Access, proxy: Arc<Proxy>, permit: ConnectionPermit) {
+/// `proxy` is `None` for a client that protected mode refuses.
+async fn serve_client(stream: TcpStream, access: &Access, proxy: Option<Arc<Proxy>>, permit: ConnectionPermit) {
     let stream = match access.accept(stream, NO_TLS).await {
         Ok(Stream::Plain(stream)) => Either::Left(stream),
         Ok(Stream::Tls(stream)) => Either::Right(stream),
         Err(error) => return tracing::debug!(%error, "cannot set up an HTTP client connection"),
     };
+    let Some(proxy) = proxy else { return deny(stream, DENIED).await };
     match permit {
         ConnectionPermit::Serve(permit) => serve_connection(stream, proxy, permit).await,
         ConnectionPermit::Refuse(_permit) => {

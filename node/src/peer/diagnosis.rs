@@ -239,7 +239,9 @@ async fn speaks_resp(mut stream: TcpStream) -> bool {
         stream.read(&mut answer).await
     };
     match timeout(PING_TIMEOUT, ping).await {
-        Ok(Ok(length)) => [&b"+PONG"[..], b"-NOAUTH", b"-ERR"].iter().any(|start| answer[..length].starts_with(start)),
+        Ok(Ok(length)) => {
+            [&b"+PONG"[..], b"-NOAUTH", b"-DENIED", b"-ERR"].iter().any(|start| answer[..length].starts_with(start))
+        }
         _ => false,
     }
 }

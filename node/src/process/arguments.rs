@@ -9,10 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, builder::BoolishValueParser};
 use mizuya_wire::{
     quorum::MemberQuorum,
-    settings::{Environment, Eviction, Host, Mode, Settings, parse_bytes, parse_duration},
+    settings::{Environment, Eviction, Host, Loaded, Mode, Settings, parse_bytes, parse_duration},
 };
 
 use crate::log::Format;
@@ -87,7 +87,7 @@ pub struct Forget {
 }
 
 /// Flags of a node.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Run {
     /// Settings file (YAML)
     #[arg(long, value_name = "FILE", env = "MIZUYA_CONFIG")]
@@ -113,6 +113,10 @@ pub struct Run {
     /// Listen address for clients; peers and gossip use its port + 2
     #[arg(long, value_name = "ADDR:PORT")]
     pub bind_addr: Option<SocketAddr>,
+    /// Without a bind address, accept only this machine on ports that need no password or certificate [default: yes]
+    #[arg(long, value_name = "yes|no", env = "MIZUYA_PROTECTED_MODE", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    pub protected_mode: Option<bool>,
     /// Listen address for health checks, metrics and statistics
     #[arg(long, value_name = "ADDR:PORT")]
     pub http_addr: Option<SocketAddr>,
@@ -191,37 +195,36 @@ pub struct CheckedSettings {
     pub settings: Settings,
     /// For the log: combinations that are allowed, but probably not intended.
     pub warnings: Vec<String>,
+    /// The part of `warnings` about unknown settings in a generated file.
+    pub unknown: Vec<String>,
 }
 
 /// Reads a settings file, without any flags.
 pub(super) fn read(file: &Path) -> anyhow::Result<CheckedSettings> {
-    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let loaded = Settings::load(&text).with_context(|| format!("{}", file.display()))?;
-    ensure!(
-        loaded.settings.addresses.is_empty(),
-        "{}: addresses is only for programs that embed the cache; list the other nodes in peers",
-        file.display()
-    );
-    let warnings = [loaded.warnings, loaded.settings.ineffective(Host::Program)].concat();
-    Ok(CheckedSettings { settings: loaded.settings, warnings })
+    Run { config: Some(file.to_owned()), ..Run::default() }.settings()
 }
 
 impl Run {
     /// Reads the settings file, and applies the flags.
     pub(super) fn settings(&self) -> anyhow::Result<CheckedSettings> {
-        let mut checked = match &self.config {
-            Some(file) => read(file)?,
-            None => CheckedSettings { settings: Settings::default(), warnings: Vec::new() },
-        };
-        // A flag may have removed the reason for a warning about the file.
-        let warnings_of = |settings: &Settings| {
-            settings.check().map(|warnings| [warnings, settings.ineffective(Host::Program)].concat())
-        };
-        let before = warnings_of(&checked.settings)?;
-        checked.warnings.retain(|warning| !before.contains(warning));
-        self.apply_to(&mut checked.settings);
-        checked.warnings.extend(warnings_of(&checked.settings)?);
-        Ok(checked)
+        let Some(file) = &self.config else { return self.settings_from("") };
+        let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        self.settings_from(&text).with_context(|| format!("{}", file.display()))
+    }
+
+    /// Parses the text of a settings file, and applies the flags.
+    pub(super) fn settings_from(&self, text: &str) -> anyhow::Result<CheckedSettings> {
+        let Loaded { mut settings, warnings: mut unknown } = Settings::load(text)?;
+        ensure!(
+            settings.addresses.is_empty(),
+            "addresses is only for programs that embed the cache; list the other nodes in peers"
+        );
+        // A flag may remove the reason for a warning about the file.
+        let of_file = settings.check()?;
+        unknown.retain(|warning| !of_file.contains(warning));
+        self.apply_to(&mut settings);
+        let warnings = [unknown.clone(), settings.check()?, settings.ineffective(Host::Program)].concat();
+        Ok(CheckedSettings { settings, warnings, unknown })
     }
 
     fn apply_to(&self, settings: &mut Settings) {
@@ -232,7 +235,8 @@ impl Run {
         }
         set(&mut settings.mode, self.mode.as_ref());
         set(&mut settings.cluster_name, self.cluster_name.as_ref());
-        set(&mut settings.bind_addr, self.bind_addr.as_ref());
+        let unprotected = (self.protected_mode == Some(false)).then(|| settings.client_address());
+        settings.bind_addr = self.bind_addr.or(settings.bind_addr).or(unprotected);
         set(&mut settings.http_addr, self.http_addr.as_ref());
         set(&mut settings.environment, self.environment.as_ref());
         set(&mut settings.dmap_name, self.dmap_name.as_ref());

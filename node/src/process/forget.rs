@@ -118,7 +118,7 @@ async fn connect_to_any(settings: &Settings) -> Result<(AdminClient<Channel>, St
 }
 
 fn addresses(settings: &Settings) -> Vec<Address> {
-    let bound = settings.bind_addr.ip();
+    let bound = settings.client_address().ip();
     let host = if bound.is_unspecified() { "localhost".to_owned() } else { bound.to_string() };
     let name = settings.name.clone().unwrap_or_else(|| "localhost".to_owned());
     let own = Address { host, port: settings.gossip_port(), name };

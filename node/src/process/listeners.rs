@@ -1,8 +1,11 @@
 //! Opens the sockets that the settings name.
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+};
 
-use mizuya_wire::settings::{Mode, Settings};
+use mizuya_wire::settings::{DataPort, Mode, Settings};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
@@ -41,15 +44,22 @@ impl Listeners {
 
     /// Opens the sockets of a node inside another program, which has its own HTTP port.
     pub async fn bind_embedded(settings: &Settings) -> Result<Self, ListenError> {
-        let client = listen("clients", settings, settings.bind_addr)?;
+        let client = listen("clients", settings, settings.client_address())?;
         let peer = if has_peer_port(settings) { Some(bind_peer(settings).await?) } else { None };
         Ok(Self { client: Some(client), peer, http: None })
     }
 }
 
 async fn bind_peer(settings: &Settings) -> Result<(TcpListener, UdpSocket), ListenError> {
-    let mut address = settings.bind_addr;
+    let mut address = settings.client_address();
     address.set_port(settings.gossip_port());
+    if settings.is_protected(DataPort::Peer) {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+        tracing::warn!(
+            "protected mode: other machines can't join; set security.dir (--security-dir), or in a trusted network \
+             bind_addr (--bind-addr)"
+        );
+    }
     let streams = listen("peers", settings, address)?;
     let gossip = UdpSocket::bind(&settings.listen_at(address)[..]).await;
     Ok((streams, gossip.map_err(|source| ListenError { purpose: "gossip", address, source })?))

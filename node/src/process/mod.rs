@@ -10,6 +10,7 @@ mod node_config;
 pub mod own_address;
 pub mod program;
 pub mod server;
+pub mod settings_file;
 pub mod shutdown;
 mod watchdog;
 mod zone_file;

@@ -36,7 +36,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
             cluster_name: settings.cluster_name.clone(),
             name: MemberName::from(name.as_str()),
             generation: Generation(rand::random()),
-            client_port: settings.bind_addr.port(),
+            client_port: settings.client_address().port(),
             peer_port: settings.gossip_port(),
             environment: settings.environments().to_string(),
             default_map: settings.dmap_name.clone(),

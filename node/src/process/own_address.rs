@@ -15,7 +15,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Removes peers that are this member itself from the settings, and returns them. A name that does not resolve is kept,
 /// because it may belong to a member that starts later.
 pub async fn remove_from_peers(settings: &mut Settings) -> Vec<String> {
-    let bound = settings.bind_addr.ip();
+    let bound = settings.client_address().ip();
     let own: Vec<IpAddr> = if bound.is_unspecified() { interfaces() } else { vec![bound] };
     let mut removed = Vec::new();
     for peer in std::mem::take(&mut settings.peers) {
@@ -73,7 +73,7 @@ mod tests {
         assert!(removed.contains(&"127.0.0.1:3322".to_owned()) && removed.contains(&"localhost:3322".to_owned()));
         assert_eq!(settings.peers, ["127.0.0.1:3333", "127.0.0.9:3322", "no-such-host.invalid:3322"]);
 
-        settings.bind_addr = "127.0.0.9:3320".parse().unwrap();
+        settings.bind_addr = Some("127.0.0.9:3320".parse().unwrap());
         assert_eq!(remove_from_peers(&mut settings).await, ["127.0.0.9:3322"]);
     }
 }

@@ -9,7 +9,8 @@ use super::{
     forget,
     listeners::{Listeners, load_security},
     own_address,
-    server::{MaxMemorySource, Server, StartOptions},
+    server::{Server, StartOptions},
+    settings_file::SettingsFile,
     shutdown::{self, ExitReason, Signals},
     zone_file,
 };
@@ -57,7 +58,7 @@ fn forget_member(Forget { member, config, security_dir, bind_addr, insecure }: F
 }
 
 fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
-    let CheckedSettings { settings, warnings } = arguments::read(file)?;
+    let CheckedSettings { settings, warnings, .. } = arguments::read(file)?;
     for warning in &warnings {
         println!("warning: {warning}");
     }
@@ -79,10 +80,8 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     // As early as possible: under `docker run` the node is PID 1, which loses a signal that arrives before its handler.
     let mut signals = runtime.block_on(async { Signals::listen() })?;
-    let CheckedSettings { settings, warnings } = run.settings()?;
+    let CheckedSettings { settings, warnings, .. } = run.settings()?;
     let log_filter = log::start(&settings.log, run.log_format);
-    // The flag overrides the settings file.
-    let log_filter = run.log.is_none().then_some(log_filter);
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -102,7 +101,7 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>) -> anyhow::Result<Server> {
+async fn start(mut settings: Settings, run: &Run, log_filter: LogFilter) -> anyhow::Result<Server> {
     settings.check_namespace()?;
     for peer in own_address::remove_from_peers(&mut settings).await {
         tracing::info!(peer, "ignoring this node's own address in peers");
@@ -116,18 +115,15 @@ async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>)
     let listeners = Listeners::bind(&settings).await?;
     let for_cpus = || threads::default_count(MemoryLimits::read(settings.entries_limit()).entries, run.cpus);
     let threads = Some(run.threads.map_or_else(for_cpus, NonZeroUsize::get));
-    // The flag overrides the settings file.
-    let max_memory_source = run.max_memory.map_or(MaxMemorySource::SettingsFile, |_| MaxMemorySource::Fixed);
     let server = Server::start(
         StartOptions {
             settings,
-            settings_file: run.config.clone(),
+            settings_file: SettingsFile::of(run),
             zone,
             machine: run.machine.clone(),
             owns_process: true,
             threads,
-            log_filter,
-            max_memory_source,
+            log_filter: Some(log_filter),
         },
         listeners,
     )?;

@@ -1,11 +1,10 @@
 //! A running node: starts the engine and the tasks that serve its sockets, and ends them.
 
-use std::{fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
-use mizuya_wire::settings::{Mode, Settings};
+use mizuya_wire::settings::{Mode, Settings, SettingsError};
 use nix::time::ClockId;
-use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
@@ -17,14 +16,15 @@ use tokio_util::sync::CancellationToken;
 use super::{
     listeners::{ListenError, Listeners, load_security},
     node_config::{node_config, parse_peer},
+    settings_file::{Reloader, SettingsFile},
     watchdog::Watchdog,
 };
 use crate::{
     client::{
         self, AccessError, ClientPort,
-        access::{self, Access},
+        access::{Access, reload::AccessFiles},
     },
-    engine::{Engine, read_clock, volume_queue::VolumeQueue},
+    engine::{Engine, problems::FoundBy, read_clock, volume_queue::VolumeQueue},
     gossip,
     http::{self, HttpPort},
     http_cache::{self, Origins},
@@ -41,6 +41,8 @@ const TICK: Duration = Duration::from_millis(20);
 const TICKS_PER_USAGE_UPDATE: u64 = 25;
 /// A thread without progress for this many ticks (five seconds) counts as hung (rule T10, failure detection).
 const HANGS_AFTER: u32 = 250;
+/// Poll interval for the settings file, the passwords and the client port's certificate.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long tasks may take to end before they are aborted.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -50,7 +52,7 @@ pub struct StartOptions {
     /// The validated settings, with flags applied.
     pub settings: Settings,
     /// The settings file to reload. `None` if the settings never change.
-    pub settings_file: Option<PathBuf>,
+    pub settings_file: Option<SettingsFile>,
     /// Copies of a partition are placed in different zones; empty when unknown.
     pub zone: String,
     /// Within a zone, voters are chosen on different machines; empty when unknown.
@@ -63,8 +65,6 @@ pub struct StartOptions {
     pub threads: Option<usize>,
     /// The handle for applying a reloaded `log` setting. `None` if the log filter never changes.
     pub log_filter: Option<LogFilter>,
-    /// Whether a new `max_memory` in the settings file takes effect. Only a node that owns its process is resized.
-    pub max_memory_source: MaxMemorySource,
 }
 
 impl StartOptions {
@@ -78,18 +78,8 @@ impl StartOptions {
             owns_process: false,
             threads: Some(0),
             log_filter: None,
-            max_memory_source: MaxMemorySource::Fixed,
         }
     }
-}
-
-/// Where the setting `max_memory` comes from while the node runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MaxMemorySource {
-    /// The node follows changes of the file.
-    SettingsFile,
-    /// The node keeps the value that it was started with.
-    Fixed,
 }
 
 /// The components that receive reloaded settings, apart from the engine.
@@ -99,7 +89,6 @@ struct Followers {
     access: Arc<Access>,
     log_filter: Option<LogFilter>,
     memory: watch::Sender<MemorySettings>,
-    max_memory_source: MaxMemorySource,
 }
 
 /// Why a node cannot start.
@@ -111,6 +100,9 @@ pub enum StartError {
     /// Users, passwords or the certificate of the client port are missing or invalid.
     #[error(transparent)]
     Access(#[from] AccessError),
+    /// The node could not work with these settings.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
     /// A port is in use.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -144,17 +136,9 @@ pub struct Server {
 impl Server {
     /// Starts a node on these sockets. Must be called in a Tokio runtime.
     pub fn start(options: StartOptions, listeners: Listeners) -> Result<Self, StartError> {
-        let StartOptions {
-            settings,
-            settings_file,
-            zone,
-            machine,
-            owns_process,
-            threads,
-            log_filter,
-            max_memory_source,
-        } = options;
+        let StartOptions { settings, settings_file, zone, machine, owns_process, threads, log_filter } = options;
         let security = Arc::new(load_security(&settings)?);
+        settings.check_protected_mode()?;
         let access = Arc::new(Access::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
         let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
@@ -200,7 +184,6 @@ impl Server {
             access: access.clone(),
             log_filter,
             memory: memory_sender,
-            max_memory_source,
         };
         server.follow_settings(settings_file, followers);
         if owns_process {
@@ -238,48 +221,46 @@ impl Server {
         Ok(server)
     }
 
-    /// Reloads the settings that may change at runtime: rules, users, certificates, origins and `max_memory`.
-    fn follow_settings(&mut self, file: Option<PathBuf>, followers: Followers) {
-        let Followers { threads, origins, access, log_filter, memory, max_memory_source } = followers;
+    /// Starts the tasks that follow the live settings, the passwords and the client port's certificate.
+    fn follow_settings(&mut self, file: Option<SettingsFile>, followers: Followers) {
+        let Followers { threads, origins, access, log_filter, memory } = followers;
         let engine = self.engine.clone();
-        let settings = self.engine.settings().clone();
-        let loads = self.client_port.loads().clone();
-        self.spawn_on(threads.least_busy(), loads.clone().run());
-        let wanted = watch::Sender::new(settings.origins.clone());
+        let mut running = self.engine.settings().clone();
+        let port = self.client_port.clone();
+        self.spawn_on(threads.least_busy(), port.loads().clone().run());
+        let wanted = watch::Sender::new(running.origins.clone());
         self.spawn(http_cache::run(engine.clone(), threads, access.clone(), origins, wanted.subscribe()));
-        if file.is_none() && settings.auth.dir.is_none() && settings.tls.dir.is_none() {
+        if file.is_none() && running.auth.dir.is_none() && running.tls.dir.is_none() {
             return;
         }
-        let listed_peers = Mutex::new(None);
-        let on_load = move |settings: &Settings| {
-            loads.configure(settings);
-            engine.set_rules(settings);
-            engine.node().executor().set_isolation(settings.isolation);
-            engine.node().admin().set_sizing(settings.sizing);
-            engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
-            if let Some(log_filter) = &log_filter {
-                log_filter.set(&settings.log);
-            }
-            memory.send_modify(|memory| {
-                memory.limit = settings.memory_limit;
-                if max_memory_source == MaxMemorySource::SettingsFile {
-                    // A flag may have replaced the file's mode.
-                    memory.max_memory = Settings { mode: engine.settings().mode, ..settings.clone() }.entries_limit();
+        let mut reloader = file.map(|file| Reloader::new(file, running.clone()));
+        let mut access_files = AccessFiles::new(access, &running);
+        self.spawn(async move {
+            loop {
+                time::sleep(RELOAD_INTERVAL).await;
+                if let Some(settings) = reloader.as_mut().and_then(Reloader::poll) {
+                    port.loads().configure(settings);
+                    engine.set_rules(settings);
+                    engine.node().executor().set_isolation(settings.isolation);
+                    engine.node().admin().set_sizing(settings.sizing);
+                    engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
+                    if let Some(log_filter) = &log_filter {
+                        log_filter.set(&settings.log);
+                    }
+                    memory.send_replace(MemorySettings::of(settings));
+                    let removed = running.peers.iter().filter(|peer| !settings.peers.contains(peer));
+                    let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(peer)?.0.as_str())));
+                    engine.node().peers().remove_peers(names, engine.clock());
+                    if settings.origins != running.origins {
+                        wanted.send_replace(settings.origins.clone());
+                    }
+                    running.clone_from(settings);
                 }
-            });
-            // Compare only with the previous reload, because the command line may have overridden the file's peers.
-            let before: Option<Vec<String>> = listed_peers.lock().replace(settings.peers.clone());
-            let removed = before.into_iter().flatten().filter(|peer| !settings.peers.contains(peer));
-            let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(&peer)?.0.as_str())));
-            engine.node().peers().remove_peers(names, engine.clock());
-            wanted.send_if_modified(|origins| {
-                let is_new = *origins != settings.origins;
-                origins.clone_from(&settings.origins);
-                is_new
-            });
-        };
-        let port = self.client_port.clone();
-        self.spawn(access::reload::run(access, settings, file, on_load, move || port.disconnect_removed_users()));
+                let problem = reloader.as_ref().and_then(|it| it.problem(&engine.identity().name.to_string()));
+                engine.problems().update(Vec::from_iter(problem), FoundBy::Reload, engine.clock().now);
+                access_files.poll(&running, || port.disconnect_removed_users());
+            }
+        });
     }
 
     fn serve_peers(

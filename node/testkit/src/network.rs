@@ -102,7 +102,7 @@ impl Network {
     pub fn settings(&self, member: u8, members: u8) -> Settings {
         let mut settings = Settings {
             name: Some(self.name(member)),
-            bind_addr: self.client_address(member),
+            bind_addr: Some(self.client_address(member)),
             http_addr: self.http_address(member),
             peers: (1..=members).map(|peer| format!("{}:{PEER_PORT}", self.name(peer))).collect(),
             replica_count: u32::from(members.min(2)),

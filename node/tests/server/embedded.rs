@@ -61,7 +61,7 @@ impl Embedded {
 
     /// Starts a member that receives no datagrams.
     pub fn member_without_udp(settings: Settings) -> Self {
-        let elsewhere = (settings.bind_addr.ip(), 0);
+        let elsewhere = (settings.client_address().ip(), 0);
         Self::member_with(settings, async |listeners| {
             listeners.peer.as_mut().unwrap().1 = UdpSocket::bind(elsewhere).await.unwrap();
         })
@@ -69,7 +69,7 @@ impl Embedded {
 
     fn member_with(settings: Settings, change: impl AsyncFnOnce(&mut Listeners)) -> Self {
         Self::run(1, async {
-            let address = settings.bind_addr;
+            let address = settings.client_address();
             let mut listeners = Listeners::bind(&settings).await.unwrap();
             change(&mut listeners).await;
             let options = StartOptions { threads: Some(2), ..StartOptions::embedded(settings) };

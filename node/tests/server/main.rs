@@ -33,6 +33,7 @@ mod near_cache;
 mod not_executed;
 mod olric;
 mod ordinary_clients;
+mod protected_mode;
 mod pubsub;
 mod recovery;
 mod redis_compatibility;

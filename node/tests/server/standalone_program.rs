@@ -251,3 +251,26 @@ fn a_disabled_node_counts_its_misses() {
     assert_eq!(network.client(1).ask_text("MGET a b"), "*2 $-1 $-1");
     assert_eq!(network.metric(1, "mizuya_misses_total"), Some(4));
 }
+
+#[test]
+fn a_bad_settings_file_is_a_problem_and_the_last_good_one_stays_in_use() {
+    let network = network_with_secrets();
+    let node = start_with_cc_relay_file(&network, "mode: single\nclients: {max_connections: 7}\n", 1);
+    network.until_ready(1);
+    let good = fs::read_to_string(node.settings_file()).unwrap();
+    let mut client = network.client(1);
+
+    node.replace_settings_file(&format!("{}isolaton: strict\n", good.replace("connections: 7", "connections: 9")));
+    let names_the_typo = |status: &StatusReply| {
+        status.problems.iter().any(|it| it.code == "SettingsInvalid" && it.message.contains("did you mean 'isolation'"))
+    };
+    network.until(1, "the problem is reported", names_the_typo);
+    assert!(client.ask_text("CONFIG GET maxclients").ends_with(" 7"));
+
+    let corrected = format!("{}partitions: 8\n", good.replace("connections: 7", "connections: 9"));
+    until_logged(&node, "changes of partitions take effect only after a restart", || {
+        node.replace_settings_file(&corrected)
+    });
+    client.ask_until("CONFIG GET maxclients", |reply| reply.ends_with("\n9\r\n"));
+    network.until(1, "the problem is gone", |status| status.problems.is_empty());
+}

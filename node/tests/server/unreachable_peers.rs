@@ -41,7 +41,7 @@ fn members_with_different_settings_report_which() {
     let cases: [(&str, Change); 6] = [
         ("ClusterNameMismatch", |settings| settings.cluster_name = "other".to_owned()),
         ("PartitionsMismatch", |settings| settings.partitions = 64),
-        ("PortMismatch", |settings| settings.bind_addr.set_port(3330)),
+        ("PortMismatch", |settings| settings.bind_addr.as_mut().unwrap().set_port(3330)),
         ("EnvironmentMismatch", |settings| settings.environment = Environment::Wan),
         ("DefaultMapMismatch", |settings| settings.dmap_name = "other".to_owned()),
         ("FactorMismatch", |settings| settings.replica_count = 1),

@@ -206,6 +206,8 @@ pub enum Reason {
     NotIsolated,
     /// A cross-slot command waited too long for its locks.
     LockContention,
+    /// A node can't use the new version of its settings file, and keeps the last good one.
+    SettingsInvalid,
     /// A volume can't be written.
     VolumeFailed,
     /// The files on a volume can't be used.

@@ -1,4 +1,4 @@
-//! The node's settings file. Most settings are read once at startup; some are reloaded (rule O1, live settings).
+//! The node's settings file. Most settings are read once at startup; [`Settings::with_live`] lists the others.
 //!
 //! The names are those of cc-relay's cache settings (requirements A10 to A17), whose nested layout is accepted too. In
 //! a handwritten file, an unknown setting is an error, because it is probably a typo. A file from the operator has
@@ -8,9 +8,11 @@
 mod cc_relay;
 mod environment;
 mod ineffective;
+mod live;
 pub mod loads;
 mod map_settings;
 mod origin;
+mod protected_mode;
 mod unknown;
 
 use std::{
@@ -26,9 +28,11 @@ use self::unknown::ParseError;
 pub use self::{
     environment::{Environment, Environments, Timing},
     ineffective::Host,
+    live::SplitSettings,
     loads::Loads,
     map_settings::{Drill, KeyRule, MapSettings},
     origin::{Origin, RequestBodies, TAG_PREFIX},
+    protected_mode::DataPort,
 };
 use crate::{
     keyspace_flags::KeyspaceFlags,
@@ -124,8 +128,10 @@ pub struct Settings {
     /// environment variable `MIZUYA_NAME` and the flag `--name` take precedence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Address for clients. The peer and gossip port is this port plus 2.
-    pub bind_addr: SocketAddr,
+    /// Address for clients. The peer and gossip port is this port plus 2. Default: `0.0.0.0:3320`, in protected
+    /// mode: ports that ask for no password or certificate accept only connections from this machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bind_addr: Option<SocketAddr>,
     /// Address for health, metrics and statistics.
     pub http_addr: SocketAddr,
     /// The other members, each as `host:gossip-port`. May contain the member itself.
@@ -443,7 +449,7 @@ impl Default for Settings {
             cluster_name: "mizuya".to_owned(),
             mode: Mode::Ha,
             name: None,
-            bind_addr: SocketAddr::from(([0, 0, 0, 0], DEFAULT_CLIENT_PORT)),
+            bind_addr: None,
             http_addr: SocketAddr::from(([0, 0, 0, 0], DEFAULT_HTTP_PORT)),
             peers: Vec::new(),
             former_size: None,
@@ -561,13 +567,13 @@ impl Settings {
         if self.version == 0 {
             return invalid(format!("version: 0 is not a valid format version; use {FORMAT_VERSION}"));
         }
-        if self.bind_addr.port() == 0 || self.bind_addr.port() > u16::MAX - GOSSIP_PORT_OFFSET {
+        if self.client_address().port() == 0 || self.client_address().port() > u16::MAX - GOSSIP_PORT_OFFSET {
             return invalid(format!(
                 "bind_addr: port {} leaves no room for the gossip port (port + 2); choose a lower one",
-                self.bind_addr.port()
+                self.client_address().port()
             ));
         }
-        if [self.bind_addr.port(), self.gossip_port()].contains(&self.http_addr.port()) {
+        if [self.client_address().port(), self.gossip_port()].contains(&self.http_addr.port()) {
             return invalid(format!(
                 "http_addr: port {} is the client or gossip port; choose another",
                 self.http_addr.port()
@@ -616,7 +622,7 @@ impl Settings {
         self.single.check()?;
         self.clients.check()?;
         map_settings::check(&self.maps, &self.dmap_name)?;
-        let taken = [self.bind_addr.port(), self.gossip_port(), self.http_addr.port()];
+        let taken = [self.client_address().port(), self.gossip_port(), self.http_addr.port()];
         origin::check(&self.origins, &taken)?;
         if let Some(loads) = &self.loads {
             if !loads.public && (self.auth.dir.is_none() || self.auth.anonymous) {
@@ -653,7 +659,7 @@ impl Settings {
                         "peers: '{peer}' must be host:port with the gossip port"
                     )));
                 }
-                Some(port) if port == self.bind_addr.port() => warnings.push(format!(
+                Some(port) if port == self.client_address().port() => warnings.push(format!(
                     "peers: '{peer}' names the client port {port}; peers are reached on the gossip port {} (client \
                      port + 2)",
                     self.gossip_port()
@@ -706,9 +712,14 @@ impl Settings {
         if self.generated_by.is_some() { both_families(address) } else { vec![address] }
     }
 
+    /// Returns `bind_addr` or its default.
+    pub fn client_address(&self) -> SocketAddr {
+        self.bind_addr.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_CLIENT_PORT)))
+    }
+
     /// The port for gossip (UDP) and for streams between members (TCP).
     pub fn gossip_port(&self) -> u16 {
-        self.bind_addr.port().saturating_add(GOSSIP_PORT_OFFSET)
+        self.client_address().port().saturating_add(GOSSIP_PORT_OFFSET)
     }
 
     /// The settings that quorum rules apply to. Members are the peers and this node.

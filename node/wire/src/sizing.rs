@@ -8,6 +8,25 @@ use crate::admin::{CurvePoint, SizingWindow};
 pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
 /// Closed windows that a node keeps: an hour by default.
 pub const KEPT_WINDOWS: usize = 12;
+/// A miss ratio counts as falling if it has dropped by this share of itself, plus this share of the reads.
+const FALL_SHARE: f64 = 0.05;
+const FALL_MARGIN: f64 = 0.002;
+
+/// Whether these windows, oldest first, can show that more memory would not help.
+///
+/// The first read of a key misses at every size. Until most keys have been read once, the curve is therefore flat and
+/// too high, and its end keeps falling. So all windows are needed, and the largest size must miss about as often in
+/// their newer half as in the older.
+pub fn is_settled(windows: &[SizingWindow]) -> bool {
+    let at_largest = |half: &[SizingWindow]| {
+        let sum = SizingWindow::merged(half)?;
+        sum.miss_ratio(sum.curve.last()?.nodes)
+    };
+    let (older, newer) = windows.split_at(windows.len() / 2);
+    let ratios = at_largest(older).zip(at_largest(newer));
+    windows.len() >= KEPT_WINDOWS
+        && ratios.is_some_and(|(older, newer)| newer >= older * (1.0 - FALL_SHARE) - FALL_MARGIN)
+}
 
 impl SizingWindow {
     /// Merges consecutive windows of one node. Returns `None` if there are none.

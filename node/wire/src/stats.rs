@@ -40,7 +40,26 @@ pub struct Stats {
     pub members: Vec<Member>,
     /// The miss-ratio curve of the whole cluster over up to an hour. Null until a window has closed.
     pub sizing: Option<SizingWindow>,
+    /// See [`is_settled`](crate::sizing::is_settled).
+    pub is_sizing_settled: bool,
     pub topology: Topology,
+    /// The DNS names of the certificate that clients get. Null without TLS.
+    pub certificate_names: Option<Vec<String>>,
+    pub origins: Vec<OriginTraffic>,
+}
+
+/// One node's counters for an HTTP service in `origins`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OriginTraffic {
+    /// As in the settings.
+    pub name: String,
+    /// Requests received from clients.
+    pub requests: u64,
+    /// Requests that failed because no connection to the service could be opened, which includes DNS and TLS.
+    pub connect_failures: u64,
+    /// The cause of the last such failure.
+    pub connect_error: String,
 }
 
 /// Fields are those of [`MemberSummary`].
@@ -109,7 +128,10 @@ impl Stats {
             problems: status.problems,
             members: status.members.into_iter().map(Member::new).collect(),
             sizing: SizingWindow::merged(&status.sizing_windows),
+            is_sizing_settled: crate::sizing::is_settled(&status.sizing_windows),
             topology: Topology::new(topology),
+            certificate_names: None,
+            origins: Vec::new(),
         }
     }
 }

@@ -143,7 +143,7 @@ async fn the_embedded_file_needs_secrets_and_is_told_the_right_peer_port() {
     let (_cache, log) = open_logged(settings.clone()).await;
     assert!(log.contains("names the client port 3320; peers are reached on the gossip port 3322"), "{log}");
     settings.security.insecure = false;
-    settings.bind_addr.set_port(4320);
+    settings.bind_addr.as_mut().unwrap().set_port(4320);
     let error = open(settings).await.unwrap_err().to_string();
     assert!(error.contains("init-secrets"), "{error}");
 }

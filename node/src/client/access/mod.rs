@@ -9,6 +9,7 @@ mod credentials;
 mod denials;
 mod limits;
 mod permissions;
+mod protected_mode;
 pub(crate) mod reload;
 pub(super) mod tls;
 
@@ -29,11 +30,12 @@ use mizuya_store::{
     commands::{Args, command_table::Command},
     resp::Reply,
 };
-use mizuya_wire::admin::StatusReply;
+use mizuya_wire::{admin::StatusReply, stats::Stats};
 use tokio::net::TcpStream;
 
 pub(super) use mizuya_wire::credentials::DEFAULT_USER;
 
+pub(crate) use self::protected_mode::{deny, is_denied};
 pub use self::reload::AccessError;
 use self::{credentials::Passwords, permissions::Permissions};
 pub(super) use self::{
@@ -93,6 +95,7 @@ pub(crate) struct Access {
     closed: ArcSwapOption<String>,
     /// Increases when the users change.
     version: AtomicU64,
+    tls_failures: tls::TlsFailures,
     pub(super) denials: Denials,
     pub(super) connections: ConnectionLimits,
     pub(super) limited_reads: LimitedReads,
@@ -107,6 +110,7 @@ impl Default for Access {
             revision: ArcSwap::default(),
             closed: ArcSwapOption::default(),
             version: AtomicU64::new(0),
+            tls_failures: tls::TlsFailures::default(),
             denials: Denials::default(),
             connections: ConnectionLimits::default(),
             limited_reads: LimitedReads::default(),
@@ -124,7 +128,7 @@ impl Access {
     pub(crate) async fn accept(&self, stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
         self.ready().map_err(io::Error::other)?;
         match &*self.tls.load_full() {
-            Some(tls) => tls.accept(stream, refusal).await,
+            Some(tls) => tls.accept(stream, refusal, &self.tls_failures).await,
             None => Ok(Stream::Plain(stream)),
         }
     }
@@ -155,6 +159,13 @@ impl Access {
             status.not_ready_because = reason;
         }
         status
+    }
+
+    /// Adds the certificate's names and the failed TLS connections.
+    pub(crate) fn complete_stats(&self, stats: &mut Stats) {
+        stats.certificate_names = self.tls.load().as_ref().as_ref().map(|tls| tls.names.clone());
+        stats.traffic.failed_handshakes = self.tls_failures.handshakes.load(Ordering::Relaxed);
+        stats.traffic.refused_plaintext = self.tls_failures.plaintext.load(Ordering::Relaxed);
     }
 
     /// Returns the expiry of the client port's certificate in Unix seconds, or `None` without TLS.

@@ -8,7 +8,6 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use mizuya_wire::{
@@ -16,14 +15,10 @@ use mizuya_wire::{
     permissions::NOTHING,
     settings::{Auth, ClientLimits, Settings, Tls},
 };
-use tokio::time::sleep;
 
 use super::{
     Access, DEFAULT_USER, User, Users, credentials::Passwords, limits::CommandRate, permissions::Permissions, tls,
 };
-
-/// Poll interval for the files.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the client port can't be opened with these settings.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +95,8 @@ fn read(folder: &String) -> Result<Files, AccessError> {
 }
 
 impl Sources {
-    fn read(auth: &Auth, tls: &Tls, limits: &ClientLimits) -> Result<Self, AccessError> {
+    fn read(settings: &Settings) -> Result<Self, AccessError> {
+        let Settings { auth, tls, clients: limits, .. } = settings;
         let users = auth.dir.as_ref().map(read).transpose()?;
         let tls_files = tls.dir.as_ref().map(read).transpose()?;
         Ok(Self { auth: auth.clone(), users, tls: tls.clone(), tls_files, limits: limits.clone() })
@@ -157,7 +153,7 @@ impl Access {
     /// The node starts anyway, because its peers need its copies, and accepts clients once the Secret is fixed.
     pub(crate) fn load(settings: &Settings) -> Result<Self, AccessError> {
         let access = Self::default();
-        let sources = Sources::read(&settings.auth, &settings.tls, &settings.clients);
+        let sources = Sources::read(settings);
         match sources.and_then(|sources| access.apply(&sources)) {
             Err(error) if settings.is_from_operator() => {
                 tracing::error!(%error, "no client can connect until this error is fixed");
@@ -181,52 +177,45 @@ impl Access {
     }
 }
 
-/// Watches the directories and the settings file, and passes reloaded settings to `on_load`. Calls `on_users` after
-/// the users may have changed. Never returns.
-pub(crate) async fn run(
+/// Checks that the client port could be opened with these settings and their files.
+pub(crate) fn check(settings: &Settings) -> Result<(), AccessError> {
+    let sources = Sources::read(settings)?;
+    sources.users()?;
+    sources.tls().map(drop)
+}
+
+/// Follows the directories that the settings name.
+pub(crate) struct AccessFiles {
     access: Arc<Access>,
-    settings: Settings,
-    file: Option<PathBuf>,
-    on_load: impl Fn(&Settings),
-    on_users: impl Fn(),
-) {
-    let mut auth = settings.auth;
-    let mut tls = settings.tls;
-    let mut limits = settings.clients;
-    let mut used = Sources::read(&auth, &tls, &limits).ok().filter(|_| access.ready().is_ok());
-    let mut reported = String::new();
-    let mut read = String::new();
-    let mut revision = settings.revision;
-    loop {
-        sleep(INTERVAL).await;
-        let text = file.as_ref().and_then(|file| fs::read_to_string(file).ok()).filter(|text| *text != read);
-        if let Some(text) = &text {
-            read.clone_from(text);
-        }
-        if let Some(loaded) = text.and_then(|text| Settings::load(&text).ok()) {
-            revision.clone_from(&loaded.settings.revision);
-            on_load(&loaded.settings);
-            // Keep the original folders: mounts can't change while the node runs.
-            auth = Auth { dir: auth.dir, ..loaded.settings.auth };
-            tls = Tls { dir: tls.dir, ..loaded.settings.tls };
-            limits = loaded.settings.clients;
-        }
-        let result = Sources::read(&auth, &tls, &limits).and_then(|sources| {
-            if used.as_ref() != Some(&sources) {
-                access.apply(&sources)?;
+    used: Option<Sources>,
+    /// The last error, so that it is logged once.
+    reported: String,
+}
+
+impl AccessFiles {
+    pub(crate) fn new(access: Arc<Access>, settings: &Settings) -> Self {
+        let used = Sources::read(settings).ok().filter(|_| access.ready().is_ok());
+        Self { access, used, reported: String::new() }
+    }
+
+    /// Applies the settings and their files if either has changed, and then calls `on_users`.
+    pub(crate) fn poll(&mut self, settings: &Settings, on_users: impl FnOnce()) {
+        let result = Sources::read(settings).and_then(|sources| {
+            if self.used.as_ref() != Some(&sources) {
+                self.access.apply(&sources)?;
                 on_users();
                 tracing::info!("reloaded the client port's users, passwords, certificates and limits");
-                used = Some(sources);
+                self.used = Some(sources);
             }
-            if **access.revision.load() != revision {
-                access.revision.store(Arc::new(revision.clone()));
+            if **self.access.revision.load() != settings.revision {
+                self.access.revision.store(Arc::new(settings.revision.clone()));
             }
             Ok(())
         });
         let error = result.err().map(|error| error.to_string()).unwrap_or_default();
-        if error != reported && !error.is_empty() {
+        if error != self.reported && !error.is_empty() {
             tracing::warn!(error, "the new users, passwords or certificates cannot be used; keeping the previous ones");
         }
-        reported = error;
+        self.reported = error;
     }
 }

@@ -1,7 +1,15 @@
 //! TLS for the client port and the ports of `origins`. TLS and plaintext clients can share a port, because no command
 //! or HTTP request begins with the first byte of a TLS handshake.
 
-use std::{io, sync::Arc, task::Poll, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
 
 use futures::poll;
 use mizuya_pki::{
@@ -26,11 +34,20 @@ thread_local! {
     static TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
+/// Counts the clients that got no connection. Port checks, which send nothing, don't count.
+#[derive(Default)]
+pub(super) struct TlsFailures {
+    pub(super) handshakes: AtomicU64,
+    pub(super) plaintext: AtomicU64,
+}
+
 pub(in crate::client) struct Tls {
     config: Arc<ServerConfig>,
     is_optional: bool,
     /// The certificate's expiry, in Unix seconds.
     pub(super) expires_at: i64,
+    /// The certificate's DNS names.
+    pub(super) names: Vec<String>,
 }
 
 impl Tls {
@@ -39,13 +56,18 @@ impl Tls {
         let clients =
             if settings.client_certificates { ClientCertificates::Required } else { ClientCertificates::Ignored };
         let config = tls::server(files, clients)?;
-        let expires_at = Certificate::first(file(files, CERTIFICATE)?, CERTIFICATE)?.expires_at;
-        Ok(Self { config: Arc::new(config), is_optional: settings.optional, expires_at })
+        let Certificate { expires_at, names, .. } = Certificate::first(file(files, CERTIFICATE)?, CERTIFICATE)?;
+        Ok(Self { config: Arc::new(config), is_optional: settings.optional, expires_at, names })
     }
 
     /// Waits for the client's first byte, and starts TLS if it begins a handshake. If TLS is required, a plaintext
     /// client is sent `refusal`, and the call fails.
-    pub(in crate::client) async fn accept(&self, mut stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
+    pub(super) async fn accept(
+        &self,
+        mut stream: TcpStream,
+        refusal: &[u8],
+        failures: &TlsFailures,
+    ) -> io::Result<Stream> {
         let mut first = [0];
         let is_silent = match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
             Ok(count) => count? == 0,
@@ -54,9 +76,12 @@ impl Tls {
         if !is_silent && first[0] == HANDSHAKE {
             // Boxed, because the connection's future would otherwise keep this call's memory until it closes.
             let secured = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(stream, self.config.clone()))).await;
-            return Ok(Stream::Tls(Box::new(secured.map_err(io::Error::from)??)));
+            let secured = secured.map_err(io::Error::from).flatten();
+            failures.handshakes.fetch_add(u64::from(secured.is_err()), Ordering::Relaxed);
+            return Ok(Stream::Tls(Box::new(secured?)));
         }
         if !self.is_optional {
+            failures.plaintext.fetch_add(u64::from(!is_silent), Ordering::Relaxed);
             timeout(HANDSHAKE_TIMEOUT, stream.write_all(refusal)).await??;
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the client did not start a TLS handshake"));
         }

@@ -90,7 +90,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
     let text = |value: &str| value.to_owned();
     vec![
         ("appendonly", text("no")),
-        ("bind", settings.bind_addr.ip().to_string()),
+        ("bind", settings.client_address().ip().to_string()),
         ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
         ("maxclients", connections.limit().to_string()),
@@ -98,7 +98,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),
         (KEYSPACE_EVENTS, KeyspaceFlags(engine.node().events().keyspace_flags()).to_string()),
-        ("port", settings.bind_addr.port().to_string()),
+        ("port", settings.client_address().port().to_string()),
         ("proto-max-bulk-len", engine.node().max_value().to_string()),
         ("requirepass", String::new()),
         ("save", String::new()),

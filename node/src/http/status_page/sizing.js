@@ -85,6 +85,10 @@ export function sizeVerdict(stats) {
   }
   if (curve.nextSize() === null) {
     const misses = percent(curve.missRatio(curve.nodes));
+    if (!stats.isSizingSettled && (fullNodes > 0 || fill >= FULL)) {
+      const detail = `${misses} of reads miss, and the estimate for more memory has not settled`;
+      return verdict("unknown", "Not known yet", detail);
+    }
     return verdict("good", "Large enough", `${misses} of reads miss, and more memory would hardly help: these keys are new or have expired`);
   }
   if (fill < FULL) return verdict("busy", "Warming up", `waiting for ${counted(curve.nodes, "node")} to fill up (${usage} used)`);

@@ -3,8 +3,11 @@
 use std::{fs, net::SocketAddr, path::Path};
 
 use mizuya_node::security::init_secrets;
-use mizuya_testkit::wait_until_async;
-use mizuya_wire::settings::{Origin, Settings, Tls};
+use mizuya_testkit::{Cluster, wait_until, wait_until_async};
+use mizuya_wire::{
+    settings::{Origin, Settings, Tls},
+    stats::Stats,
+};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -59,4 +62,33 @@ async fn the_ports_of_origins_follow_optional_tls_and_client_certificates() {
     assert_eq!(ports[0].get("/plain", &[]).await.status, 200);
     assert!(!curl(ports[0].0, dir.path(), &[]).await);
     assert!(curl(ports[0].0, dir.path(), &["--cert", "tls.crt", "--key", "tls.key"]).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
+async fn the_statistics_have_the_certificates_names_and_the_tls_failures_of_clients_and_origins() {
+    let dir = certificates();
+    let Setup { cluster, ports, .. } = &start(dir.path(), Tls::default()).await;
+    let stats = |cluster: &Cluster| serde_json::from_str::<Stats>(&cluster.http(1, "/_stats").1).unwrap();
+    assert!(curl(ports[0].0, dir.path(), &[]).await);
+    let Stats { certificate_names, traffic, .. } = stats(cluster);
+    assert!(certificate_names.unwrap().contains(&"localhost".to_owned()));
+    assert_eq!((traffic.failed_handshakes, traffic.refused_plaintext), (0, 0));
+
+    assert!(!curl(ports[0].0, certificates().path(), &[]).await);
+    // The origin of a second cache is this port, whose certificate doesn't have its address.
+    let url = format!("https://{}", ports[0].0);
+    let ca_certificate = Some(fs::read_to_string(dir.path().join("ca.crt")).unwrap());
+    let second = Setup::start_with(1, Origin { ca_certificate, ..Origin::default() }, move |mut settings| {
+        settings.origins[0].url.clone_from(&url);
+        settings
+    });
+    let second = second.await;
+    assert_eq!(second.ports[0].get("/page", &[]).await.status, 502);
+    let origin = &stats(&second.cluster).origins[0];
+    assert!(origin.connect_failures == 1 && origin.connect_error.contains("not valid for name"), "{origin:?}");
+
+    assert_eq!(ports[0].get("/plain", &[]).await.status, 400);
+    let failures = || stats(cluster).traffic;
+    wait_until("all are counted", failures, |it| it.failed_handshakes == 2 && it.refused_plaintext == 1);
 }

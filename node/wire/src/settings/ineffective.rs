@@ -1,5 +1,7 @@
 //! Finds settings that are valid but have no effect, so that the log can say so.
 
+use std::collections::BTreeSet;
+
 use serde_yaml_ng::Value;
 
 use super::{MapSettings, Mode, Settings};
@@ -49,7 +51,8 @@ impl Settings {
             _ => is_node,
         };
         let embedded = if host == Host::Library { " of the library" } else { "" };
-        let mut names: Vec<String> = self.changed_names().into_iter().filter(|name| !has_effect(name)).collect();
+        let mut names = self.differing_names(&Self::default());
+        names.retain(|name| !has_effect(name));
         if self.single.max_cost.is_some() && !has_local_cache {
             names.push("max_cost".to_owned());
         }
@@ -66,12 +69,12 @@ impl Settings {
             .collect()
     }
 
-    /// Returns the top-level settings that differ from their defaults.
-    fn changed_names(&self) -> Vec<String> {
-        let defaults = serde_yaml_ng::to_value(Self::default()).unwrap_or_default();
-        let Ok(Value::Mapping(settings)) = serde_yaml_ng::to_value(self) else { return Vec::new() };
-        let changed = settings.iter().filter(|(name, value)| defaults.get(name) != Some(value));
-        changed.filter_map(|(name, _)| name.as_str().map(str::to_owned)).collect()
+    /// Returns the top-level settings that differ from those of `other`, in alphabetical order.
+    pub(super) fn differing_names(&self, other: &Self) -> Vec<String> {
+        let both = [self, other].map(|settings| serde_yaml_ng::to_value(settings).unwrap_or_default());
+        let names = both.iter().filter_map(Value::as_mapping).flat_map(|settings| settings.keys());
+        let names: BTreeSet<&str> = names.filter_map(Value::as_str).collect();
+        names.into_iter().filter(|name| both[0].get(name) != both[1].get(name)).map(str::to_owned).collect()
     }
 }
 

@@ -3,12 +3,8 @@
 //! | setting | how a change reaches a running node |
 //! |---|---|
 //! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
-//! | `peers`, `former_size` | not at all: only a starting node needs them |
-//! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
-//! | `repair_after`, `restore_timeout`, `allow_eviction` | nodes reload the mounted file |
-//! | `watched_tables`, `isolation` | nodes reload the mounted file |
-//! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
-//! | `settings_generation`, `revision`, `generated_by` | not at all |
+//! | the live half of [`Settings::split`] | nodes reload the mounted file (rule O25, secrets of users) |
+//! | `former_size`, `hash_seed`, `settings_generation`, `generated_by` | not at all: only a starting node needs them |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 
 use std::{
@@ -78,7 +74,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         generated_by: Some("mizuya-operator".to_owned()),
         cluster_name: id.cluster_name(),
         mode: spec.mode.into(),
-        bind_addr: address(spec.ports.client)?,
+        bind_addr: Some(address(spec.ports.client)?),
         http_addr: address(spec.ports.http)?,
         peers: if spec.is_clustered() { peers.collect() } else { Vec::new() },
         former_size: desired.former_size,
@@ -137,11 +133,8 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
 
 /// Hashes the hot-reloaded settings. Nodes report this hash once they have applied them.
 fn revision(settings: &Settings) -> Result<String, RenderError> {
-    let Settings { auth, tls, clients, maps, origins, loads, watched_tables, log, sizing, memory_limit, .. } = settings;
-    let repair = (settings.repair_after, settings.restore_timeout, settings.allow_eviction);
-    let postgres = (loads, watched_tables);
-    let reloaded = (auth, tls, clients, maps, origins, postgres, log, sizing, memory_limit, repair, settings.isolation);
-    let json = serde_json::to_value(reloaded);
+    // No operation needs to wait until the nodes have read a new list of peers.
+    let json = serde_json::to_value(Settings { peers: Vec::new(), ..settings.clone() }.split().live);
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
@@ -287,34 +280,20 @@ fn map_settings(
 /// Hashes the settings that need a restart (see the table above). Settings at their default are omitted, so that a
 /// release that adds a setting restarts nothing (feature F8).
 pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
-    let constant = Settings::default();
+    let constant = Settings { bind_addr: Some(Settings::default().client_address()), ..Settings::default() };
     let current = settings(desired)?;
     let settings = Settings {
         generated_by: None,
-        peers: Vec::new(),
         former_size: None,
         replica_count: constant.replica_count,
         read_quorum: constant.read_quorum,
         write_quorum: constant.write_quorum,
         member_count_quorum: MemberQuorum::Auto,
         settings_generation: constant.settings_generation,
-        revision: String::new(),
-        auth: Auth { dir: current.auth.dir.clone(), ..Auth::default() },
-        tls: Tls { dir: current.tls.dir.clone(), ..Tls::default() },
-        clients: ClientLimits::default(),
-        maps: Vec::new(),
-        origins: Vec::new(),
-        loads: None,
-        watched_tables: BTreeSet::new(),
-        log: constant.log.clone(),
-        sizing: constant.sizing,
-        isolation: constant.isolation,
-        repair_after: constant.repair_after,
-        restore_timeout: constant.restore_timeout,
-        allow_eviction: constant.allow_eviction,
-        memory_limit: None,
         hash_seed: None,
-        ..current
+        // Nodes follow it, but the API promises a rolling restart for every change of `spec.memory`.
+        max_memory: current.max_memory,
+        ..current.split().startup
     };
     let json =
         |settings: &Settings| serde_json::to_value(settings).map_err(|e| RenderError::Json("settings", e.to_string()));

@@ -88,7 +88,7 @@ fn difference(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> Option<S
     let fields = [
         ("mode", json!(theirs.mode), json!(mode)),
         ("partitions", json!(theirs.partitions), json!(spec.partitions)),
-        ("ports.client", json!(theirs.bind_addr.port()), json!(spec.ports.client)),
+        ("ports.client", json!(theirs.client_address().port()), json!(spec.ports.client)),
         ("ports.http", json!(theirs.http_addr.port()), json!(spec.ports.http)),
         ("defaultMap", json!(theirs.dmap_name), json!(default_map)),
     ];
