@@ -270,7 +270,7 @@ fn an_empty_cache_follows_its_cpu_usage_without_flapping() {
 #[test]
 fn the_advice_names_the_sizes_for_80_percent_hits_and_for_the_most() {
     let advice = |miss_ratio: fn(u32) -> f64| {
-        let windows = [window(4, miss_ratio)];
+        let windows = vec![window(4, miss_ratio); KEPT_WINDOWS];
         let usage = Usage {
             nodes: 4,
             node_capacity: 1,
@@ -291,4 +291,25 @@ fn the_advice_names_the_sizes_for_80_percent_hits_and_for_the_most() {
         advice(|nodes| 0.5 - f64::from(nodes) / 64.0),
         "no size up to 16 nodes reaches an 80 % hit ratio; with 16 nodes 25 % of reads would miss instead of 44 %"
     );
+}
+
+#[test]
+fn a_young_or_falling_curve_says_that_it_does_not_know_yet() {
+    let mut status = None;
+    let mut next = |windows: &[SizingWindow]| {
+        let usage =
+            Usage { nodes: 3, node_capacity: 1, bytes: 3, protected_bytes: 0, full_nodes: 3, windows, cpu: None };
+        let decided = decide(status.as_ref(), GOAL, &usage, Timestamp::UNIX_EPOCH);
+        status.insert(decided).clone()
+    };
+    // Most keys are read for the first time, so every size misses alike.
+    let cold = |age: usize| window(3, |_| 0.6 - 0.02 * age as f64);
+    let windows: Vec<SizingWindow> = (0..KEPT_WINDOWS).map(cold).collect();
+    for (count, why) in [(1, "needs 12 windows"), (11, "needs 12 windows"), (12, "still falling")] {
+        let SizingStatus { advice, message, reason, .. } = next(&windows[..count]);
+        assert!(advice.starts_with("the best size is not known yet") && advice.contains(why), "{advice}");
+        assert!(reason == SizingReason::WarmingUp && message.contains("not known yet"), "{message}");
+    }
+    let settled = next(&vec![cold(KEPT_WINDOWS); KEPT_WINDOWS]);
+    assert!(settled.advice.starts_with("no size up to 12 nodes") && settled.reason == SizingReason::RightSized);
 }

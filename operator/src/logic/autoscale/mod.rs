@@ -10,7 +10,11 @@ pub mod curve;
 use std::time::Duration;
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
-use mizuya_wire::{admin::SizingWindow, sizing::KEPT_WINDOWS, wording::counted};
+use mizuya_wire::{
+    admin::SizingWindow,
+    sizing::{KEPT_WINDOWS, is_settled},
+    wording::counted,
+};
 
 use self::curve::{Curve, percent};
 use crate::crd::{SizingReason, SizingStatus};
@@ -312,6 +316,12 @@ impl Decider<'_> {
             );
             recommendation(SizingReason::Uneven, message)
         } else if hour.certain_excess(best) <= hour.miss_tolerance(best, self.goal.extra_misses) {
+            // Until a node has had to evict, more memory certainly wouldn't have helped.
+            if let Some(why) = self.unsettled().filter(|_| full_nodes > 0 || fill >= FULL) {
+                let message =
+                    format!("{misses} of reads miss; it is not known yet whether more memory would help: {why}");
+                return recommendation(SizingReason::WarmingUp, message);
+            }
             let message = format!(
                 "{misses} of reads miss, and more memory would hardly help: these keys are new or have expired"
             );
@@ -329,6 +339,15 @@ impl Decider<'_> {
         } else {
             recommendation(SizingReason::RightSized, compare(hour, hour.best_size(self.goal.max).max(nodes + 1)))
         }
+    }
+
+    /// Returns why the curve can't show yet what larger sizes achieve.
+    fn unsettled(&self) -> Option<String> {
+        let windows = self.usage.windows;
+        if windows.len() < KEPT_WINDOWS {
+            return Some(format!("the estimate needs {KEPT_WINDOWS} windows of reads at this size"));
+        }
+        (!is_settled(windows)).then(|| "the estimated miss ratio is still falling".to_owned())
     }
 
     /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most `scaleDown.extraMisses`
@@ -350,8 +369,18 @@ impl Decider<'_> {
         let replicas = recommendation.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
         let is_same = self.next.recommended_replicas == replicas && self.next.reason == recommendation.reason;
-        let advice = self.hour.as_ref().map(advice).unwrap_or_default();
-        if !is_same || !is_recent && (self.next.message != recommendation.message || self.next.advice != advice) {
+        let advice = match (&self.hour, self.unsettled()) {
+            (None, _) => String::new(),
+            (Some(_), Some(why)) => format!("the best size is not known yet: {why}"),
+            (Some(hour), None) => advice(hour),
+        };
+        let words = |text: &str| text.chars().filter(char::is_ascii_alphabetic).collect::<String>();
+        let has_new_words =
+            words(&self.next.advice) != words(&advice) || words(&self.next.message) != words(&recommendation.message);
+        if !is_same
+            || has_new_words
+            || !is_recent && (self.next.message != recommendation.message || self.next.advice != advice)
+        {
             self.next.message = recommendation.message;
             self.next.advice = advice;
             self.next.at = Some(Time(self.now));
