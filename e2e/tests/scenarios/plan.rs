@@ -18,12 +18,14 @@ const BLOCKED: i32 = 2;
 fn proposals() -> Vec<(Value, &'static [&'static str], &'static str)> {
     vec![
         (json!({}), &[], ": no change"),
-        (json!({ "defaultTtl": "1h" }), &["Live"], "settings"),
-        (json!({ "service": { "port": 6379 } }), &["Live"], "updates Service"),
+        (json!({ "defaultTtl": "1h" }), &["Live", "Live"], "deletes data: keys that are written without a TTL"),
+        (json!({ "logging": { "level": "debug" } }), &["Live"], "settings"),
+        (json!({ "tls": {} }), &["Roll", "Live", "Roll"], "breaks clients: TLS becomes required"),
+        (json!({ "service": { "port": 6379 } }), &["Live", "Live"], "updates Service"),
         (json!({ "resources": { "requests": { "cpu": "150m" } } }), &["Resize"], "3 pods in place"),
         (json!({ "image": "localhost/mizuya/node:next" }), &["Roll"], "replaces 3 pods"),
         (json!({ "replicas": 4 }), &["Live", "Move"], "from 3 to 4 nodes"),
-        (json!({ "replicas": 2 }), &["Move", "Misses"], "evicted"),
+        (json!({ "replicas": 2 }), &["Live", "Live", "Move", "Misses"], "evicted"),
         (json!({ "replicas": 0 }), &["Stop"], "all keys are lost"),
         (json!({ "replicas": 2, "scaleDown": {} }), &["Blocked", "Live"], "scaleDown.allowEviction"),
         (json!({ "partitions": 512 }), &["Blocked"], "partitions cannot be changed"),
@@ -54,7 +56,7 @@ fn plan_says_what_a_change_will_do_and_changes_nothing() {
 
         scenario.log("the status of a paused cache has the plan that the plugin prints");
         let pods = cache.pod_uids().await?;
-        let changed = with(&spec, &json!({ "defaultTtl": "1h", "image": "localhost/mizuya/node:next" }));
+        let changed = with(&spec, &json!({ "logging": { "level": "debug" }, "image": "localhost/mizuya/node:next" }));
         let printed = plan(scenario, &cache, &changed).await?;
         ensure!(printed.kinds() == ["Live", "Roll"], "{printed:?}");
         cache.apply(&with(&changed, &json!({ "paused": true }))).await?;

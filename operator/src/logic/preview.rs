@@ -2,12 +2,27 @@
 //!
 //! `status.plan` and `kubectl mizuya plan` both show the result. It describes the first reconcile of the real planner,
 //! and predicts later steps with the planner's own checks.
+//!
+//! The previous spec is not known. To find what breaks clients, deletes data or weakens a guarantee, the submodules
+//! compare the objects that exist with those that the plan writes.
+
+mod access;
+mod durability;
+mod keys;
+mod risks;
 
 use std::collections::BTreeSet;
 
-use mizuya_wire::{invalidation, settings::Environments, wording::counted};
+use mizuya_wire::{
+    credentials::DEFAULT_USER,
+    invalidation,
+    settings::{Environments, Settings},
+    sizing::is_settled,
+    wording::counted,
+};
 use serde_json::Value;
 
+use self::risks::{Diff, Risks};
 use super::{
     autoscale::curve::{Curve, percent},
     children,
@@ -19,7 +34,7 @@ use super::{
     plan::{
         self, Plan,
         capacity::{self, ClusterSize},
-        environment,
+        client_secrets, environment,
         progress::ClusterProgress,
         refused_resources::memory_budget_of,
         step::{KubernetesWrite, NodeCall, SecretChange, Step},
@@ -41,17 +56,32 @@ pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
     kubernetes.cluster.spec.paused = false;
     // A new generation alone would count as a change of the settings file.
     kubernetes.cluster.metadata.generation = kubernetes.settings_generation();
+    // The first reconcile only generates the password or certificate. The second has the changes.
+    if client_secrets::generating(&observed).is_some() {
+        observed.credentials.problem = None;
+        if observed.credentials.users.is_empty() {
+            observed.credentials.users.insert(DEFAULT_USER.to_owned());
+        }
+    }
     let plan = plan::plan(&observed);
     let preview = Preview { observed: &observed, plan: &plan };
     let blocked = preview.blocked();
     if plan.invalid_spec.is_some() {
         return blocked.into_iter().collect();
     }
+    let risks = preview.risks(blocked.as_ref());
     if let Some(start_or_stop) = preview.start_or_stop() {
-        return [blocked.unwrap_or(start_or_stop)].into_iter().chain(preview.database()).collect();
+        let first = [blocked.unwrap_or(start_or_stop)];
+        return first.into_iter().chain(risks.into_changes()).chain(preview.database()).collect();
     }
     let capacity = if blocked.is_none() { [preview.moves(), preview.misses()] } else { [None, None] };
-    [blocked, preview.database(), preview.live(), preview.pods()].into_iter().chain(capacity).flatten().collect()
+    let others = [preview.database(), preview.live(), preview.pods(&risks)].into_iter().chain(capacity).flatten();
+    blocked.into_iter().chain(risks.into_changes()).chain(others).chain(preview.later_stop()).collect()
+}
+
+/// Returns the size of the largest value that a node with this memory for entries accepts.
+pub fn max_value_bytes(max_bytes: u64) -> u64 {
+    (max_bytes / 8).clamp(1 << 20, 64 << 20).min(max_bytes)
 }
 
 fn change(kind: ChangeKind, message: impl Into<String>) -> PlannedChange {
@@ -83,9 +113,78 @@ impl Preview<'_> {
         Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {}", capacity::REMEDY)))
     }
 
+    /// Returns a child as it is and as the plan leaves it. Null stands for one that doesn't exist.
+    fn child(&self, wanted: Child) -> Diff<&Value> {
+        let old = self.observed.kubernetes.children.get(&wanted).unwrap_or(&Value::Null);
+        let written = self.plan.steps.iter().find_map(|step| match step {
+            Step::Kubernetes(KubernetesWrite::ApplyChild { child, manifest, .. }) if *child == wanted => Some(manifest),
+            Step::Kubernetes(KubernetesWrite::DeleteChild { child, .. }) if *child == wanted => Some(&Value::Null),
+            _ => None,
+        });
+        Diff { old, new: written.unwrap_or(old) }
+    }
+
+    fn risks(&self, blocked: Option<&PlannedChange>) -> Risks {
+        let kubernetes = &self.observed.kubernetes;
+        let mut risks = Risks::default();
+        let files = self.child(Child::Settings).map(|config_map| &config_map["data"]);
+        let settings =
+            files.map(|files| Some(Settings::load(files[children::config_map::FILE].as_str()?).ok()?.settings));
+        // A new cache has nothing to lose.
+        let Diff { old: Some(old), new: Some(new) } = &settings else { return risks };
+        let settings = Diff { old, new };
+        access::of_settings(&mut risks, settings, &self.observed.credentials.users);
+        keys::of_settings(&mut risks, settings);
+        durability::of_settings(&mut risks, settings);
+        let streams = files.map(|files| serde_yaml_ng::from_str(files[children::invalidation::FILE].as_str()?).ok());
+        if let Some(old) = &streams.old {
+            keys::of_invalidation(&mut risks, old, streams.new.as_ref());
+        }
+        let service = self.child(Child::ClientService);
+        if !service.old.is_null() {
+            access::of_service(&mut risks, service);
+        }
+        let has_same_servers = !settings.changes(|it| (&it.origins, &it.loads));
+        access::of_policy(&mut risks, self.child(Child::NetworkPolicy), has_same_servers);
+
+        let running = kubernetes.surged_from().unwrap_or_else(|| kubernetes.current_replicas());
+        let before = if running > 0 { running } else { kubernetes.stopped_replicas().unwrap_or(self.plan.replicas) };
+        // A stop and a blocked scale-down remove no member.
+        let keeps_members = self.plan.replicas == 0 || blocked.is_some();
+        let after = if keeps_members { before.max(self.plan.replicas) } else { self.plan.replicas };
+        if before > 0 && old.is_clustered() && new.is_clustered() {
+            durability::of_quorums(&mut risks, settings, Diff { old: before, new: after });
+        }
+        durability::of_volumes(&mut risks, kubernetes, if self.plan.replicas == 0 { 0 } else { after });
+        self.add_risks_of_pods(&mut risks);
+        risks
+    }
+
+    fn add_risks_of_pods(&self, risks: &mut Risks) {
+        let kubernetes = &self.observed.kubernetes;
+        let spec = &kubernetes.cluster.spec;
+        let Some(pod) = kubernetes.current_pod_spec() else { return };
+        durability::of_placement(risks, pod, spec);
+        let id = self.observed.id();
+        let is_replaced = |volume: &str, secret: Option<String>| {
+            let mounted = pod.volumes.iter().flatten().find(|it| it.name == volume);
+            let mounted = mounted.and_then(|volume| volume.secret.as_ref()?.secret_name.as_ref());
+            mounted.zip(secret).is_some_and(|(old, new)| *old != new)
+        };
+        let mut roll = risks.of(ChangeKind::Roll);
+        let has_new_users = is_replaced("users", spec.auth.as_ref().map(|auth| id.users_secret(auth)));
+        roll.breaks(has_new_users, "only the passwords in the new Secret are accepted");
+        let has_new_certificate = is_replaced("tls", spec.tls.as_ref().map(|tls| id.tls_secret(tls)));
+        roll.breaks(has_new_certificate, "clients must trust the CA of the certificate in the new Secret");
+        let Some(old) = kubernetes.template_memory_budget() else { return };
+        let largest = Diff { old, new: memory_budget_of(spec) }.map(max_value_bytes);
+        let text = format!("values above {} are refused", human_readable(largest.new));
+        risks.of(ChangeKind::Resize).breaks(largest.new < largest.old, &text);
+    }
+
     fn start_or_stop(&self) -> Option<PlannedChange> {
         let kubernetes = &self.observed.kubernetes;
-        let keys = if kubernetes.cluster.spec.storage.is_some() {
+        let keys = if kubernetes.cluster.spec.storage.is_some() && kubernetes.current_volume_size().is_some() {
             "the keys stay on the volumes"
         } else {
             "all keys are lost"
@@ -98,6 +197,13 @@ impl Preview<'_> {
             (current @ 1.., 0) => Some(change(ChangeKind::Stop, format!("stops {}; {keys}", counted(current, "pod")))),
             _ => None,
         }
+    }
+
+    /// A cache that gets volumes with its stop keeps running until every pod has one (rule O32, stopping).
+    fn later_stop(&self) -> Option<PlannedChange> {
+        let is_deferred = self.observed.kubernetes.cluster.spec.replicas == 0 && self.plan.replicas > 0;
+        let message = format!("then stops {}; the keys stay on the new volumes", counted(self.plan.replicas, "pod"));
+        is_deferred.then(|| change(ChangeKind::Stop, message))
     }
 
     /// Mentions the SQL that the invalidation pod's role is usually not allowed to run.
@@ -177,7 +283,7 @@ impl Preview<'_> {
         })
     }
 
-    fn pods(&self) -> Option<PlannedChange> {
+    fn pods(&self, risks: &Risks) -> Option<PlannedChange> {
         let kubernetes = &self.observed.kubernetes;
         let spec = &kubernetes.cluster.spec;
         let staying = kubernetes.current_replicas().min(self.plan.replicas);
@@ -203,7 +309,17 @@ impl Preview<'_> {
         };
         let Environments { nearest, farthest } = environment::environments(self.observed);
         let times = if nearest == farthest { "" } else { " twice" };
-        let keys = if kubernetes.is_clustered() { "no key is lost" } else { "each starts empty" };
+        let shrinks = self.cluster_sizes().is_some_and(|(before, after)| {
+            let copies = self.present_copies(before).unwrap_or_else(|| before.copies(self.observed));
+            let capacity = after.capacity(self.observed);
+            capacity < before.budget * u64::from(before.nodes) / u64::from(copies)
+                && capacity < self.bytes() / u64::from(copies)
+        });
+        let keys = match kubernetes.is_clustered() {
+            false => "each starts empty",
+            true if risks.delete_data() || shrinks => "each hands its keys over",
+            true => "no key is lost",
+        };
         let per_pod = RESTART_SECONDS + self.bytes() / u64::from(staying.max(1)) / TRANSFER_RATE;
         let time = rough_time(per_pod * u64::from(pods) * if nearest == farthest { 1 } else { 2 });
         (pods > 0).then(|| {
@@ -251,10 +367,16 @@ impl Preview<'_> {
         let copies = u64::from(self.present_copies(before)?);
         let present = before.budget * u64::from(before.nodes) / copies;
         let capacity = after.capacity(self.observed);
-        let curve = Curve::of(&self.observed.nodes.newest_reply()?.sizing_windows).filter(|_| capacity != present);
+        let windows = &self.observed.nodes.newest_reply()?.sizing_windows;
+        let caveat = if is_settled(windows) { "" } else { ", by an early estimate" };
+        let curve = Curve::of(windows).filter(|_| capacity != present);
         let estimate = curve.and_then(|curve| {
             let then = curve.miss_ratio_at(f64::from(curve.nodes()) * capacity as f64 / present as f64)?;
-            Some(format!("{} of reads would miss instead of {}", percent(then), percent(curve.present_miss_ratio())))
+            Some(format!(
+                "{} of reads would miss instead of {}{caveat}",
+                percent(then),
+                percent(curve.present_miss_ratio())
+            ))
         });
         let evicted = (self.bytes() / copies).checked_sub(capacity).filter(|_| capacity < present);
         let evicted = evicted.map(|bytes| format!("about {} of entries are evicted", human_readable(bytes)));

@@ -39,6 +39,8 @@ pub const DEFAULT_CPU: &str = "50m";
 const GROUP: i64 = 65_532;
 const CONFIG_VOLUME: &str = "config";
 const ZONE_FILE: &str = "zone";
+/// Set only in pods whose copies are placed by zone.
+pub const ZONE_FILE_VARIABLE: &str = "MIZUYA_ZONE_FILE";
 /// Name of the volume claim for snapshots.
 pub const DATA_VOLUME: &str = "data";
 /// Startup probe budget. A node answers probes while it loads its snapshot.
@@ -176,7 +178,7 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
     ];
     if zone_field(desired).is_some() {
         let value = Some(format!("{}/{ZONE_FILE}", config_map::FOLDER));
-        environment.push(EnvVar { name: "MIZUYA_ZONE_FILE".to_owned(), value, value_from: None });
+        environment.push(EnvVar { name: ZONE_FILE_VARIABLE.to_owned(), value, value_from: None });
     }
     // The thread count is fixed at startup. Putting it in the template makes a change restart the pod.
     if let Some(cpus) = cpus(&desired.cluster.spec).filter(|cpus| *cpus > 1) {

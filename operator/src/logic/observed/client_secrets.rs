@@ -23,7 +23,7 @@ use crate::{
 pub const OPTIONAL_ENTRIES: [&str; 3] = ["username", "password", CA_CERTIFICATE];
 
 /// A Secret that is missing or outdated.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct DueSecret {
     /// `None` if the Secret does not exist.
     pub resource_version: Option<String>,

@@ -21,7 +21,7 @@ use std::{
 use k8s_openapi::{
     api::{
         apps::v1::{DaemonSet, StatefulSet, StatefulSetStatus},
-        core::v1::{Container, Pod, ResourceRequirements},
+        core::v1::{Container, Pod, PodSpec, ResourceRequirements},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::{
@@ -355,13 +355,18 @@ impl KubernetesState {
         self.volume_claims.iter().any(|claim| claim.name == name && claim.capacity.is_none())
     }
 
-    /// The cache node's container in the template of the `StatefulSet` or `DaemonSet`.
-    pub fn current_container(&self) -> Option<&Container> {
+    /// The pod in the template of the `StatefulSet` or `DaemonSet`.
+    pub fn current_pod_spec(&self) -> Option<&PodSpec> {
         let template = match &self.daemon_set {
             Some(set) => &set.spec.as_ref()?.template,
             None => &self.stateful_set.as_ref()?.spec.as_ref()?.template,
         };
-        template.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)
+        template.spec.as_ref()
+    }
+
+    /// The cache node's container in that template.
+    pub fn current_container(&self) -> Option<&Container> {
+        self.current_pod_spec()?.containers.iter().find(|container| container.name == CONTAINER)
     }
 
     /// Image in the template of the `StatefulSet` or `DaemonSet`.
