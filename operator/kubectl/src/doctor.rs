@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
         let mut findings = diagnose(&now, Some(&earlier));
         let of_keys = async {
             let earlier = earlier_activity?;
-            anyhow::Ok(keys::findings(&reader.read(&cache).await?, &earlier, now.at))
+            anyhow::Ok(keys::findings(&reader.read(&cache).await?, &earlier, &now))
         };
         findings.extend(of_keys.await.unwrap_or_else(|error| {
             let cause = format!("prefixes, keys and slow commands were not checked: {}", error_line(&error));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mizuya_api::Reason;
+use mizuya_api::{Mode, Reason};
 
 use super::finding::{Finding, Severity};
 use crate::snapshot::{Snapshot, pod_of_member};
@@ -99,6 +99,7 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
     let scope = &snapshot.scope;
     let spec = &snapshot.cache.spec;
     let patch = |spec: &str| format!("kubectl {scope} patch cc/{name} --type merge -p '{{\"spec\":{spec}}}'");
+    let has_peers = spec.mode == Mode::Ha && spec.replicas > 1;
     let Ok(reason) = reason.parse() else { return String::new() };
     match reason {
         Reason::ConfigRefused => match (message.split_once(':'), &spec.auth, &spec.tls) {
@@ -150,11 +151,14 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
             "fix the pod and network errors first. To log membership changes: {}",
             patch(r#"{"logging":{"level":"debug"}}"#)
         ),
-        Reason::PartitionsLost | Reason::QuorumWarning if spec.replication.factor == 1 => {
+        Reason::PartitionsLost | Reason::QuorumWarning if spec.replication.factor == 1 && has_peers => {
             patch(r#"{"replication":{"factor":2}}"#)
         }
         Reason::SpecPaused => patch(r#"{"paused":false}"#),
-        Reason::Stopped => format!("kubectl {scope} scale cc/{name} --replicas 3"),
+        Reason::Stopped => {
+            let replicas = if spec.mode == Mode::Ha { spec.replication.factor.max(3) } else { 1 };
+            format!("kubectl {scope} scale cc/{name} --replicas {replicas}")
+        }
         _ => String::new(),
     }
 }

@@ -3,13 +3,16 @@
 //! Counters never fall, so they would still show a fault after its repair. A counter is therefore a warning only if it
 //! rose between two snapshots, and a note otherwise.
 
-use mizuya_api::{Isolation, SizingReason};
+use mizuya_api::{Isolation, Mode, SizingReason};
 use mizuya_wire::{
     stats::{Stats, hit_ratio},
     wording::counted,
 };
 
-use super::finding::{Finding, Severity};
+use super::{
+    finding::{Finding, Severity},
+    keys::misses_on_purpose,
+};
 use crate::{
     output::units,
     snapshot::{Snapshot, max_value_bytes},
@@ -18,12 +21,17 @@ use crate::{
 const TARGET_HIT_RATIO: f64 = 0.8;
 /// Minimum number of reads in five minutes for judging the hit ratio.
 const MIN_READS: u64 = 500;
+/// No memory raises the limit of a value above this.
+const LARGEST_VALUE: u64 = 64 << 20;
 const MAX_REPLICATION_LAG_MS: u64 = 1000;
 
 /// Error replies that indicate a fault, each with its fix.
 const ERROR_REPLIES: [(&str, &str); 11] = [
-    ("NOAUTH", "give the clients a password from the Secret in spec.auth.secretName"),
-    ("WRONGPASS", "give the clients a current password from the Secret in spec.auth.secretName"),
+    ("NOAUTH", "give the clients a password from the Secret in spec.auth.secretName, or else NAME-connection"),
+    (
+        "WRONGPASS",
+        "give the clients a current password from the Secret in spec.auth.secretName, or else NAME-connection",
+    ),
     ("NOPERM", "`kubectl mizuya cli -- acl log` shows the user, command and key; change spec.auth.permissions"),
     ("OOM", "a command is larger than a node's memory: send less, or raise spec.resources.limits.memory"),
     ("OVERLOADED", "send smaller batches, add nodes, or raise spec.clientLimits"),
@@ -72,20 +80,33 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
     let of_cache = [
         oversized_values(&readings),
         rejected_connections(&readings),
+        failed_handshakes(&readings),
+        refused_plaintext(&readings),
         evictions(&readings),
         split_transactions(&readings),
         sizing(now),
         low_hit_ratio(now),
         no_clients(now),
     ];
-    of_cache.into_iter().flatten().chain(error_replies(&readings)).chain(of_pods(now)).collect()
+    of_cache
+        .into_iter()
+        .flatten()
+        .chain(unreachable_origins(&readings))
+        .chain(error_replies(&readings))
+        .chain(of_pods(now))
+        .collect()
 }
 
 fn oversized_values(readings: &Readings<'_>) -> Option<Finding> {
     let count = readings.count(|stats| stats.totals.oversized_values)?;
-    let limit = units::bytes(readings.now.stats().map(max_value_bytes).min()?);
+    let largest = readings.now.stats().map(max_value_bytes).min()?;
+    let limit = units::bytes(largest);
     let cause = format!("values above {limit} are refused: {} {}", counted(count.total, "write"), count.period);
-    Some(Finding::new(count.severity, "ValuesTooLarge", cause).fix(
+    let finding = Finding::new(count.severity, "ValuesTooLarge", cause);
+    if largest >= LARGEST_VALUE {
+        return Some(finding.fix("compress or split the values"));
+    }
+    Some(finding.fix(
         "compress or split the values, or raise spec.resources.limits.memory and, if it is set, spec.memory.maxMemory: a value \
          may take an eighth of a node's memory for entries, up to 64Mi",
     ))
@@ -98,6 +119,36 @@ fn rejected_connections(readings: &Readings<'_>) -> Option<Finding> {
     Some(Finding::new(count.severity, "ConnectionsRejected", cause).fix(fix))
 }
 
+fn failed_handshakes(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.traffic.failed_handshakes)?;
+    let cause = format!("{} failed {}", counted(count.total, "TLS handshake"), count.period);
+    let needs_certificate = readings.now.cache.spec.tls.as_ref().is_some_and(|tls| tls.require_client_certificate);
+    let own = if needs_certificate { ", and present a certificate that the Secret's ca.crt has signed" } else { "" };
+    let fix = format!("check that the clients trust the certificate's CA, connect to a name in the certificate{own}");
+    Some(Finding::new(count.severity, "TlsHandshakesFail", cause).fix(fix))
+}
+
+fn refused_plaintext(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.traffic.refused_plaintext)?;
+    let cause = format!("{} rejected {}", counted(count.total, "plaintext connection"), count.period);
+    let fix = "let the clients use TLS (rediss:// or https://), or set spec.tls.mode to optional until they do";
+    Some(Finding::new(count.severity, "PlaintextRejected", cause).fix(fix))
+}
+
+fn unreachable_origins(readings: &Readings<'_>) -> Vec<Finding> {
+    let finding = |name: &str| {
+        let failures =
+            |stats: &Stats| stats.origins.iter().filter(|it| it.name == name).map(|it| it.connect_failures).sum();
+        let count = readings.count(failures)?;
+        let of_pods = readings.now.stats().flat_map(|stats| &stats.origins).filter(|it| it.name == name);
+        let error = &of_pods.max_by_key(|it| it.connect_failures)?.connect_error;
+        let cause = format!("{} to the origin failed {}: {error}", counted(count.total, "connection"), count.period);
+        let fix = "check that the origin runs, and its url and caCertificate in spec.origins";
+        Some(Finding::new(count.severity, "OriginUnreachable", cause).about(name).fix(fix))
+    };
+    readings.now.cache.spec.origins.iter().filter_map(|origin| finding(&origin.name)).collect()
+}
+
 fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {
     let finding = |(code, fix): (&str, &str)| {
         let count = readings.count(|stats| stats.traffic.errors.get(code).copied().unwrap_or_default())?;
@@ -107,16 +158,40 @@ fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {
     ERROR_REPLIES.into_iter().filter_map(finding).collect()
 }
 
-/// Reports evictions. A full cache always evicts, so they are a warning only while too many reads miss.
+/// Reports evictions. A full cache always evicts, so they are a warning only while too many reads miss, and more memory
+/// may help.
 fn evictions(readings: &Readings<'_>) -> Option<Finding> {
+    let now = readings.now;
+    let spec = &now.cache.spec;
     let count = readings.count(|stats| stats.totals.evictions)?;
-    let severity = if low_hit_ratio(readings.now).is_some() { count.severity } else { Severity::Note };
-    let cause = format!("memory is full: {} evicted {}", counted(count.total, "entry"), count.period);
-    let sizing = readings.now.status().and_then(|status| status.sizing.as_ref());
-    let advice = sizing.filter(|it| !it.advice.is_empty()).map(|it| format!(". {}", it.advice)).unwrap_or_default();
-    let fix =
-        format!("if too many reads miss, raise spec.replicas or spec.resources.limits.memory, or shorten TTLs{advice}");
-    Some(Finding::new(severity, "Evictions", cause).fix(fix))
+    let evicted = format!("{} evicted {}", counted(count.total, "entry"), count.period);
+    let misses_too_much = low_hit_ratio(now).is_some() && !misses_on_purpose(now, "");
+    let severity = if misses_too_much { count.severity } else { Severity::Note };
+    if !now.stats().any(|stats| stats.totals.bytes >= stats.totals.budget_bytes / 10 * 8) {
+        let finding = Finding::new(severity, "Evictions", format!("{evicted}, but no pod's memory is full now"));
+        let has_quota = spec.rules.iter().any(|rule| rule.max_memory.is_some());
+        return Some(finding.fix(if has_quota { "if too many reads miss, raise the maxMemory of a rule" } else { "" }));
+    }
+    let memory = if spec.memory.max_memory.is_some() {
+        "spec.memory.maxMemory and spec.resources.limits.memory"
+    } else {
+        "spec.resources.limits.memory"
+    };
+    let sizing = now.status().and_then(|status| status.sizing.as_ref());
+    let (severity, fix) = match sizing {
+        Some(sizing) if sizing.reason == SizingReason::RightSized => (Severity::Note, sizing.message.clone()),
+        Some(sizing) if sizing.reason == SizingReason::Uneven => (severity, sizing.message.clone()),
+        _ => {
+            let nodes = match spec.autoscaling {
+                _ if spec.mode != Mode::Ha => "",
+                Some(_) => "spec.autoscaling.minReplicas or ",
+                None => "spec.replicas or ",
+            };
+            let advice = sizing.filter(|it| !it.advice.is_empty()).map(|it| format!("; {}", it.advice));
+            (severity, format!("if too many reads miss, raise {nodes}{memory}{}", advice.unwrap_or_default()))
+        }
+    };
+    Some(Finding::new(severity, "Evictions", format!("memory is full: {evicted}")).fix(fix))
 }
 
 /// Only a note, because client libraries also use `MULTI` for pipelines that need no atomicity.
@@ -137,7 +212,7 @@ fn sizing(snapshot: &Snapshot) -> Option<Finding> {
     let sizing = snapshot.status()?.sizing.as_ref()?;
     let fix = match (sizing.reason, snapshot.cache.spec.autoscaling) {
         (SizingReason::AtMaximum, Some(_)) => "raise spec.autoscaling.maxReplicas".to_owned(),
-        (_, None) if sizing.recommended_replicas > sizing.observed_replicas => {
+        (_, None) if sizing.recommended_replicas > sizing.observed_replicas.max(snapshot.cache.spec.replicas) => {
             format!(
                 "kubectl {} scale cc/{} --replicas {}",
                 snapshot.scope,
@@ -155,7 +230,12 @@ fn low_hit_ratio(snapshot: &Snapshot) -> Option<Finding> {
     let hits = snapshot.sum(|stats| stats.totals.recent_hits);
     let misses = snapshot.sum(|stats| stats.totals.recent_misses);
     let ratio = hit_ratio(hits, misses).filter(|ratio| hits + misses >= MIN_READS && *ratio < TARGET_HIT_RATIO)?;
-    let cause = format!("{} of the reads in the last five minutes were hits; aim for 80%", units::percent(ratio));
+    let cause = format!("{} of the reads in the last five minutes were hits", units::percent(ratio));
+    if misses_on_purpose(snapshot, "") {
+        let fix = "the spec makes reads miss: see mode, and shadow, enabledPercent and drill in spec.rules";
+        return Some(Finding::new(Severity::Note, "LowHitRatio", cause).fix(fix));
+    }
+    let cause = cause + "; aim for 80%";
     Some(Finding::new(Severity::Note, "LowHitRatio", cause).fix(
         "the usual causes are short TTLs, keys with a timestamp or request ID, and evictions; `kubectl mizuya top` shows the \
          misses by prefix",
@@ -167,6 +247,9 @@ fn no_clients(snapshot: &Snapshot) -> Option<Finding> {
         stats.ready
             && stats.totals.hits + stats.totals.misses == 0
             && stats.traffic.commands.iter().all(|command| command.group == "other")
+            && stats.traffic.failed_handshakes + stats.traffic.refused_plaintext + stats.traffic.subscribers == 0
+            && ERROR_REPLIES.iter().all(|(code, _)| stats.traffic.errors.get(*code).is_none_or(|count| *count == 0))
+            && stats.origins.iter().all(|origin| origin.requests == 0)
     };
     if snapshot.pods.is_empty() || !snapshot.pods.iter().all(|pod| pod.stats().is_some_and(is_idle)) {
         return None;

@@ -1,6 +1,7 @@
 //! Findings from `ACTIVITY`. They contain key names and prefixes.
 
 use k8s_openapi::jiff::Timestamp;
+use mizuya_api::{CacheClusterSpec, Mode};
 use mizuya_wire::{
     admin::{CacheActivity, KeyActivity, PrefixStatistics},
     wording::counted,
@@ -8,7 +9,10 @@ use mizuya_wire::{
 use serde::Serialize;
 
 use super::finding::{Finding, Severity};
-use crate::output::units::{self, share};
+use crate::{
+    output::units::{self, share},
+    snapshot::Snapshot,
+};
 
 /// Minimum count for judging a prefix, whose counters are estimated from samples.
 const MIN_COUNT: u64 = 500;
@@ -27,6 +31,8 @@ const SLOW_LOG_SECONDS: i64 = 600;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Waste {
     TtlTooShort,
+    /// The counters can't tell whether the keys would have been read again.
+    EvictedBeforeRead,
     KeysNeverRepeat,
     NeverRead,
 }
@@ -34,7 +40,7 @@ pub(crate) enum Waste {
 impl Waste {
     /// Returns the first kind of waste that the prefix shows, based on at least `min_count` events.
     pub(crate) fn of(prefix: &PrefixStatistics, min_count: u64) -> Option<Self> {
-        [Self::TtlTooShort, Self::KeysNeverRepeat, Self::NeverRead]
+        [Self::TtlTooShort, Self::EvictedBeforeRead, Self::KeysNeverRepeat, Self::NeverRead]
             .into_iter()
             .find(|waste| waste.evidence(prefix) >= min_count && waste.shows_in(prefix))
     }
@@ -42,7 +48,7 @@ impl Waste {
     /// Counts the events on which the verdict rests.
     fn evidence(self, prefix: &PrefixStatistics) -> u64 {
         match self {
-            Self::TtlTooShort | Self::KeysNeverRepeat => prefix.hits + prefix.misses,
+            Self::TtlTooShort | Self::EvictedBeforeRead | Self::KeysNeverRepeat => prefix.hits + prefix.misses,
             Self::NeverRead => prefix.retired,
         }
     }
@@ -52,8 +58,11 @@ impl Waste {
         let expired = share(prefix.expired_misses, prefix.misses).unwrap_or_default();
         match self {
             Self::TtlTooShort => missed > 0.2 && expired >= 0.5,
+            Self::EvictedBeforeRead => missed > 0.9 && expired < 0.5 && 2 * prefix.evictions >= prefix.misses,
             Self::KeysNeverRepeat => missed > 0.9 && expired < 0.5,
-            Self::NeverRead => share(prefix.retired_unread, prefix.retired).is_some_and(|unread| unread >= 0.9),
+            Self::NeverRead => {
+                share(prefix.retired_unread, prefix.retired).is_some_and(|unread| unread >= 0.9) && !serves_hits(prefix)
+            }
         }
     }
 
@@ -66,26 +75,49 @@ impl Waste {
                     "{missed} of the reads miss, and {} of the misses are for keys that had expired",
                     percent(prefix.expired_misses, prefix.misses)
                 ),
-                "raise the TTL that the application sets (or spec.defaultTtl), or add a rule with serveStale for this \
-                 prefix",
+                "if older values are acceptable, which they aren't for locks and counters: raise the TTL that the \
+                 application sets (or spec.defaultTtl), or add a rule with serveStale for this prefix",
+            ),
+            Self::EvictedBeforeRead => (
+                format!("{missed} of the reads miss, while keys with this prefix are evicted"),
+                "either their memory is too small, or the keys never repeat: see the sizing advice in `kubectl mizuya \
+                 status`, and the maxMemory of a rule for this prefix",
             ),
             Self::KeysNeverRepeat => (
-                format!("{missed} of the reads miss, mostly for keys that were not cached before"),
-                "unless the cache is still cold or too small: remove timestamps and request IDs from the keys, and \
-                 check that the application writes the keys that it reads",
+                format!("{missed} of the reads miss, mostly for keys that had neither expired nor been evicted"),
+                "unless the cache is still cold, or the keys are deleted or invalidated: remove timestamps and request \
+                 IDs from the keys, and check that the application writes the keys that it reads",
             ),
             Self::NeverRead => (
                 format!(
                     "{} of the values were replaced, evicted or expired without ever being read",
                     percent(prefix.retired_unread, prefix.retired)
                 ),
-                "stop caching these values, or check that readers build the same keys as writers",
+                "check that readers build the same keys as writers. Unless the values are locks, markers or \
+                 counters, stop caching them",
             ),
         };
         let period =
             if severity == Severity::Note { " (since the pods started; it was not seen in this interval)" } else { "" };
         Finding::new(severity, &format!("{self:?}"), cause + period).about(prefix_name(prefix)).fix(fix)
     }
+}
+
+/// Whether the cache is useful for a prefix. A few popular keys can serve most reads while the rest is never read.
+fn serves_hits(prefix: &PrefixStatistics) -> bool {
+    share(prefix.hits, prefix.hits + prefix.misses).is_some_and(|hits| hits >= 0.1)
+}
+
+/// Whether the spec makes some reads of keys with this prefix miss on purpose.
+pub(super) fn misses_on_purpose(snapshot: &Snapshot, prefix: &str) -> bool {
+    let spec = &snapshot.cache.spec;
+    spec.mode == Mode::Disabled
+        || spec.rules.iter().any(|rule| {
+            let of_rule = rule.prefix.trim_end_matches('*');
+            let has_drill = rule.drill.as_ref().is_some_and(|it| it.delay.is_none() && it.until.0 > snapshot.at);
+            let misses = rule.shadow || rule.enabled_percent.is_some_and(|percent| percent < 100) || has_drill;
+            misses && (prefix.starts_with(of_rule) || of_rule.starts_with(prefix))
+        })
 }
 
 /// Returns how many events of a prefix are needed for a verdict.
@@ -115,21 +147,28 @@ pub(crate) fn increase(now: &PrefixStatistics, earlier: &CacheActivity) -> Prefi
     }
 }
 
-pub(crate) fn findings(now: &CacheActivity, earlier: &CacheActivity, at: Timestamp) -> Vec<Finding> {
+pub(crate) fn findings(now: &CacheActivity, earlier: &CacheActivity, snapshot: &Snapshot) -> Vec<Finding> {
     let keys = now.keys.clone().unwrap_or_default();
-    let mut findings = of_prefixes(&keys.prefixes, earlier);
-    findings.extend([hot_key(&keys), big_key(&keys), slow_commands(now, at)].into_iter().flatten());
+    let mut findings = of_prefixes(&keys.prefixes, earlier, snapshot);
+    findings.extend(
+        [hot_key(&keys, &snapshot.cache.spec), big_key(&keys), slow_commands(now, snapshot.at)].into_iter().flatten(),
+    );
     findings
 }
 
 /// Judges each prefix by its recent traffic if there is enough, so that a repair shows immediately.
-fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity) -> Vec<Finding> {
+fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity, snapshot: &Snapshot) -> Vec<Finding> {
     let increases: Vec<PrefixStatistics> = totals.iter().map(|total| increase(total, earlier)).collect();
     let min_total = min_count(totals, MIN_TOTAL_SHARE);
     let min_recent = min_count(&increases, MIN_RECENT_SHARE);
     let judge = |(total, recent): (&PrefixStatistics, &PrefixStatistics)| {
+        if misses_on_purpose(snapshot, &total.prefix) {
+            return None;
+        }
         if let Some(waste) = Waste::of(recent, min_recent) {
-            return Some(waste.finding(Severity::Warning, recent));
+            // A few seconds of writes don't show that nobody reads.
+            let is_refuted = waste == Waste::NeverRead && serves_hits(total);
+            return (!is_refuted).then(|| waste.finding(Severity::Warning, recent));
         }
         let waste = Waste::of(total, min_total).filter(|waste| waste.evidence(recent).max(recent.hits) < min_recent)?;
         Some(waste.finding(if waste.shows_in(recent) { Severity::Warning } else { Severity::Note }, total))
@@ -140,10 +179,16 @@ fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity) -> Vec<Find
     findings
 }
 
-fn hot_key(keys: &KeyActivity) -> Option<Finding> {
+fn hot_key(keys: &KeyActivity, spec: &CacheClusterSpec) -> Option<Finding> {
     let key = keys.hot_keys.first().filter(|key| key.commands_per_second >= HOT_COMMANDS_PER_SECOND)?;
     let cause = format!("one pod serves {} commands a second for this key", units::rate(key.commands_per_second));
-    let fix = "if they are reads, enable the near cache: set spec.hotKeys.nearCacheTtl. Otherwise split the key";
+    let near_cache_helps =
+        spec.mode == Mode::Ha && spec.hot_keys.near_cache_ttl.is_none() && spec.replication.read_quorum == 1;
+    let fix = if near_cache_helps {
+        "if they are GETs that may be a few milliseconds stale, set spec.hotKeys.nearCacheTtl. Otherwise split the key"
+    } else {
+        "cache the value in the clients, or split the key"
+    };
     Some(Finding::new(Severity::Note, "HotKey", cause).about(&key.key).fix(fix))
 }
 

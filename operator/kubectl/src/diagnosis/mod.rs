@@ -5,6 +5,7 @@
 //! | [`conditions`] | status conditions, node problems | refused specs, network faults, missing quorum or copies |
 //! | [`pods`] | pods and their events | pods that don't start, or were killed |
 //! | [`counters`] | the nodes' statistics | refused values, error replies, evictions, memory pressure |
+//! | [`tls`] | the names in the clients' certificate | a certificate for the wrong name |
 //! | [`keys`] | `ACTIVITY` | the causes of misses, useless prefixes, hot and big keys, slow commands |
 //!
 //! Only the findings of [`keys`] contain key names.
@@ -14,6 +15,7 @@ mod counters;
 pub(crate) mod finding;
 pub(crate) mod keys;
 mod pods;
+mod tls;
 
 use self::finding::Finding;
 use crate::snapshot::Snapshot;
@@ -26,6 +28,7 @@ pub(crate) fn diagnose(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
     let mut of_operator = conditions::findings(now);
     of_operator.retain(|new| findings.iter().all(|known| known.code != new.code));
     findings.extend(of_operator);
+    findings.extend(tls::findings(now));
     findings.extend(counters::findings(now, earlier));
     finding::prioritize(findings)
 }

@@ -44,9 +44,11 @@ fn not_ready(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
             SidecarState::Runs => (starting, "is not ready".to_owned()),
         };
         let finding = Finding::new(severity, "ContainerNotReady", format!("the container {} {cause}", sidecar.name));
-        return Some(
-            finding.fix(format!("correct spec.podTemplate; see kubectl {scope} logs {name} -c {}", sidecar.name)),
-        );
+        let additions = snapshot.cache.spec.pod_template.as_ref().and_then(|template| template.spec.as_ref());
+        let lists = additions.into_iter().flat_map(|spec| [&spec["containers"], &spec["initContainers"]]);
+        let is_own = lists.filter_map(|list| list.as_array()).flatten().any(|it| it["name"] == sidecar.name.as_str());
+        let source = if is_own { "spec.podTemplate" } else { "the webhook that injects it" };
+        return Some(finding.fix(format!("correct {source}; see kubectl {scope} logs {name} -c {}", sidecar.name)));
     }
     Some(match &state.waiting {
         Some((_, message)) if state.is_unschedulable() => unschedulable(snapshot, pod, message),

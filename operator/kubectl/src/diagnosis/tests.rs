@@ -1,4 +1,4 @@
-use mizuya_wire::{Reason, admin::CacheActivity};
+use mizuya_wire::{Reason, admin::CacheActivity, stats::Stats};
 use serde_json::{Value, from_value, json};
 
 use super::{diagnose, finding::Finding, keys};
@@ -161,6 +161,8 @@ fn a_counter_is_a_warning_only_while_it_rises() {
     for (counter, code, text) in [
         ("/stats/oversizedValues", "ValuesTooLarge", "above 20Mi"),
         ("/stats/traffic/rejectedConnections", "ConnectionsRejected", "maxConnections"),
+        ("/stats/traffic/failedHandshakes", "TlsHandshakesFail", "trust the certificate's CA"),
+        ("/stats/traffic/refusedPlaintext", "PlaintextRejected", "rediss://"),
         ("/stats/traffic/errors/WRONGPASS", "ErrorReplies", "password"),
     ] {
         let faulty = snapshot(&json!({ counter: 7 }));
@@ -171,7 +173,7 @@ fn a_counter_is_a_warning_only_while_it_rises() {
         &diagnose(&snapshot(&json!({ "/stats/evictions": 7 })), Some(&healthy)),
         ["Note Evictions", "7 entries"],
     );
-    let missing = snapshot(&json!({ "/stats/evictions": 7, "/stats/recentMisses": 25_000 }));
+    let missing = snapshot(&json!({ "/stats/evictions": 7, "/stats/recentMisses": 25_000, "/stats/bytes": 160 << 20 }));
     assert_one(&diagnose(&missing, Some(&healthy))[..1], ["Warning Evictions", "spec.replicas"]);
 }
 
@@ -184,6 +186,7 @@ fn misses_are_explained_by_prefix_until_they_are_repaired() {
     };
     let none = json!({});
     let unread = json!({ "retired": 900, "retiredUnread": 900 });
+    let read = json!({ "hits": 6000, "misses": 4000 });
     let expiring = json!({ "hits": 1000, "misses": 9000, "expiredMisses": 8000 });
     for (earlier, now, expected) in [
         (&none, expiring.clone(), Some("Warning TtlTooShort")),
@@ -192,6 +195,9 @@ fn misses_are_explained_by_prefix_until_they_are_repaired() {
         (&expiring, json!({ "hits": 2000, "misses": 9000, "expiredMisses": 8000 }), None),
         (&none, json!({ "hits": 10, "misses": 5000 }), Some("Warning KeysNeverRepeat")),
         (&none, json!({ "retired": 1000, "retiredUnread": 990 }), Some("Warning NeverRead")),
+        (&none, json!({ "hits": 600, "misses": 400, "retired": 10_000, "retiredUnread": 9900 }), None),
+        (&read, json!({ "hits": 6000, "misses": 4000, "retired": 900, "retiredUnread": 900 }), None),
+        (&none, json!({ "hits": 10, "misses": 5000, "evictions": 4000 }), Some("Warning EvictedBeforeRead")),
         (&unread, json!({ "hits": 900, "retired": 900, "retiredUnread": 900 }), None),
         (&none, json!({ "misses": 50, "retired": 50, "retiredUnread": 50 }), None),
         (
@@ -200,7 +206,7 @@ fn misses_are_explained_by_prefix_until_they_are_repaired() {
             None,
         ),
     ] {
-        let findings = keys::findings(&activity(&now), &activity(earlier), snapshot(&none).at);
+        let findings = keys::findings(&activity(&now), &activity(earlier), &snapshot(&none));
         match expected {
             Some(expected) => assert_one(&findings, [expected, "page:"]),
             None => assert_eq!(findings, [], "{now}"),
@@ -212,12 +218,13 @@ fn misses_are_explained_by_prefix_until_they_are_repaired() {
 fn one_heavy_sample_in_a_busy_cache_is_no_verdict() {
     let prefixes = json!([{ "prefix": "busy:", "hits": 5_000_000 }, { "prefix": "rare:", "misses": 1000 }]);
     let busy = from_value(json!({ "keys": { "prefixes": prefixes } })).unwrap();
-    assert_eq!(keys::findings(&busy, &CacheActivity::default(), snapshot(&json!({})).at), []);
+    assert_eq!(keys::findings(&busy, &CacheActivity::default(), &snapshot(&json!({}))), []);
 }
 
 #[test]
 fn hot_keys_big_keys_and_recent_slow_commands_are_notes() {
-    let at = snapshot(&json!({})).at;
+    let cache = snapshot(&json!({}));
+    let at = cache.at;
     let slow =
         |time_ms: i64, duration_us: u64| json!({ "unixTimeMs": time_ms, "durationUs": duration_us, "args": ["eval"] });
     for (activity, expected) in [
@@ -228,6 +235,97 @@ fn hot_keys_big_keys_and_recent_slow_commands_are_notes() {
         ),
         (json!({ "slowLog": [slow(at.as_millisecond(), 40_000), slow(0, 90_000)] }), ["1 slow command ", "40.0ms"]),
     ] {
-        assert_one(&keys::findings(&from_value(activity).unwrap(), &CacheActivity::default(), at), expected);
+        assert_one(&keys::findings(&from_value(activity).unwrap(), &CacheActivity::default(), &cache), expected);
     }
+}
+
+#[test]
+fn a_certificate_is_checked_against_the_names_that_clients_use() {
+    let origins = json!([{ "name": "catalog", "port": 8090, "url": "http://catalog" }]);
+    for (names, field, value, expected) in [
+        (json!(["shop.web.svc"]), "paused", json!(false), None),
+        (json!(["*.web.svc"]), "origins", origins.clone(), None),
+        (json!(["other.web.svc"]), "paused", json!(false), Some(["Error CertificateNameMismatch", "shop.web.svc"])),
+        (json!([]), "paused", json!(false), Some(["Error CertificateNameMismatch", "the Secret own"])),
+        (json!(["*.svc"]), "paused", json!(false), Some(["Error CertificateNameMismatch", "is for *.svc"])),
+        (json!(["shop.web.svc"]), "origins", origins, Some(["Error Certificate", "verify shop-http.web.svc"])),
+        (json!(["shop.web.svc.cluster.local"]), "paused", json!(false), Some(["Note Certificate", "shop.web.svc "])),
+        (json!(["a.example"]), "service/type", json!("LoadBalancer"), Some(["Note Certificate", "shop.web.svc "])),
+        (json!(["shop.web.svc"]), "service/announce", json!("a.example:1"), Some(["Warning Certificate", "a.example"])),
+    ] {
+        let field = format!("/cache/spec/{field}");
+        let changes = json!({ "/cache/spec/tls/secretName": "own", "/stats/certificateNames": names, field: value });
+        let findings = diagnose(&snapshot(&changes), None);
+        match expected {
+            Some(expected) => assert_one(&findings, expected),
+            None => assert_eq!(findings, [], "{changes}"),
+        }
+    }
+}
+
+#[test]
+fn an_origin_that_can_not_be_reached_is_named_with_the_error() {
+    let mut changes = json!({ "/cache/spec/origins": [{ "name": "catalog", "port": 8090, "url": "https://catalog" }] });
+    let healthy = snapshot(&changes);
+    changes["/stats/origins"] = json!([{ "name": "catalog", "connectFailures": 9, "connectError": "wrong name" }]);
+    assert_one(
+        &diagnose(&snapshot(&changes), Some(&healthy)),
+        ["Warning OriginUnreachable [\"catalog\"]", "wrong name"],
+    );
+}
+
+#[test]
+fn clients_that_fail_are_not_told_to_connect() {
+    let idle = |change: fn(&mut Stats)| {
+        let mut snapshot = snapshot(&json!({}));
+        for pod in &mut snapshot.pods {
+            let mut stats = Stats { ready: true, ..Stats::default() };
+            change(&mut stats);
+            pod.stats = Some(Ok(stats));
+        }
+        diagnose(&snapshot, None).iter().any(|finding| finding.code == "NoClients")
+    };
+    assert!(idle(|_| {}));
+    assert!(!idle(|stats| stats.traffic.failed_handshakes = 1));
+    assert!(!idle(|stats| stats.traffic.errors.extend([("NOAUTH".to_owned(), 1)])));
+}
+
+#[test]
+fn a_fix_fits_the_spec_and_the_evidence() {
+    let evicting = json!({ "/stats/evictions": 7, "/stats/recentMisses": 25_000, "/stats/bytes": 160 << 20 });
+    let right_sized = json!({ "reason": "RightSized", "message": "would hardly help" });
+    let stopped = json!([condition("Available", "False", "Stopped", "")]);
+    let lost = json!([{ "code": "PartitionsLost", "subject": "", "message": "" }]);
+    let quota = json!([{ "prefix": "a", "maxMemory": "1Mi" }]);
+    for (changes, code, wanted, unwanted) in [
+        (json!({ "/stats/bytes": 1, "/cache/spec/rules": quota }), "Evictions", "maxMemory of a rule", "is full:"),
+        (json!({ "/cache/spec/mode": "single" }), "Evictions", "limits.memory", "replicas"),
+        (json!({ "/cache/spec/memory/maxMemory": "160Mi" }), "Evictions", "spec.memory.maxMemory", "TTL"),
+        (json!({ "/cache/status/sizing": right_sized }), "Evictions", "hardly help", "Warning"),
+        (json!({ "/cache/spec/rules": [{ "prefix": "a", "shadow": true }] }), "LowHitRatio", "shadow", "aim for"),
+        (json!({ "/cache/spec/mode": "single", "/cache/status/conditions": stopped }), "Stopped", "--replicas 1", "3"),
+        (
+            json!({ "/cache/spec/mode": "single", "/cache/spec/replication/factor": 1, "/stats/problems": lost }),
+            "PartitionsLost",
+            "Warning",
+            "factor",
+        ),
+    ] {
+        let mut all = evicting.clone();
+        all.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let lines = lines(&diagnose(&snapshot(&all), Some(&snapshot(&json!({})))));
+        let line = lines.iter().find(|line| line.contains(&format!(" {code} "))).unwrap();
+        assert!(line.contains(wanted) && !line.contains(unwanted), "{changes}: {line}");
+    }
+}
+
+#[test]
+fn misses_that_a_rule_causes_are_no_waste_and_a_near_cache_is_advised_only_where_it_works() {
+    let judge = |keys: Value, changes: Value| {
+        keys::findings(&from_value(json!({ "keys": keys })).unwrap(), &CacheActivity::default(), &snapshot(&changes))
+    };
+    let missing = json!({ "prefixes": [{ "prefix": "page:", "misses": 5000 }] });
+    assert_eq!(judge(missing, json!({ "/cache/spec/rules": [{ "prefix": "page:*", "shadow": true }] })), []);
+    let hot = json!({ "hotKeys": [{ "key": "a", "commandsPerSecond": 2e4 }] });
+    assert_one(&judge(hot, json!({ "/cache/spec/replication/readQuorum": 2 })), ["HotKey", "in the clients"]);
 }

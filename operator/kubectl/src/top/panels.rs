@@ -178,6 +178,7 @@ fn prefixes(view: &View) -> Table<9> {
         let problem = match row.waste {
             Some(Waste::TtlTooShort) => "TTL too short",
             Some(Waste::KeysNeverRepeat) => "keys never repeat",
+            Some(Waste::EvictedBeforeRead) => "evicted early",
             Some(Waste::NeverRead) => "never read",
             None => "",
         };
