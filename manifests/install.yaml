@@ -2361,7 +2361,7 @@ spec:
               rule: '!has(self.resources) || !has(self.resources.requests) || !(''memory'' in self.resources.requests) || (has(self.resources.limits) && ''memory'' in self.resources.limits) || quantity(string(self.resources.requests[''memory''])).compareTo(quantity(''64Mi'')) >= 0'
             - fieldPath: .resources
               message: 'a request in resources.requests is above its limit in resources.limits: lower the request or raise the limit'
-              rule: '!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || self.resources.requests.all(k, !(k in self.resources.limits) || quantity(string(self.resources.requests[k])).compareTo(quantity(string(self.resources.limits[k]))) <= 0)'
+              rule: '!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || [''cpu'', ''memory'', ''ephemeral-storage''].all(k, !(k in self.resources.requests) || !(k in self.resources.limits) || quantity(string(self.resources.requests[k])).compareTo(quantity(string(self.resources.limits[k]))) <= 0)'
           status:
             default:
               observedGeneration: -1

@@ -607,11 +607,13 @@ pub const RULES: &[Rule] = &[
         "resources.requests.memory must be at least 64Mi, because it is also the limit: write the unit too, such as \
          512Mi",
     ),
+    // A loop over all requests exceeds the cost budget of Kubernetes 1.30.
     rule(
         "spec",
         ".resources",
         "!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || \
-         self.resources.requests.all(k, !(k in self.resources.limits) || \
+         ['cpu', 'memory', 'ephemeral-storage'].all(k, !(k in self.resources.requests) || \
+         !(k in self.resources.limits) || \
          quantity(string(self.resources.requests[k])).compareTo(quantity(string(self.resources.limits[k]))) <= 0)",
         "a request in resources.requests is above its limit in resources.limits: lower the request or raise the limit",
     ),
