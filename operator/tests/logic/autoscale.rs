@@ -306,7 +306,7 @@ fn a_young_or_falling_curve_says_that_it_does_not_know_yet() {
     let cold = |age: usize| window(3, |_| 0.6 - 0.02 * age as f64);
     let windows: Vec<SizingWindow> = (0..KEPT_WINDOWS).map(cold).collect();
     for (count, why) in [(1, "needs 12 windows"), (11, "needs 12 windows"), (12, "still falling")] {
-        let SizingStatus { advice, message, reason, .. } = next(&windows[..count]);
+        let SizingState { advice, message, reason, .. } = next(&windows[..count]);
         assert!(advice.starts_with("the best size is not known yet") && advice.contains(why), "{advice}");
         assert!(reason == SizingReason::WarmingUp && message.contains("not known yet"), "{message}");
     }
