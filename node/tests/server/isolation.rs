@@ -397,3 +397,14 @@ mod with_redis_8 {
         });
     }
 }
+
+#[test]
+fn a_script_may_use_as_many_keys_in_a_transaction_as_on_its_own() {
+    let cluster =
+        Cluster::new(3).with(|settings| Settings { isolation: Isolation::Transactions, ..settings }).started();
+    let mut client = cluster.client(1);
+    call(&mut client, &["MULTI"]);
+    call(&mut client, &["EVAL", "for i = 1, 2000 do redis.call('SET', 'key' .. i, i) end", "0"]);
+    call(&mut client, &["EXEC"]);
+    assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
+}

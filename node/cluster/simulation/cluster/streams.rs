@@ -1,6 +1,9 @@
 //! Streams between nodes: they are opened, carry frames, and break.
 
-use mizuya_cluster::{membership::member::Generation, message::Lane};
+use mizuya_cluster::{
+    membership::member::Generation,
+    message::{Lane, Message},
+};
 use mizuya_store::clock::Millis;
 use rand::RngExt;
 
@@ -93,6 +96,7 @@ impl Cluster {
                 Lane::Control => process.node.peers().take_control_messages(name),
                 Lane::Data => process.node.peers().take_messages(name, self.spec.frame_bytes, clock),
             };
+            messages.retain(|message| !(self.faults.no_relays && matches!(message, Message::RelayOffered(_))));
             if messages.is_empty() {
                 if std::mem::replace(&mut lane, Lane::Data) == Lane::Data {
                     return;

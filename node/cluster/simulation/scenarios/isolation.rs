@@ -242,6 +242,7 @@ fn a_client_that_leaves_releases_its_locks_at_once() {
 fn a_script_that_has_lost_a_lock_begins_again() {
     for (seed, reads_b_again) in [(960, false), (961, true)] {
         let (mut cluster, [_, b, c]) = cluster_with_keys(seed);
+        cluster.faults.no_relays = true;
         let again = if reads_b_again { format!("redis.call('GET','{b}')") } else { String::new() };
         let script = format!("local\tb=redis.call('EXISTS','{b}'){again}return{{b,redis.call('EXISTS','{c}')}}");
         cluster.ask(0, &format!("EVAL {script} 0"));
@@ -334,6 +335,19 @@ fn a_script_that_reads_1000_keys_over_slow_links_is_isolated() {
         format!("if(i<10)then\tredis.call('SET',{key},1)n=n+1000*redis.call('EXISTS',{key})end\tend\treturn\tn");
     assert_eq!(cluster.ask(0, &format!("EVAL {counts}{fills} 0")), Reply::Integer(9500));
     assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::TooLarge), 0);
+}
+
+/// With the longer delay, an attempt outlasts its first lease before it has taken 200 round trips.
+#[test]
+fn a_script_that_copies_1000_keys_is_isolated_however_slow_the_link_is() {
+    for delay in [0, 15] {
+        let (mut cluster, [a, b, _]) = cluster_with_keys(1065);
+        cluster.world.network.extra_delay[0][1] = delay;
+        let copy = format!("local\tv=redis.call('EXISTS','{{{b}}}'..i)redis.call('SET','{{{b}}}to'..i,v)");
+        cluster.begin(0, &words(&format!("EVAL redis.call('GET','{a}')for\ti=1,1000\tdo\t{copy}end 0")));
+        assert_eq!(cluster.run_until_answers(1), [Reply::Nil]);
+        assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+    }
 }
 
 #[test]

@@ -6,9 +6,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{
+        Database,
         request::{AttemptId, CallAction, KeySet, RunReply, Transaction, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
     },
@@ -17,7 +19,7 @@ use mizuya_store::{
     version::PartitionEpoch,
 };
 
-use super::{mailbox::Outgoing, prefetch::Read};
+use super::mailbox::Outgoing;
 use crate::{
     executor::{
         Executor,
@@ -78,6 +80,15 @@ pub(super) struct Participant {
     pub(super) is_stale_at: Millis,
     /// The primary's epoch, if the attempt has written there.
     needs_commit: Option<PartitionEpoch>,
+}
+
+/// A script's command that reads one key and changes nothing.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Read {
+    pub(super) partition: Partition,
+    pub(super) database: Database,
+    pub(super) key: Bytes,
+    pub(super) args: Vec<Bytes>,
 }
 
 pub(super) struct Attempt {

@@ -25,7 +25,7 @@ use super::{
     mailbox::Outgoing,
     router::{CommandResult, Router},
     script,
-    steps::{self, TransactionCommand},
+    steps::{self, TransactionCommand, Work},
 };
 use crate::{
     executor::{
@@ -39,9 +39,9 @@ use crate::{
 /// Pause between attempts while a partition is being handed over (rule X9, handovers).
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A script that takes too many round trips is repeated with its reads prefetched, if the attempt has found this many
-/// more reads. Otherwise the script waits for something else.
-const MIN_SCOUTED_READS: usize = 100;
+/// A script that takes too many round trips, or outlasts a lease, is repeated with its reads prefetched, if the attempt
+/// has found this many more reads. Otherwise the script waits for something else.
+const MIN_SCOUTED_READS: usize = 16;
 
 /// The work that runs atomically.
 #[derive(Clone, Copy)]
@@ -57,6 +57,14 @@ impl Body<'_> {
             Self::Command(database, command, args) => keys::execute(router, database, command, args).await,
             Self::Script(database, script) => script::run(router, database, script).await,
             Self::Transaction(steps, watched) => steps::run(router, steps, watched).await,
+        }
+    }
+
+    fn has_script(self) -> bool {
+        match self {
+            Self::Command(..) => false,
+            Self::Script(..) => true,
+            Self::Transaction(steps, _) => steps.iter().any(|step| matches!(step.work, Work::Script(_))),
         }
     }
 
@@ -116,7 +124,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     loop {
         // Primaries decline the calls of an ID that no member has.
         let owner = router.mailbox.lock().member.unwrap_or(MemberId(0));
-        let max_keys = if body.kind() == Kind::Script { MAX_KEYS_OF_SCRIPT } else { MAX_KEYS };
+        let max_keys = if body.has_script() { MAX_KEYS_OF_SCRIPT } else { MAX_KEYS };
         router.attempt = Some(Attempt::new(executor.clone(), owner, max_keys));
         lock_in_order(router, &refused).await;
         if let Some(since) = retried_since {
@@ -134,7 +142,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
                 return Ok(reply);
             }
             Err(Failure::Final(reply)) => return Ok(reply),
-            Err(Failure::TooLarge(Limit::RoundTrips))
+            Err(Failure::TooLarge(Limit::RoundTrips) | Failure::NotNow)
                 if router.scouted.len() < MAX_KEYS
                     && reads.len() >= router.scouted.len() + MIN_SCOUTED_READS
                     && !mutant!("reads_are_not_prefetched") =>

@@ -8,14 +8,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mizuya_store::resp::Reply;
 
-use super::router::{Part, Router};
-
-/// A command that reads one key and changes nothing.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Read {
-    pub(super) key: Bytes,
-    pub(super) part: Part,
-}
+use super::{
+    attempt::Read,
+    router::{Part, Router},
+};
 
 /// The replies that a script has not asked for yet, by key.
 pub(super) struct Prefetched(BTreeMap<Bytes, Vec<(Read, Reply)>>);
@@ -26,7 +22,9 @@ impl Prefetched {
         let mut replies = BTreeMap::<_, Vec<_>>::new();
         if router.attempt.is_some() && !router.scouted.is_empty() {
             let reads = router.scouted.clone();
-            let answered = router.scatter(reads.iter().map(|read| read.part.clone()).collect()).await;
+            let part =
+                |read: &Read| Part { partition: read.partition, database: read.database, args: read.args.clone() };
+            let answered = router.scatter(reads.iter().map(part).collect()).await;
             for (read, reply) in reads.into_iter().zip(answered).filter(|(_, reply)| !reply.is_error()) {
                 replies.entry(read.key.clone()).or_default().push((read, reply));
             }

@@ -24,9 +24,8 @@ use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
 use super::{
-    attempt::{Attempt, Failure, Limit},
+    attempt::{Attempt, Failure, Limit, Read},
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
-    prefetch::Read,
 };
 use crate::{
     executor::{
@@ -62,7 +61,6 @@ pub struct TaskContext {
 }
 
 /// A command for one partition.
-#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) partition: Partition,
     pub(super) database: Database,

@@ -17,10 +17,10 @@ use mizuya_store::{
 };
 
 use super::{
-    attempt::{Failure, Limit},
+    attempt::{Failure, Limit, Read},
     keys::{self, Scatter},
-    prefetch::{Prefetched, Read},
-    router::{ABORTED, CommandResult, Part, Router},
+    prefetch::Prefetched,
+    router::{ABORTED, CommandResult, Router},
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
@@ -214,8 +214,8 @@ impl ScriptCommand {
         let Ok(Route::Partition(partition)) = route(self.command, &args, router.executor.partitions) else {
             return None;
         };
-        let part = Part { partition, database: self.database, args: self.args.clone() };
-        let read = Read { key: Bytes::copy_from_slice(key), part };
+        let read =
+            Read { partition, database: self.database, key: Bytes::copy_from_slice(key), args: self.args.clone() };
         let reply = prefetched.take(&read);
         attempt.reads.push(read);
         reply

@@ -97,6 +97,8 @@ pub(crate) struct Faults {
     pub(crate) absent: BTreeSet<usize>,
     /// Set by scenarios that restart crashed nodes themselves.
     pub(crate) no_automatic_restarts: bool,
+    /// Set by scenarios in which a slow or broken link must stay the only path. Offers to relay are lost then.
+    pub(crate) no_relays: bool,
 }
 
 impl Faults {
@@ -110,6 +112,7 @@ impl Faults {
             next_host: members,
             absent: BTreeSet::new(),
             no_automatic_restarts: false,
+            no_relays: false,
         }
     }
 
