@@ -22,6 +22,8 @@ pub struct Effects {
     /// Peers that have messages of the control lane waiting: see
     /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
     pub wake_control: Vec<MemberName>,
+    /// Peers whose streams deliver nothing. The server must close them, as if they had timed out (rule T15, relays).
+    pub close_streams: Vec<MemberName>,
     /// Events, a gap or a confirmed interest are ready for this member's clients: see
     /// [`SubscriptionsApi::take_events`](crate::api::SubscriptionsApi::take_events).
     pub has_events: bool,

@@ -63,6 +63,7 @@ pub struct Link {
     has_messages: Notify,
     has_control_messages: Notify,
     peer_is_alive: Notify,
+    must_close: Notify,
     up: AtomicBool,
     datagrams: Mutex<VecDeque<Bytes>>,
     state: Mutex<LinkState>,
@@ -112,6 +113,16 @@ impl Link {
     /// Waits for a sign of life from the peer, by gossip or an incoming stream, which ends the reconnect backoff.
     pub(crate) async fn peer_is_alive(&self) {
         self.peer_is_alive.notified().await;
+    }
+
+    /// Ends the streams that are open now.
+    pub(super) fn close(&self) {
+        self.must_close.notify_waiters();
+    }
+
+    /// Waits for the next call of [`Link::close`].
+    pub(crate) async fn must_close(&self) {
+        self.must_close.notified().await;
     }
 
     pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>, now: Millis) {

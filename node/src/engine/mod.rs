@@ -312,6 +312,9 @@ impl Engine {
         if !effects.wake_control.is_empty() {
             self.links.wake(&effects.wake_control, Lane::Control);
         }
+        for link in effects.close_streams.iter().filter_map(|peer| self.links.get(peer)) {
+            link.close();
+        }
         if effects.has_events {
             self.has_events.notify_one();
         }

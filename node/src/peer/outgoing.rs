@@ -136,6 +136,7 @@ impl PeerStreams {
             error = self.send_messages(sender) => error,
             error = until_closed(receiver) => error,
             error = control.ended() => error,
+            () = self.link.must_close() => StreamError::Ended("only other members hear the peer".to_owned()),
         }
     }
 

@@ -193,6 +193,11 @@ impl Cluster {
                 world.schedule(at, Event::Flush(host, to));
             }
         }
+        for to in effects.close_streams.iter().map(host_of) {
+            if let Some(stream) = world.network.stream(host, to).map(|stream| stream.id) {
+                world.schedule(world.now, Event::StreamBroke(host, to, stream));
+            }
+        }
         self.write(host, effects.persist, effects.erase);
         if effects.topology_changed {
             self.topology_changed(host);

@@ -618,8 +618,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::coordinator::a_leaving_coordinator_stays_until_another_member_has_its_last_commit",
     ),
     mutant(
-        "handover_gives_up_before_a_relay_is_found",
-        "scenarios::planned_changes::a_leaving_member_outwaits_the_timeout_of_a_silent_stream",
+        "silent_stream_waits_for_its_timeout",
+        "scenarios::planned_changes::a_leaving_member_does_not_wait_for_the_timeout_of_a_silent_stream",
     ),
     mutant(
         "member_exits_with_unanswered_forwards",

@@ -175,7 +175,9 @@ fn a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move() {
             cluster.ask(owner, &format!("SET {source} 1"));
             cluster.begin(owner, &words(&format!("RENAME {source} {target}")));
             cluster.run_for(moment);
-            cut.iter().for_each(|(from, to)| cluster.world.network.block(*from, *to, Cut::Streams));
+            for (from, to) in &cut {
+                cluster.world.network.block(*from, *to, Cut::Streams);
+            }
             cluster.begin_leave(leaving, Intent::Restart);
             cluster.run_for(2000);
             let (one, other) = cut[0];

@@ -147,6 +147,7 @@ fn a_copy_is_not_promoted_once_writes_are_acknowledged_without_it() {
 fn with_replica_out_of_sync(partition: usize, seed: u64) -> (Cluster, usize, usize) {
     let spec = ClusterSpec { write_quorum: 2, ..ClusterSpec::THREE_NODES };
     let mut cluster = Cluster::healthy(spec, seed + partition as u64);
+    cluster.faults.no_relays = true;
     cluster.start_clients();
     cluster.run_for(1000);
     let (primary, replica) = hosts_of(&cluster, partition);

@@ -224,14 +224,14 @@ fn restart_beside_a_broken_link(mut cluster: Cluster, link: (usize, usize), leav
 
 /// With `wan`, a silent stream times out after 10 s, twice `leave_timeout`.
 #[test]
-fn a_leaving_member_outwaits_the_timeout_of_a_silent_stream() {
+fn a_leaving_member_does_not_wait_for_the_timeout_of_a_silent_stream() {
     let wan = Environments::new(Environment::Wan, None);
     let spec = ClusterSpec { variation: Variation::Environments(wan, wan), ..ClusterSpec::THREE_NODES };
     for leaving in 0..3 {
         let mut cluster = Cluster::healthy(spec, 1720);
         cluster.run_for(5000);
-        let links = [(0, 1), (1, 0)];
-        links.iter().for_each(|(from, to)| cluster.world.network.block(*from, *to, Cut::Streams));
+        cluster.world.network.block(0, 1, Cut::Streams);
+        cluster.world.network.block(1, 0, Cut::Streams);
         let limits = LeaveLimits {
             began: cluster.clock(leaving).now,
             leave_timeout: Duration::from_secs(5),
@@ -243,12 +243,24 @@ fn a_leaving_member_outwaits_the_timeout_of_a_silent_stream() {
         let stops = |cluster: &Cluster| {
             progress(cluster).drained || cluster.clock(leaving).now >= limits.deadline(progress(cluster))
         };
-        if !cluster.run_until(10_000, stops) {
-            links.iter().for_each(|(from, to)| cluster.break_stream(*from, *to));
-        }
         cluster.wait_until("the node stops", stops);
         assert!(progress(&cluster).drained, "{}", cluster.trace());
     }
+}
+
+/// The member loses its lease, but is heard again before the suspicion time is over.
+#[test]
+fn a_member_whose_links_to_both_other_voters_break_at_once_stays_a_member() {
+    let lan = Environments::new(Environment::Lan, None);
+    let variation = Variation::Environments(lan, lan);
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 4, variation, ..ClusterSpec::THREE_NODES }, 1721);
+    cluster.run_for(2000);
+    let before = cluster.nodes.topology().unwrap();
+    for (from, to) in [(2, 0), (0, 2), (2, 1), (1, 2)] {
+        cluster.world.network.block(from, to, Cut::Streams);
+    }
+    cluster.run_for(8000);
+    assert_eq!(cluster.nodes.topology().unwrap().members, before.members, "{}", cluster.trace());
 }
 
 pub(super) fn restart(cluster: &mut Cluster, host: usize) {

@@ -28,8 +28,6 @@ pub(crate) struct Departure {
     pub(super) rejoins: u32,
     /// What changes as long as the handover advances, and when it last changed (rule U5, handover).
     last_advance: Option<((u64, u64), Millis)>,
-    /// Since when a voter has not heard a live member.
-    silent_link_since: Option<Millis>,
 }
 
 /// The progress of a leaving member in handing over its partitions.
@@ -194,17 +192,12 @@ impl Departure {
         moved_bytes: u64,
         missing: &MissingMembers,
         without_lease: Option<Millis>,
-        has_silent_link: bool,
         cx: &CallContext<'_>,
     ) {
         let routing = cx.shared.view.routing();
         let state = (routing.epoch, moved_bytes);
-        self.silent_link_since = has_silent_link.then(|| self.silent_link_since.unwrap_or(cx.now()));
-        // A silent link blocks the handover until its streams time out and a relay replaces them (rule T15, relays).
-        let awaits_relay = self.silent_link_since.is_some_and(|since| cx.now() < since + SILENCE_LIMIT)
-            && !mutant!("handover_gives_up_before_a_relay_is_found");
         let is_waiting = match without_lease {
-            None => awaits_relay || awaits_taker(&routing, missing),
+            None => awaits_taker(&routing, missing),
             // Without a quorum, nobody can declare the paused member down.
             Some(since) => {
                 cx.now() < since + SILENCE_LIMIT

@@ -231,10 +231,11 @@ impl Control {
             }
             Message::TopologyWanted => self.send_topology(from.name, cx),
             Message::Request(change) => self.requested(from.name, change, cx),
-            Message::RelayWanted(target) if cx.shared.outboxes.is_connected(&target) => {
-                cx.send(from.name, Message::RelayOffered(target));
+            Message::RelayWanted(target) => {
+                if cx.shared.outboxes.is_connected(&target) && !self.is_silent(&target, cx.now()) {
+                    cx.send(from.name, Message::RelayOffered(target));
+                }
             }
-            Message::RelayWanted(_) => {}
             Message::RelayOffered(target) => {
                 cx.shared.outboxes.relays.lock().offered(from.name, &target, |name| self.stays(name), cx.now());
             }
@@ -262,7 +263,8 @@ impl Control {
     /// Looks for a relay to each node that this one needs, but is not connected to (rule T15, relays).
     fn find_relays(&self, cx: &mut CallContext<'_>) {
         let Shared { config, outboxes, .. } = cx.shared;
-        let connected = outboxes.connected();
+        let (silent, connected): (BTreeSet<_>, _) =
+            outboxes.connected().into_iter().partition(|name| self.is_silent(name, cx.now()));
         let mut unconnected: BTreeSet<MemberName> = match self.voter.committed() {
             Some(topology) => topology.members.iter().map(|member| member.name.clone()).collect(),
             None => config.peers.iter().map(|(host, _)| host.as_str().into()).collect(),
@@ -275,7 +277,15 @@ impl Control {
         for Question { relay, target } in questions {
             cx.send(&relay, Message::RelayWanted(target));
         }
-        outboxes.apply_relays(cx.now());
+        let due = outboxes.relays.lock().due(cx.now());
+        // Another member hears these peers, so the link drops packets. Its streams would time out only much later.
+        cx.effects.close_streams.extend(due.intersection(&silent).cloned());
+        outboxes.use_relays(&due);
+    }
+
+    fn is_silent(&self, name: &MemberName, now: Millis) -> bool {
+        self.voter.committed().is_some_and(|topology| self.reachability.has_fallen_silent(topology, name, now))
+            && !mutant!("silent_stream_waits_for_its_timeout")
     }
 
     fn stays(&self, name: &MemberName) -> bool {
@@ -543,7 +553,6 @@ impl Control {
             moved.fold(0, u64::wrapping_add),
             &self.missing,
             self.reachability.without_lease,
-            self.reachability.has_silent_link(topology, cx.now()),
             cx,
         );
     }

@@ -212,16 +212,11 @@ impl Reachability {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
     }
 
-    /// Whether a voter doesn't hear a live member, as far as this member knows.
-    pub(super) fn has_silent_link(&self, topology: &Topology, now: Millis) -> bool {
-        let is_silent = |voter: &Member, member: &Member| {
-            if voter.name == self.own_name {
-                !self.reaches(member, now)
-            } else {
-                self.reaches(voter, now) && !self.heartbeats.hears(&voter.name, member.id)
-            }
-        };
-        topology.voters().any(|voter| topology.live().any(|member| is_silent(voter, member)))
+    /// Whether the heartbeats of a live member have stopped.
+    pub(super) fn has_fallen_silent(&self, topology: &Topology, name: &MemberName, now: Millis) -> bool {
+        let Some((own, member)) = topology.named(&self.own_name).zip(topology.named(name)) else { return false };
+        let was_heard = self.heartbeats.get(name).is_some_and(|contact| contact.generation == member.generation);
+        was_heard && member.state.is_live() && topology.are_in_touch(own, member) && !self.reaches(member, now)
     }
 
     /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.

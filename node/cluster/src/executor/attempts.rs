@@ -22,8 +22,8 @@ use crate::{
 /// Pause before a `Commit` is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(20);
 
-/// The reply to a repeated `Commit` from the successor of the primary that had the attempt. That primary has applied the
-/// commit, unless it gave the attempt up (rule X9, handovers).
+/// The reply to a repeated `Commit` from the successor of the primary that had the attempt. That primary has applied
+/// the commit, unless it gave the attempt up (rule X9, handovers).
 pub(crate) const INHERITED: Reply = Reply::Integer(0);
 
 #[derive(Default)]

@@ -86,11 +86,10 @@ impl Outboxes {
         self.by_peer.read().get(peer).is_some_and(|outbox| outbox.is_connected())
     }
 
-    /// Lets relays replace the missing streams that are due, and closes the outboxes that have lost their relay.
-    pub(crate) fn apply_relays(&self, now: Millis) {
-        let due = self.relays.lock().due(now);
+    /// Lets relays replace the missing streams to the `due` peers, and closes the other relayed outboxes.
+    pub(crate) fn use_relays(&self, due: &BTreeSet<MemberName>) {
         if self.uses_relays.swap(!due.is_empty(), Ordering::Relaxed) || !due.is_empty() {
-            for name in self.names().iter().chain(&due) {
+            for name in self.names().iter().chain(due) {
                 self.outbox(name).set_relayed(due.contains(name));
             }
         }

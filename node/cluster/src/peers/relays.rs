@@ -38,7 +38,7 @@ struct Offer {
 
 /// This member's links at one moment.
 pub(crate) struct Links {
-    /// The peers with streams in both directions, which may relay.
+    /// The peers with working streams in both directions, which may relay.
     pub(crate) connected: BTreeSet<MemberName>,
     /// The other peers that this member needs to reach.
     pub(crate) unconnected: BTreeSet<MemberName>,

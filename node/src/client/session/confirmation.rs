@@ -9,7 +9,8 @@ use crate::client::port::PortContext;
 
 /// A connection whose interests are not confirmed within this time is closed (rule E2, confirmed interests).
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout is at least this many suspicion times. A silent stream times out after two, and a relay then replaces it.
+/// The timeout is at least this many suspicion times. A silent stream between two non-voters times out after two, and
+/// only then does a relay replace it.
 const SUSPICION_TIMES: u32 = 3;
 
 /// The reply to a command that may change the events that members send to this node.
