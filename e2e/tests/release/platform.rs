@@ -44,6 +44,8 @@ pub(crate) async fn run_the_production_sample(kubernetes: &Kubernetes, helm: &He
         ensure!(cache.call_as_bound(&["GET", "session:1"]).await? == "kept");
         let events = scenario.kubectl(&["get", "events", "--field-selector=involvedObject.kind=CacheCluster"]).await?;
         ensure!(!events.contains("ConfigRefused"), "{events}");
+        // A new operator offers its image, and restarts no pod for it.
+        scenario.ends_with(&["availableImage"]);
         scenario.require_health().await?;
 
         scenario.log("the cache outlives its operator, and the next one takes over");
