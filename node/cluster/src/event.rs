@@ -170,3 +170,21 @@ impl EventBatch {
         self.events.iter().map(Event::weight).sum()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_interests_that_can_match_keyspace_channels_get_keyspace_events() {
+        let may_get = |kind, name: &str| Interest::new(kind, name.as_bytes()).may_get_keyspace_events();
+        for pattern in ["*", "__key*", "_?keyevent@0__:set", "[_]*", "__keyspace@0__:user:*", "__keyevent@0__:del"] {
+            assert!(may_get(InterestKind::Pattern, pattern), "{pattern}");
+        }
+        for pattern in ["news*", "__key", "__redis__:*"] {
+            assert!(!may_get(InterestKind::Pattern, pattern), "{pattern}");
+        }
+        assert!(may_get(InterestKind::Channel, "__keyevent@0__:del") && !may_get(InterestKind::Channel, "*"));
+        assert!(!may_get(InterestKind::ShardChannel, "__keyevent@0__:del"));
+    }
+}
