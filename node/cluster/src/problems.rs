@@ -9,6 +9,7 @@ use crate::{
     call::Shared,
     control::{Control, inventory::Loss, missing::MissingMembers, volume::Volume},
     membership::member::{Member, MemberName, MemberState},
+    replica::MAX_QUEUE_WAIT,
     topology::{Topology, memory_map::MemoryMap},
 };
 
@@ -57,7 +58,8 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         message: refusal.message.clone(),
     };
     let mut problems: Vec<Problem> = control.handshakes.refusals().map(refused).collect();
-    if control.reachability.without_lease.is_some() {
+    // A shorter lapse of the lease only delays commands.
+    if control.reachability.without_lease.is_some_and(|since| now >= since + MAX_QUEUE_WAIT) {
         problems.push(Problem::new(Reason::TooFewMembers, name, too_few_members(control, now)));
     }
     if let Some((other, _)) = &control.cluster_merge.gave_way {

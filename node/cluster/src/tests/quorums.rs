@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     ListPart,
     origin::RequestId,
-    replica::{MAX_LOG_BYTES, WRITE_TIMEOUT},
+    replica::{MAX_LOG_BYTES, MAX_QUEUE_WAIT, WRITE_TIMEOUT},
     topology::LiveSettings,
 };
 
@@ -237,6 +237,21 @@ fn a_value_goes_straight_to_the_client_only_where_this_member_may_answer_alone()
     let own = net.held_by(0, 1);
     assert_eq!(net.set(0, own), Reply::OK);
     assert_eq!(writer(&net, own), (false, Bytes::new()));
+}
+
+#[test]
+fn a_missing_quorum_is_reported_once_commands_fail() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let is_reported = |net: &Net| {
+        let problems = net.nodes[0].0.reports().status(net.clock).problems;
+        problems.iter().any(|problem| problem.code == "TooFewMembers")
+    };
+    net.cut(0, 1);
+    net.cut(0, 2);
+    net.pass(MAX_QUEUE_WAIT);
+    assert!(!is_reported(&net));
+    net.pass(Environment::Local.timing().lease * 2);
+    assert!(is_reported(&net));
 }
 
 /// Two members, of which the second has declared the first down. The first has stood still meanwhile.
