@@ -24,6 +24,8 @@ use tokio::process::Command;
 const LABEL: &str = "e2e.mizuya.dev/scenario";
 /// The last lines of a pod's log, which are kept when a test fails.
 const LOG_LINES: &str = "--tail=400";
+/// How many warnings and errors of these logs are also printed.
+const PRINTED_WARNINGS: usize = 20;
 
 pub struct Scenario {
     /// The cluster, which other tests use at the same time.
@@ -161,7 +163,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Writes objects, events and logs to a file and returns a sentence with its path.
+    /// Writes objects, events and logs to a file, prints the first warnings, and returns a sentence with its path.
     async fn write_diagnostics(&self, name: &str) -> String {
         let mut text = String::new();
         let namespace = ["--namespace", self.namespace.as_str()];
@@ -179,6 +181,11 @@ impl Scenario {
         let selector = format!("--selector={}", operator::PODS);
         let operator = ["logs", &selector, "--prefix", LOG_LINES];
         self.append_output(&mut text, &[&operator[..], &["--namespace", operator::NAMESPACE]].concat()).await;
+        // A CI job may keep only its output.
+        let warnings: Vec<_> = text.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
+        for line in warnings.iter().take(PRINTED_WARNINGS) {
+            self.log(line);
+        }
         let folder = source_tree().join("target/e2e");
         let file = folder.join(format!("{name}.txt"));
         match std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text)) {
