@@ -622,6 +622,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::planned_changes::a_leaving_member_does_not_wait_for_the_timeout_of_a_silent_stream",
     ),
     mutant(
+        "relayed_heartbeats_hide_a_silent_stream",
+        "scenarios::planned_changes::a_leaving_member_does_not_wait_for_the_timeout_of_a_silent_stream",
+    ),
+    mutant("single_offer_closes_streams", "scenarios::failures::a_paused_member_keeps_its_streams"),
+    mutant(
         "member_exits_with_unanswered_forwards",
         "scenarios::planned_changes::no_write_fails_when_its_former_primary_exits_at_once",
     ),

@@ -52,6 +52,28 @@ fn a_member_that_answers_only_datagrams_is_replaced() {
     }
 }
 
+/// The other two members notice the silence at different times, so one may still offer to relay for the other.
+#[test]
+fn a_paused_member_keeps_its_streams() {
+    let lan = Environments::new(Environment::Lan, None);
+    let spec = ClusterSpec { variation: Variation::Environments(lan, lan), ..ClusterSpec::THREE_NODES };
+    let streams = |cluster: &Cluster| {
+        let network = &cluster.world.network;
+        let ids = network.open_streams().into_iter().filter_map(|(from, to)| Some(network.stream(from, to)?.id));
+        ids.collect::<Vec<_>>()
+    };
+    for seed in 0..10 {
+        let mut cluster = Cluster::healthy(spec, seed);
+        cluster.run_for(2000);
+        let before = streams(&cluster);
+        for round in 0..12 {
+            cluster.pause(round % 3, 1500);
+            cluster.run_for(3013);
+        }
+        assert_eq!(streams(&cluster), before, "{}", cluster.trace());
+    }
+}
+
 /// Every pair of presets that two rolls from `local` to `wan` mix, and the pair that a single roll would mix.
 #[test]
 fn a_member_that_is_cut_off_while_the_environment_changes_answers_no_stale_read() {

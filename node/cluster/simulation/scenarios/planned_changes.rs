@@ -227,8 +227,10 @@ fn restart_beside_a_broken_link(mut cluster: Cluster, link: (usize, usize), leav
 fn a_leaving_member_does_not_wait_for_the_timeout_of_a_silent_stream() {
     let wan = Environments::new(Environment::Wan, None);
     let spec = ClusterSpec { variation: Variation::Environments(wan, wan), ..ClusterSpec::THREE_NODES };
-    for leaving in 0..3 {
-        let mut cluster = Cluster::healthy(spec, 1720);
+    // The seed decides which end of the link notices the silence first.
+    for seed in 1720..1735 {
+        let leaving = (seed % 3) as usize;
+        let mut cluster = Cluster::healthy(spec, seed);
         cluster.run_for(5000);
         cluster.world.network.block(0, 1, Cut::Streams);
         cluster.world.network.block(1, 0, Cut::Streams);

@@ -228,7 +228,7 @@ impl PeersApi<'_> {
                 if control.lane() == Lane::Data && path == Path::Direct {
                     self.node.shared.outboxes.outbox(from).return_stream_up();
                 }
-                self.node.control.lock().receive(sender, control, cx);
+                self.node.control.lock().receive(sender, control, path, cx);
                 // A request that waited for a topology need not wait for the next tick too.
                 if cx.effects.topology_changed {
                     let _interrupt = self.node.shared.executor.interrupt.request();

@@ -11,7 +11,7 @@ use mizuya_store::clock::Millis;
 
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    message::MemberReport,
+    message::{MemberReport, Path},
     topology::{Epoch, Topology},
 };
 
@@ -52,6 +52,8 @@ pub(crate) struct Contact {
     pub(crate) accepted: Epoch,
     pub(crate) committed: Epoch,
     pub(crate) report: MemberReport,
+    /// How the last heartbeat arrived.
+    pub(crate) path: Path,
 }
 
 impl Contact {
@@ -71,6 +73,7 @@ pub(crate) struct Heartbeat {
     pub(crate) report: MemberReport,
     /// The members that the sender doesn't hear.
     pub(crate) silent: Vec<MemberId>,
+    pub(crate) path: Path,
 }
 
 /// The heartbeat state of all peers.
@@ -98,6 +101,7 @@ impl Heartbeats {
             accepted: Epoch::default(),
             committed: Epoch::default(),
             report: MemberReport::default(),
+            path: Path::Direct,
         };
         let contact = self.members.entry(name.clone()).or_insert(fresh);
         if contact.generation != generation {
@@ -122,6 +126,7 @@ impl Heartbeats {
         contact.accepted = heartbeat.accepted;
         contact.committed = heartbeat.committed;
         contact.report = heartbeat.report;
+        contact.path = heartbeat.path;
     }
 
     /// Records the answer to a heartbeat that this member sent at `sent`.

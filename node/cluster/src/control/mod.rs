@@ -75,7 +75,7 @@ use crate::{
     config::Config,
     effects::{Level, Restart},
     membership::member::{Generation, Intent, Member, MemberName, MemberState},
-    message::{Hello, Message, Refusal, TopologyChange},
+    message::{Hello, Message, Path, Refusal, TopologyChange},
     peers::relays::{Links, Question},
     replica::{CopyReports, ReadyReply},
     snapshot::Header,
@@ -168,8 +168,8 @@ impl Control {
 
     // ---- messages
 
-    pub(crate) fn receive(&mut self, from: Sender<'_>, message: Message, cx: &mut CallContext<'_>) {
-        self.handle(from, message, cx);
+    pub(crate) fn receive(&mut self, from: Sender<'_>, message: Message, path: Path, cx: &mut CallContext<'_>) {
+        self.handle(from, message, path, cx);
         self.handle_own_messages(cx);
     }
 
@@ -177,11 +177,11 @@ impl Control {
     pub(crate) fn handle_own_messages(&mut self, cx: &mut CallContext<'_>) {
         while let Some(message) = self.loopback.pop() {
             let identity = &cx.shared.config.identity;
-            self.handle(Sender { name: &identity.name, generation: identity.generation }, message, cx);
+            self.handle(Sender { name: &identity.name, generation: identity.generation }, message, Path::Direct, cx);
         }
     }
 
-    fn handle(&mut self, from: Sender<'_>, message: Message, cx: &mut CallContext<'_>) {
+    fn handle(&mut self, from: Sender<'_>, message: Message, path: Path, cx: &mut CallContext<'_>) {
         match message {
             Message::Hello(hello) => self.hello_from(from.name, *hello, cx),
             Message::Welcome(hello) => self.record_hello(from.name, *hello, cx),
@@ -192,7 +192,7 @@ impl Control {
                     self.inventory.record(&sizes);
                 }
                 if !self.handshakes.is_replaced(from.name, from.generation, cx.now()) {
-                    let heartbeat = Heartbeat { accepted, committed, report: *report, silent };
+                    let heartbeat = Heartbeat { accepted, committed, report: *report, silent, path };
                     self.reachability.heartbeats.heartbeat(from.name, from.generation, heartbeat, cx.now());
                 }
                 self.answer_heartbeat(from, sent, committed, cx);

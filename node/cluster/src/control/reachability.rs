@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
+    message::Path,
     topology::{Epoch, Topology, view::View},
 };
 
@@ -212,11 +213,17 @@ impl Reachability {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
     }
 
-    /// Whether the heartbeats of a live member have stopped.
+    /// Whether the link to a live member carries no heartbeats. The member may have noticed that first: its own then
+    /// arrive through a relay, and say that this member's are missing.
     pub(super) fn has_fallen_silent(&self, topology: &Topology, name: &MemberName, now: Millis) -> bool {
         let Some((own, member)) = topology.named(&self.own_name).zip(topology.named(name)) else { return false };
-        let was_heard = self.heartbeats.get(name).is_some_and(|contact| contact.generation == member.generation);
-        was_heard && member.state.is_live() && topology.are_in_touch(own, member) && !self.reaches(member, now)
+        let Some(contact) = self.heartbeats.get(name).filter(|it| it.generation == member.generation) else {
+            return false;
+        };
+        let is_unheard = contact.path == Path::Relayed
+            && !self.heartbeats.hears(name, own.id)
+            && !mutant!("relayed_heartbeats_hide_a_silent_stream");
+        member.state.is_live() && topology.are_in_touch(own, member) && (is_unheard || !self.reaches(member, now))
     }
 
     /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.

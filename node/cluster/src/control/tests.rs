@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
-    message::{Hello, MemberReport},
+    message::{Hello, MemberReport, Path},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
         copy_report::CopyId,
@@ -186,6 +186,7 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
                 committed: Epoch::default(),
                 report: MemberReport::default(),
                 silent,
+                path: Path::Direct,
             };
             reachability.heartbeats.heartbeat(&name(1), Generation(1), heartbeat, now);
             down = reachability.down(&topology, &Handshakes::new(now), now);

@@ -103,9 +103,12 @@ impl Relays {
         Some(&self.0.get(target)?.offer.as_ref()?.relay)
     }
 
-    /// Returns the peers whose relay should replace a missing stream by now.
+    /// Returns the peers whose relay should replace a missing stream by now. One offer proves nothing: the relay may
+    /// only have noticed a moment later that the peer has paused.
     pub(crate) fn due(&self, now: Millis) -> BTreeSet<MemberName> {
-        let is_due = |peer: &Unconnected| peer.offer.as_ref().is_some_and(|offer| now >= offer.since + RELAY_AFTER);
+        let has_lasted =
+            |offer: &Offer| mutant!("single_offer_closes_streams", offer.renewed, now) >= offer.since + RELAY_AFTER;
+        let is_due = |peer: &Unconnected| peer.offer.as_ref().is_some_and(has_lasted);
         let due = self.0.iter().filter(|(_, peer)| is_due(peer) && !mutant!("messages_are_not_relayed"));
         due.map(|(target, _)| target.clone()).collect()
     }
@@ -148,7 +151,8 @@ mod tests {
         relays.offered(&"c".into(), &target, stays, Millis(400));
         assert_eq!(asked(&mut relays, 400), ["c"]);
         assert_eq!(relays.behind(&"c".into()).collect::<Vec<_>>(), [&target]);
-        assert!(relays.due(Millis(699)).is_empty());
+        assert!(relays.due(Millis(700)).is_empty());
+        relays.offered(&"c".into(), &target, stays, Millis(700));
         assert_eq!(relays.due(Millis(700)), [target].into());
     }
 
