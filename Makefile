@@ -106,7 +106,7 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
-.PHONY: sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql
+.PHONY: sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql oldest-kubernetes
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
 	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
@@ -156,6 +156,10 @@ newest-postgresql: ## Run the tests with PostgreSQL against the newest version o
 		micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$$prefix/env" postgresql && \
 		mkdir "$$prefix/bin" && ln -s "$$prefix"/env/bin/postgres "$$prefix"/env/bin/initdb "$$prefix"/env/bin/pg_* "$$prefix/bin" && \
 		"$$prefix/bin/postgres" --version && PATH="$$prefix/bin:$$PATH" FILTER="database:: loads::" .ci/test
+
+oldest-kubernetes: ## Validate the CRD with the API server's code of the oldest supported Kubernetes.
+	@.ci/tools go
+	@cd tools/kubernetes/oldest-api && go run . < $(CURDIR)/$(CRD)
 
 ##@ Long suites on Kubernetes
 .PHONY: clients frameworks loads chaos attack monitoring gitops keda update kind-check

@@ -26,6 +26,7 @@ jobs:
           - fuzz
           - sanitize
           - miri
+          - oldest-kubernetes
           - chaos
           - loads
           - clients
