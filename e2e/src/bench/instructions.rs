@@ -192,6 +192,11 @@ impl Profiler {
             let dump = files.find(|file| file.file_name().to_string_lossy().starts_with(&prefix));
             fs::rename(dump.context("callgrind wrote no profile")?.path(), self.last_profile(node))?;
             let profile = fs::read_to_string(self.last_profile(node))?;
+            ensure!(
+                profile.contains("mizuya_node::"),
+                "the node has no symbols, so its periodic work can't be excluded: build it with \
+                 CARGO_PROFILE_RELEASE_STRIP=false"
+            );
             let total = profile.lines().find_map(|line| line.strip_prefix("totals:"));
             sum += total.context("callgrind's profile has no totals")?.trim().parse::<u64>()?;
         }
