@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use mizuya_wire::settings::DataPort;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -33,10 +32,10 @@ const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// `max_connections`, so that they can't lock out the local ones.
 const MAX_DENYING: usize = 64;
 
-const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it has neither a password nor a bind \
+const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it requires no password and has no bind \
     address, and accepts only clients on the loopback interface. Restart it with passwords (--auth-dir DIR or \
-    auth.dir), or, if everybody who can reach it may read and change all keys, with --bind-addr 0.0.0.0:3320 or \
-    bind_addr\r\n";
+    auth.dir, without auth.anonymous), or, if everybody who can reach it may read and change all keys, with \
+    --bind-addr 0.0.0.0:3320 or bind_addr\r\n";
 
 /// Serves clients until [`ClientPort::close`], then waits until the open connections have ended (rule L3, closed
 /// connections).
@@ -48,7 +47,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) if !context.admits() => drop(stream),
-                Ok((stream, client)) if is_denied(context.engine.settings(), DataPort::Client, client) => {
+                Ok((stream, client)) if is_denied(context.engine.settings(), context.access.data_port(), client) => {
                     if denying.len() < MAX_DENYING {
                         denying.spawn(deny_remote(stream, context.clone()));
                     }

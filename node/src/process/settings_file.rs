@@ -71,6 +71,11 @@ impl Reloader {
         let checked = self.file.flags.settings_from(&text)?;
         let new = checked.settings;
         let needing_restart = self.running.needing_restart(&new);
+        // The rest of these sections describes the new folder. Alone, it could drop the permissions of the old users.
+        let Settings { auth, tls, .. } = &self.running;
+        let auth = if new.auth.dir == auth.dir { &new.auth } else { auth }.clone();
+        let tls = if new.tls.dir == tls.dir { &new.tls } else { tls }.clone();
+        let new = if self.running.is_from_operator() { new } else { Settings { auth, tls, ..new } };
         let reloaded = self.running.clone().with_live(new);
         // A file that was cut off would reset every rule and permission.
         ensure!(
@@ -121,6 +126,8 @@ mod tests {
             (Some("isolaton: auto"), "did you mean 'isolation'?"),
             (Some("isolation: none"), "unknown variant"),
             (Some("clients: {max_connections: 0}"), "would refuse every client"),
+            (Some("max_memory: 512"), "add a unit"),
+            (Some("auth: {anonymous: true, permissions: {default: '+get off'}}"), "may run no command"),
             (Some("mode: ["), "cannot parse"),
             (Some("log: mizuya=loud"), "not a valid filter"),
             (Some("addresses: ['a:1']"), "only for programs that embed"),
@@ -139,6 +146,18 @@ mod tests {
             reloader.poll();
             assert_eq!(reloader.problem("a"), None);
         }
+    }
+
+    #[test]
+    fn permissions_stay_as_long_as_their_users() {
+        let (file, mut reloader) = started(Run::default());
+        let users = tempfile::tempdir().unwrap();
+        fs::write(users.path().join("reader"), "secret").unwrap();
+        reloader.running.auth.dir = Some(users.path().display().to_string());
+        reloader.running.auth.permissions.insert("reader".to_owned(), "~* +@read".to_owned());
+        let before = reloader.running.auth.clone();
+        fs::write(&file, "mode: single").unwrap();
+        assert_eq!(reloader.poll().unwrap().auth, before);
     }
 
     #[test]

@@ -80,6 +80,9 @@ mod as_root {
         let node = start(SETTINGS, |command| command.arg("--auth-dir").arg(users.path()));
         assert!(ping(&node, REMOTE).contains("NOAUTH"));
         assert!(get(&node, &format!("{REMOTE}:8090/healthz")).contains("DENIED"));
+        let anonymous = format!("{SETTINGS}auth: {{anonymous: true}}");
+        let node = start(&anonymous, |command| command.arg("--auth-dir").arg(users.path()));
+        assert!(ping(&node, REMOTE).contains("DENIED"));
 
         // Compose runs this subcommand in the image.
         let secrets = Command::new(node_program()).env(name, value).arg("init-secrets").arg(users.path()).output();

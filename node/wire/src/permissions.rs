@@ -117,6 +117,13 @@ pub fn parse(user: &str, rules: &str) -> Result<Vec<Rule>, String> {
     Ok(if is_enabled { parsed } else { Vec::new() })
 }
 
+/// Whether some rule allows commands, and no later rule forbids all.
+pub fn allow_any_command(rules: &[Rule]) -> bool {
+    let forbids_all = Rule::Commands { allows: false, which: Commands::All };
+    let mut effective = rules.iter().rev().take_while(|rule| **rule != forbids_all);
+    effective.any(|rule| matches!(rule, Rule::Commands { allows: true, .. }))
+}
+
 /// Formats rules in the syntax that every node version understands.
 pub fn to_text(rules: &[Rule]) -> String {
     if rules.is_empty() {

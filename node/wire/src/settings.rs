@@ -35,6 +35,7 @@ pub use self::{
     protected_mode::DataPort,
 };
 use crate::{
+    credentials::DEFAULT_USER,
     keyspace_flags::KeyspaceFlags,
     permissions,
     quorum::{MemberQuorum, Quorums},
@@ -53,6 +54,8 @@ pub const DEFAULT_HTTP_PORT: u16 = 8080;
 pub const MAX_NEAR_CACHE_TTL: Duration = Duration::from_millis(100);
 /// Maximum length of [`Settings::peers`].
 pub const MAX_PEERS: usize = 1024;
+/// A lower `max_memory` has most likely lost its unit.
+const MIN_MAX_MEMORY: u64 = 64 << 10;
 /// Maximum number of unknown settings to ignore in a generated file. Each costs another parse of the file.
 const MAX_UNKNOWN: usize = 1024;
 
@@ -306,6 +309,25 @@ pub struct Auth {
     /// Redis ACL rules by user name, such as `~app:* +@read +set`. If empty, every user has all permissions; otherwise
     /// users without an entry have none.
     pub permissions: BTreeMap<String, String>,
+}
+
+impl Auth {
+    fn check(&self) -> Result<(), SettingsError> {
+        let mut default_may_run_commands = self.permissions.is_empty();
+        for (user, rules) in &self.permissions {
+            let rules = permissions::parse(user, rules)
+                .map_err(|error| SettingsError::Invalid(format!("auth.permissions: {user}: {error}")))?;
+            default_may_run_commands |= user == DEFAULT_USER && permissions::allow_any_command(&rules);
+        }
+        if self.anonymous && !default_may_run_commands {
+            return Err(SettingsError::Invalid(
+                "auth.permissions: clients without a password are the user default, who may run no command; give \
+                 default rules such as '~* &* +@all', or require a password"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// TLS of the client port. A change of these settings, or of the files, takes effect without a restart.
@@ -614,11 +636,10 @@ impl Settings {
                 MAX_NEAR_CACHE_TTL.as_millis()
             ));
         }
-        for (user, rules) in &self.auth.permissions {
-            if let Err(error) = permissions::parse(user, rules) {
-                return invalid(format!("auth.permissions: {user}: {error}"));
-            }
+        if let Some(bytes) = self.max_memory.filter(|bytes| *bytes < MIN_MAX_MEMORY) {
+            return invalid(format!("max_memory: {bytes} bytes hold almost nothing; add a unit, as in 512Mi"));
         }
+        self.auth.check()?;
         self.single.check()?;
         self.clients.check()?;
         map_settings::check(&self.maps, &self.dmap_name)?;

@@ -34,6 +34,7 @@ use mizuya_wire::{admin::StatusReply, stats::Stats};
 use tokio::net::TcpStream;
 
 pub(super) use mizuya_wire::credentials::DEFAULT_USER;
+use mizuya_wire::settings::DataPort;
 
 pub(crate) use self::protected_mode::{deny, is_denied};
 pub use self::reload::AccessError;
@@ -119,6 +120,11 @@ impl Default for Access {
 }
 
 impl Access {
+    /// Describes the client port for protected mode.
+    pub(super) fn data_port(&self) -> DataPort {
+        DataPort::Client { needs_password: self.users.load().anonymous.is_none() }
+    }
+
     /// Whether a new connection must go through `accept`: TLS is configured, or the port refuses all clients.
     pub(super) fn needs_accept(&self) -> bool {
         self.tls.load().is_some() || self.closed.load().is_some()

@@ -8,8 +8,8 @@ use super::{Settings, SettingsError};
 /// A port that serves keys or admin calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataPort {
-    /// The Redis protocol.
-    Client,
+    /// The Redis protocol. A running node follows `auth.anonymous`, so the caller says what applies now.
+    Client { needs_password: bool },
     /// The port of an HTTP service in `origins`.
     Origin,
     /// Replication, gossip and the admin service.
@@ -20,7 +20,7 @@ impl Settings {
     /// Whether the port must refuse connections from other machines.
     pub fn is_protected(&self, port: DataPort) -> bool {
         let needs_credential = match port {
-            DataPort::Client => self.auth.dir.is_some(),
+            DataPort::Client { needs_password } => needs_password,
             DataPort::Origin => false,
             DataPort::Peer => self.security.dir.is_some(),
         };
@@ -47,17 +47,20 @@ mod tests {
 
     #[test]
     fn a_port_is_protected_unless_it_has_a_credential_or_an_explicit_address() {
+        const OPEN: DataPort = Client { needs_password: false };
         for (text, expected) in [
-            ("mode: single", &[Client, Origin, Peer][..]),
-            ("http_addr: 0.0.0.0:9000", &[Client, Origin, Peer]),
-            ("auth: {dir: /users}", &[Origin, Peer]),
-            ("security: {dir: /secrets}", &[Client, Origin]),
+            ("mode: single", &[OPEN, Origin, Peer][..]),
+            ("http_addr: 0.0.0.0:9000", &[OPEN, Origin, Peer]),
+            ("auth: {dir: /users}", &[OPEN, Origin, Peer]),
+            ("security: {dir: /secrets}", &[OPEN, Origin]),
             ("bind_addr: 0.0.0.0:3320", &[]),
             ("cache: {mode: ha, olric: {embedded: true, bind_addr: '0.0.0.0:3320'}}", &[]),
             ("generated_by: operator", &[]),
         ] {
             let settings = Settings::load(text).unwrap().settings;
-            let protected = [Client, Origin, Peer].into_iter().filter(|port| settings.is_protected(*port));
+            let protected = [OPEN, Client { needs_password: true }, Origin, Peer]
+                .into_iter()
+                .filter(|port| settings.is_protected(*port));
             assert_eq!(protected.collect::<Vec<_>>(), expected, "{text}");
         }
     }
