@@ -142,11 +142,13 @@ spec:
                   maxReplicas:
                     description: Maximum number of nodes. At most 256, and at most `partitions`.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   minReplicas:
                     default: 3
                     description: 'Minimum number of nodes. At least `replication.factor`. Default: `3`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 required:
                 - maxReplicas
@@ -159,6 +161,7 @@ spec:
                   commandsPerSecond:
                     additionalProperties:
                       format: int32
+                      maximum: 2147483647.0
                       minimum: 1.0
                       type: integer
                     description: Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user share the limit. Clients above it are throttled, not rejected. Users without an entry have no limit.
@@ -175,6 +178,7 @@ spec:
                     default: 10000
                     description: 'Maximum number of client connections per node. Further connections are rejected. Default: `10000`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -270,6 +274,7 @@ spec:
               maxConcurrentFills:
                 description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               memory:
                 default:
@@ -436,6 +441,7 @@ spec:
                                   endPort:
                                     description: endPort indicates that the range of ports from port to endPort if set, inclusive, should be allowed by the policy. This field cannot be defined if the port field is not defined or if the port field is defined as a named (string) port. The endPort must be equal or greater than port.
                                     format: int32
+                                    maximum: 2147483647.0
                                     type: integer
                                   port:
                                     description: port represents the port on the given protocol. This can either be a numerical or named port on a pod. If this field is not provided, this matches all port names and numbers. If present, only traffic on the specified protocol AND port will be matched.
@@ -603,10 +609,12 @@ spec:
                               compareOneIn:
                                 description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                                 format: int32
+                                maximum: 2147483647.0
                                 type: integer
                               database:
                                 description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
                                 format: int32
+                                maximum: 2147483647.0
                                 type: integer
                               drill:
                                 description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
@@ -623,10 +631,12 @@ spec:
                                   maxMissesPerSecond:
                                     description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                                     format: int32
+                                    maximum: 2147483647.0
                                     type: integer
                                   percent:
                                     description: Percentage of the keys that are affected, from 1 to 100.
                                     format: int32
+                                    maximum: 2147483647.0
                                     type: integer
                                   until:
                                     description: When the drill ends, such as `2027-01-31T15:30:00Z`.
@@ -639,6 +649,7 @@ spec:
                               enabledPercent:
                                 description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
                                 format: int32
+                                maximum: 2147483647.0
                                 type: integer
                               evictLast:
                                 description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
@@ -662,6 +673,7 @@ spec:
                               jitterPercent:
                                 description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                                 format: int32
+                                maximum: 2147483647.0
                                 type: integer
                               maxMemory:
                                 description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
@@ -738,6 +750,7 @@ spec:
                     compareOneIn:
                       description: 'Measures cache accuracy: one in this many hits is also requested from the origin and compared. `status.statistics.accuracy` counts the mismatches. If unset, nothing is compared.'
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     defaultTtl:
                       description: TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If unset, such responses are not cached. `no-store`, `no-cache` and `private` still apply.
@@ -768,6 +781,7 @@ spec:
                     maxConcurrentRequests:
                       description: Maximum number of concurrent requests to the origin from all nodes together. Further requests wait up to 10 seconds, or get a stale response if its headers allow that. The limit is lowered while the origin returns 429 or 503. If unset, there is no limit.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     name:
                       description: 'Name of the origin: lower-case letters, digits and `-`. Its responses are stored under the key prefix `http:NAME:`.'
@@ -776,6 +790,7 @@ spec:
                     port:
                       description: Port on which the cache serves this origin, such as 8090. At least 1024, and distinct from the cache's other ports.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     requestBodies:
                       description: Enables caching of `POST` requests with a JSON body, such as prompts to a language model. Event streams are never cached.
@@ -828,6 +843,7 @@ spec:
                 default: 256
                 description: 'Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change while the cache is stopped and has no volumes. Default: `256`.'
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               paused:
                 default: false
@@ -910,6 +926,7 @@ spec:
                                 weight:
                                   description: Weight associated with matching the corresponding nodeSelectorTerm, in the range 1-100.
                                   format: int32
+                                  maximum: 2147483647.0
                                   type: integer
                               required:
                               - preference
@@ -1100,6 +1117,7 @@ spec:
                                 weight:
                                   description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                   format: int32
+                                  maximum: 2147483647.0
                                   type: integer
                               required:
                               - podAffinityTerm
@@ -1333,6 +1351,7 @@ spec:
                                 weight:
                                   description: weight associated with matching the corresponding podAffinityTerm, in the range 1-100.
                                   format: int32
+                                  maximum: 2147483647.0
                                   type: integer
                               required:
                               - podAffinityTerm
@@ -1553,6 +1572,7 @@ spec:
                         maxSkew:
                           description: 'MaxSkew describes the degree to which pods may be unevenly distributed. When `whenUnsatisfiable=DoNotSchedule`, it is the maximum permitted difference between the number of matching pods in the target topology and the global minimum. The global minimum is the minimum number of matching pods in an eligible domain or zero if the number of eligible domains is less than MinDomains. For example, in a 3-zone cluster, MaxSkew is set to 1, and pods with the same labelSelector spread as 2/2/1: In this case, the global minimum is 1. | zone1 | zone2 | zone3 | |  P P  |  P P  |   P   | - if MaxSkew is 1, incoming pod can only be scheduled to zone3 to become 2/2/2; scheduling it onto zone1(zone2) would make the ActualSkew(3-1) on zone1(zone2) violate MaxSkew(1). - if MaxSkew is 2, incoming pod can be scheduled onto any zone. When `whenUnsatisfiable=ScheduleAnyway`, it is used to give higher precedence to topologies that satisfy it. It''s a required field. Default value is 1 and 0 is not allowed.'
                           format: int32
+                          maximum: 2147483647.0
                           type: integer
                         minDomains:
                           description: |-
@@ -1560,6 +1580,7 @@ spec:
 
                             For example, in a 3-zone cluster, MaxSkew is set to 2, MinDomains is set to 5 and pods with the same labelSelector spread as 2/2/2: | zone1 | zone2 | zone3 | |  P P  |  P P  |  P P  | The number of domains is less than 5(MinDomains), so "global minimum" is treated as 0. In this situation, new pod with the same labelSelector cannot be scheduled, because computed skew will be 3(3 - 0) if new Pod is scheduled to any of the three zones, it will violate MaxSkew.
                           format: int32
+                          maximum: 2147483647.0
                           type: integer
                         nodeAffinityPolicy:
                           description: |-
@@ -1642,15 +1663,18 @@ spec:
                     default: 3320
                     description: 'TCP port for Redis clients, from 1024 to 65533. Default: `3320`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   gossip:
                     description: Port for gossip (UDP) and peer connections (TCP). Always `client` + 2, so omit it.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   http:
                     default: 8080
                     description: 'TCP port for health checks, metrics and statistics, from 1024 to 65535. Default: `8080`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -1728,6 +1752,7 @@ spec:
                         default: 12
                         description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       rows:
                         description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
@@ -1820,6 +1845,7 @@ spec:
                 default: 3
                 description: 'Number of cache nodes (pods), at most 256. A scale-down first moves the data off the removed nodes. If unset, an existing cache keeps its size, and the operator writes that size here for autoscalers. `0` stops the cache; its keys survive only with `storage`. Default: `3`.'
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               replication:
                 default:
@@ -1834,6 +1860,7 @@ spec:
                     default: 2
                     description: 'Number of copies of each key, including the primary, from 1 to 16. Each copy is on a different node. Omit it with `placement.perNode`, which keeps one copy. Default: `2`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   memberCountQuorum:
                     default: auto
@@ -1843,6 +1870,7 @@ spec:
                     default: 1
                     description: 'Number of copies that must confirm a read, from 1 to `factor`. Default: `1`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   repairAfter:
                     default: 10m
@@ -1856,6 +1884,7 @@ spec:
                     default: 1
                     description: 'Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused. Replication is synchronous even with `1`: a write waits for every in-sync copy. Default: `1`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -1899,10 +1928,12 @@ spec:
                     compareOneIn:
                       description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     database:
                       description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     drill:
                       description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
@@ -1919,10 +1950,12 @@ spec:
                         maxMissesPerSecond:
                           description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                           format: int32
+                          maximum: 2147483647.0
                           type: integer
                         percent:
                           description: Percentage of the keys that are affected, from 1 to 100.
                           format: int32
+                          maximum: 2147483647.0
                           type: integer
                         until:
                           description: When the drill ends, such as `2027-01-31T15:30:00Z`.
@@ -1935,6 +1968,7 @@ spec:
                     enabledPercent:
                       description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     evictLast:
                       description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
@@ -1958,6 +1992,7 @@ spec:
                     jitterPercent:
                       description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     maxMemory:
                       description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
@@ -2035,6 +2070,7 @@ spec:
                     default: 25
                     description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -2088,6 +2124,7 @@ spec:
                   port:
                     description: Service port for Redis clients, such as 6379. The default is `ports.client`.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   sourceRanges:
                     description: External CIDRs that may connect, such as `203.0.113.0/24`. Only for `NodePort` and `LoadBalancer`. If empty, all addresses may connect.
@@ -2121,6 +2158,7 @@ spec:
                     default: 10
                     description: 'By how many percent (1 to 1000) the misses may exceed those of the best size: `autoscaling.maxReplicas` nodes, or four times the current nodes if that is fewer. Default: `10`.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   shrinkAfter:
                     default: 24h
@@ -2454,6 +2492,7 @@ spec:
                   correctedReplicas:
                     description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   drain:
                     description: The node that is being drained. Absent when there is none.
@@ -2465,6 +2504,7 @@ spec:
                       partitions:
                         description: Number of partitions to move when the drain started.
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       pod:
                         description: Name of the pod.
@@ -2547,11 +2587,13 @@ spec:
                         default: 0
                         description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       observedReplicas:
                         default: 0
                         description: Number of nodes when the recommendation was made.
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       oversizedSince:
                         description: Start of the period in which fewer nodes would have met the miss target.
@@ -2577,6 +2619,7 @@ spec:
                         default: 0
                         description: As in `status.sizing`.
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       shrunkAt:
                         description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
@@ -2585,6 +2628,7 @@ spec:
                       sufficientReplicas:
                         description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
                         format: int32
+                        maximum: 2147483647.0
                         type: integer
                       underusedSince:
                         description: Start of the period in which the entries would have fit comfortably with one node fewer.
@@ -2602,10 +2646,12 @@ spec:
                   connectionsPerNode:
                     description: Limit for each node while all nodes run.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   maxConnections:
                     description: 'Limit for all nodes together: `spec.postgres.loads.maxConnections`, or the number of nodes if that is higher.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 required:
                 - connectionsPerNode
@@ -2658,6 +2704,7 @@ spec:
                     port:
                       description: Port number.
                       format: int32
+                      maximum: 2147483647.0
                       type: integer
                     protocol:
                       description: '`TCP` or `UDP`.'
@@ -2711,10 +2758,12 @@ spec:
                   copies:
                     description: 'Copies of each key: `replication.factor`, or the number of nodes if that is lower.'
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   members:
                     description: Number of voters that must be reachable to serve requests. At most five nodes are voters.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 required:
                 - consistency
@@ -2729,6 +2778,7 @@ spec:
                 default: 0
                 description: Number of pods that are ready.
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               rejectedCallers:
                 description: Number of connections rejected on the peer port because the caller had no certificate of this cache, since the nodes started.
@@ -2738,6 +2788,7 @@ spec:
                 default: 0
                 description: Number of pods that exist. Autoscalers read it.
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               replicasFrom:
                 default: default
@@ -2783,6 +2834,7 @@ spec:
                     default: 0
                     description: Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                 type: object
               statistics:
@@ -2823,6 +2875,7 @@ spec:
                   hitPercent:
                     description: Hit ratio of the last five minutes, in percent. Absent if there were no reads.
                     format: int32
+                    maximum: 2147483647.0
                     type: integer
                   keys:
                     description: Number of keys, not counting replicas.
@@ -2859,6 +2912,7 @@ spec:
                 default: 0
                 description: Number of pods that have the newest template.
                 format: int32
+                maximum: 2147483647.0
                 type: integer
               volumeSize:
                 description: Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.

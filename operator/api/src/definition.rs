@@ -95,8 +95,8 @@ fn merge_conditions_by_type(root: &mut Value) -> Result<(), SchemaError> {
     Ok(())
 }
 
-/// Adds limits to all lists, maps and strings that have none. `nullable` is removed, so that the API server drops null
-/// values and validation rules need not check for them. Line breaks in descriptions become spaces.
+/// Adds limits to all lists, maps, strings and 32-bit numbers that have none. `nullable` is removed, so that the API
+/// server drops null values and validation rules need not check for them. Line breaks in descriptions become spaces.
 fn add_limits(schema: &mut Value) {
     let Some(object) = schema.as_object_mut() else { return };
     object.remove("nullable");
@@ -109,6 +109,10 @@ fn add_limits(schema: &mut Value) {
             limit(object, "maxLength", MAX_LENGTH);
         }
         Some("object") if object.contains_key("additionalProperties") => limit(object, "maxProperties", MAX_PROPERTIES),
+        // The API server doesn't check the format.
+        Some("integer") if object.get("format").is_some_and(|format| format == "int32") => {
+            limit(object, "maximum", i32::MAX as u64);
+        }
         _ => {}
     }
     for key in ["items", "additionalProperties"] {
