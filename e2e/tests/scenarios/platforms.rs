@@ -1,9 +1,11 @@
 //! Caches on platforms with rules of their own (rule O38, user IDs; rule O39, failed steps).
 
 use anyhow::{Result, ensure};
-use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Authority, Policy, scenario};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(8);
@@ -52,6 +54,86 @@ fn platforms_that_raise_the_memory_leave_a_full_cache_ready() {
         ensure!(limit.await? == "160Mi", "the policy did not apply");
         cache.patch(&json!({ "logging": { "level": "warn" } })).await?;
         cache.wait_until_ready(READY_LIMIT).await
+    });
+}
+
+#[test]
+fn platforms_that_raise_the_memory_of_new_pods_keep_it_when_the_cpu_changes() {
+    scenario("raised-pods", LIMIT, async |scenario| {
+        let policy = Policy { name: "raise", resources: &["pods"], only: "request.operation == 'CREATE'" };
+        policy.set(scenario, "/spec/containers/0/resources/limits/memory", "'160Mi'").await?;
+        let cache = scenario.cache("raised");
+        let mut pods = BTreeSet::new();
+        for (memory, cpu) in [("96Mi", "60m"), ("96Mi", "70m"), ("128Mi", "70m")] {
+            let resources = json!({ "limits": { "memory": memory }, "requests": { "cpu": cpu } });
+            cache.apply(&json!({ "replicas": 1, "resources": resources })).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            let amounts = "-o=jsonpath={.spec.containers[0].resources['limits.memory','requests.cpu']}";
+            let amounts = scenario.kubectl(&["get", "pod/raised-0", amounts]).await?;
+            ensure!(amounts == format!("160Mi {cpu}"), "with {memory} and {cpu}, the pod has {amounts}");
+            pods.extend(cache.pod_uids().await?);
+        }
+        ensure!(pods.len() == 1, "the pod was replaced");
+        Ok(())
+    });
+}
+
+#[test]
+fn platforms_start_no_pod_without_its_network_policy_or_on_a_foreign_volume() {
+    scenario("no-pod", LIMIT, async |scenario| {
+        let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
+        let metadata = json!({ "name": "data-db-0" });
+        let claim = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec });
+        scenario.apply(&claim.to_string()).await?;
+        let cache = scenario.cache("db");
+        let without_mask = json!({ "clients": [{ "ipBlock": { "cidr": "10.1.2.3" } }] });
+        for (spec, expected) in [
+            (json!({ "replicas": 1, "storage": {} }), "data-db-0 already exists"),
+            (json!({ "replicas": 1, "storage": {}, "network": without_mask }), "10.1.2.3"),
+        ] {
+            cache.apply(&spec).await?;
+            let is_expected = |stalled: &Condition| stalled.message.contains(expected);
+            cache.wait_for(expected, READY_LIMIT, |it| condition(it, "Stalled").filter(is_expected)).await?;
+            let workloads = scenario.kubectl(&["get", "statefulsets", "-o=name"]).await?;
+            ensure!(workloads.is_empty(), "{expected}: {workloads}");
+            cache.patch(&json!({ "network": without_mask })).await?;
+            let labels = ["name=mizuya", "instance=db", "component=node", "managed-by=mizuya-operator"];
+            for label in labels.map(|label| format!("app.kubernetes.io/{label}")) {
+                scenario.kubectl(&["label", "pvc/data-db-0", &label]).await?;
+            }
+        }
+        cache.patch(&json!({ "network": null })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+
+        let manifest = tempfile::NamedTempFile::new()?;
+        std::fs::write(&manifest, cache.manifest(&json!({ "replicas": 1 })))?;
+        let plan = scenario.plugin("plan")?.arg("-f").arg(manifest.path()).output().await?;
+        let plan = String::from_utf8(plan.stdout)?;
+        ensure!(plan.contains("deletes data: volumes are deleted") && plan.contains("data-db-0"), "{plan}");
+        Ok(())
+    });
+}
+
+/// The ConfigMaps exceed the namespace's quota in the operator's watch cache (rule O37).
+#[test]
+fn platforms_whose_tenant_floods_its_namespace_with_labelled_objects_still_run_its_cache() {
+    scenario("flood", LIMIT, async |scenario| {
+        let labels = json!({ "app.kubernetes.io/managed-by": "mizuya-operator" });
+        // The small ones leave no room for the cache's own ConfigMap.
+        for bytes in [700_000; 12].into_iter().chain([60_000; 12]).chain([5000; 12]).chain([200; 12]) {
+            let metadata = json!({ "generateName": "flood-", "namespace": scenario.namespace, "labels": labels });
+            let data = json!({ "a": "x".repeat(bytes) });
+            let object = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
+            let create = ["create", "--validate=false", "-f", "-"];
+            scenario.kubernetes.kubectl_with_input(&create, &object.to_string()).await?;
+        }
+        let cache = scenario.cache("flooded");
+        for replicas in [2, 1] {
+            cache.apply(&json!({ "replicas": replicas })).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            cache.wait_for_pods(replicas, READY_LIMIT).await?;
+        }
+        Ok(())
     });
 }
 

@@ -17,6 +17,15 @@ pub fn entries_budget(limit: u64, max_memory: Option<u64>) -> u64 {
     max_memory.unwrap_or(default).min(most)
 }
 
+/// Longest value that any node accepts, and longest argument of a request.
+pub const MAX_VALUE_BYTES: usize = 64 << 20;
+
+/// Returns the maximum value size for a budget of `max_bytes`: an eighth of it, but between 1 MiB and 64 MiB (rule M2,
+/// longest value).
+pub fn max_value_bytes(max_bytes: u64) -> usize {
+    (max_bytes / 8).clamp(1 << 20, MAX_VALUE_BYTES as u64) as usize
+}
+
 /// Compares a predicted budget with a reported one. The kernel rounds a limit to whole pages, so 1 % is tolerated.
 pub fn is_same_budget(predicted: u64, reported: u64) -> bool {
     predicted.abs_diff(reported) <= predicted / 100

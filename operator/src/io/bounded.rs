@@ -44,8 +44,13 @@ pub struct Identifiers {
 impl<K> Bounded<K> {
     /// Returns the object, or the error that an ordinary read would have.
     pub fn readable(self) -> kube::Result<K> {
-        self.0.map_err(|unreadable| kube::Error::SerdeError(Error::custom(unreadable.error)))
+        self.0.map_err(|object| unreadable(object.error))
     }
+}
+
+/// Returns the error of a read whose result can't be used.
+pub fn unreadable(reason: String) -> kube::Error {
+    kube::Error::SerdeError(Error::custom(reason))
 }
 
 /// As [`Bounded::readable`], for the result of `get_opt`.

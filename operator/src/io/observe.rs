@@ -5,7 +5,7 @@
 //! reads).
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fmt::Debug,
     sync::Arc,
     time::Duration,
@@ -16,8 +16,7 @@ use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::ControllerRevision,
-        core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, Secret},
-        events::v1::Event,
+        core::v1::{Namespace, Node, Pod, Secret},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
@@ -29,17 +28,20 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use super::{
-    bounded::{Bounded, if_readable},
+    bounded::{Bounded, if_readable, unreadable},
     child_api::child_api,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
     node_client::{NodeAddress, NodeClient, NodeError},
     status_writer::WrittenVersions,
-    watches::WatchCaches,
+    watch_store::QUOTA,
+    watched_object::Watched,
+    watches::{PAGE, WatchCaches},
 };
 use crate::{
     crd::CacheCluster,
     logic::{
+        kept_fields,
         names::{Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
         observed::{
             Credentials, Diagnosis, Incarnation, KubernetesState, NodeReplies, Observed, PodState,
@@ -53,6 +55,7 @@ use crate::{
             secrets::OwnSecret,
         },
         operator_facts::OperatorFacts,
+        plan::volume_changes::claims_to_create,
         volumes::Claim,
     },
 };
@@ -213,7 +216,9 @@ impl Observer {
             }
             let name = id.pod(incarnation.member);
             // The operator's role allows `list` on pods, but not `get`.
-            let found = self.list::<Pod>(&id, &ListParams::default().fields(&format!("metadata.name={name}"))).await;
+            let found = self
+                .list(&id, &ListParams::default().fields(&format!("metadata.name={name}")), kept_fields::of_pod)
+                .await;
             let found = found.map_err(KubernetesError::during(format!("read pod {name}")))?;
             if exited_processes::cannot_have_a_process(found.first().map(PodState::of).as_ref()) {
                 exited.insert(incarnation);
@@ -237,7 +242,7 @@ impl Observer {
                 continue;
             }
             let about = format!("regarding.kind={},regarding.name={},type=Warning", subject.kind, subject.name);
-            let list = self.list::<Event>(&id, &ListParams::default().fields(&about)).await;
+            let list = self.list(&id, &ListParams::default().fields(&about), kept_fields::of_event).await;
             let list = list.inspect_err(|error| debug!(%error, "cannot read events"));
             let newest = Warning::newest(list.into_iter().flatten());
             found.warnings.extend(newest.map(|warning| (subject, warning)));
@@ -363,22 +368,36 @@ impl Observer {
     async fn objects(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Objects>> {
         let id = Identity::of(cluster);
         let mut objects = self.cached(cluster, &id)?;
-        let is_complete = match source {
-            Source::WatchCaches if self.written.is_newer_than(cluster) => {
+        let is_uncached = self.caches.is_incomplete(&id.namespace);
+        let exists = match source {
+            Source::WatchCaches if is_uncached || self.written.is_newer_than(cluster) => {
                 self.read_live(&id, &BTreeSet::new(), &mut objects).await?
             }
             Source::WatchCaches => true,
             Source::ApiServer(changing) => self.read_live(&id, changing, &mut objects).await?,
             Source::Proposal => {
-                for child in Child::ALL.into_iter().filter(|child| !child.is_secret()) {
-                    let found = self.read_uncached(&id, child).await?;
-                    objects.children.extend(found.filter(|it| is_relevant(cluster, child, it)).map(|it| (child, it)));
-                }
+                self.read_all_children(&id, &mut objects).await?;
                 self.read_pods_and_claims(&id, &mut objects).await?;
                 true
             }
         };
-        Ok(is_complete.then_some(objects))
+        if exists && is_uncached {
+            self.read_all_children(&id, &mut objects).await?;
+        }
+        Ok(exists.then_some(objects))
+    }
+
+    /// Reads the children that `objects` lacks from the API server, also those that the spec no longer needs.
+    async fn read_all_children(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
+        for child in Child::ALL.into_iter().filter(|child| !child.is_secret()) {
+            if let Entry::Vacant(missing) = objects.children.entry(child) {
+                let found = self.read_uncached(id, child).await?;
+                if let Some(found) = found.filter(|found| is_relevant(&objects.cluster, child, found)) {
+                    missing.insert(found);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reads the children that the spec needs and `objects` lacks from the API server, and the cluster's own Secrets.
@@ -408,6 +427,7 @@ impl Observer {
         state.revisions = self.revisions(&state).await?;
         state.assigns_groups = self.assigns_groups(&state.cluster).await?;
         state.volume_claims = objects.claims;
+        state.foreign_claim = self.foreign_claim(&state).await?;
         state.secrets = objects.secrets;
         for child in Child::ALL {
             if let Some(stored) = self.stored.get(&id.uid, child).await {
@@ -495,21 +515,59 @@ impl Observer {
     async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
         let ours = ListParams::default().labels(&id.selector());
         let reading = |what: &str| KubernetesError::during(format!("read {what} of {}", id.cluster_name()));
-        objects.pods = self.list(id, &ours).await.map_err(reading("the pods"))?.into_iter().map(Arc::new).collect();
-        if objects.cluster.spec.storage.is_some() || !objects.claims.is_empty() {
-            let claims = self.list::<PersistentVolumeClaim>(id, &ours).await.map_err(reading("the volume claims"))?;
+        let pods = self.list(id, &ours, kept_fields::of_pod).await.map_err(reading("the pods"))?;
+        objects.pods = pods.into_iter().map(Arc::new).collect();
+        let stateful_set = objects.children.get(&Child::StatefulSet);
+        let may_have_claims = objects.cluster.spec.storage.is_some()
+            || stateful_set.is_some_and(|set| set.pointer("/spec/volumeClaimTemplates").is_some())
+            || !objects.claims.is_empty()
+            || self.caches.is_incomplete(&id.namespace);
+        if may_have_claims {
+            let claims = self.list(id, &ours, kept_fields::of_claim).await.map_err(reading("the volume claims"))?;
             objects.claims = claims.iter().map(Claim::of).collect();
         }
         Ok(())
     }
 
-    /// Lists objects in a cluster's namespace. Fails if one of them is unreadable.
-    async fn list<K>(&self, id: &Identity, params: &ListParams) -> kube::Result<Vec<K>>
+    /// Returns the first claim without the cluster's labels that one of its pods would start to use.
+    async fn foreign_claim(&self, kubernetes: &KubernetesState) -> Result<Option<String>> {
+        let id = kubernetes.id();
+        for name in claims_to_create(kubernetes) {
+            let named = ListParams::default().fields(&format!("metadata.name={name}"));
+            let found = self.list(&id, &named, kept_fields::of_claim).await;
+            let found = found.map_err(KubernetesError::during(format!("read the volume claim {name}")))?;
+            if found.iter().any(|claim| !id.has_labelled(&claim.metadata)) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lists the `kept` parts of objects in a cluster's namespace. Fails if one of them is unreadable, or if they
+    /// exceed the quota of a watch cache.
+    async fn list<K>(&self, id: &Identity, params: &ListParams, kept: fn(K) -> K) -> kube::Result<Vec<K>>
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Watched + DeserializeOwned + Debug,
     {
         let api: Api<Bounded<K>> = Api::namespaced(self.client.clone(), &id.namespace);
-        api.list(params).await?.into_iter().map(Bounded::readable).collect()
+        let mut params = params.clone().limit(PAGE);
+        let mut objects = Vec::new();
+        let mut weight = 0;
+        loop {
+            let page = api.list(&params).await?;
+            for object in page.items {
+                let object = kept(object.readable()?);
+                weight += object.weight();
+                objects.push(object);
+            }
+            if weight > QUOTA {
+                return Err(unreadable(format!("they take more than {} MiB", QUOTA >> 20)));
+            }
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                return Ok(objects);
+            }
+        }
     }
 
     /// Reads a Secret in a cluster's namespace, or returns `None` if it does not exist.

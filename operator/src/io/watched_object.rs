@@ -13,6 +13,7 @@ use kube::{
     discovery::ApiResource,
     runtime::reflector::Lookup,
 };
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::{
@@ -31,6 +32,14 @@ pub trait Watched: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {
 
     /// Whether the difference from `before` could change the result of a reconcile.
     fn differs_from(&self, before: &Self) -> bool;
+
+    /// Estimates the object's memory in bytes, which counts toward its namespace's quota.
+    fn weight(&self) -> usize;
+}
+
+/// Estimates the memory of a parsed object from the length of its JSON.
+fn parsed_weight(object: &impl Serialize) -> usize {
+    serde_json::to_vec(object).map_or(0, |json| json.len()) * 4
 }
 
 /// A Kubernetes node without its spec and status.
@@ -109,6 +118,10 @@ impl Watched for StoredChild {
     fn differs_from(&self, before: &Self) -> bool {
         self != before
     }
+
+    fn weight(&self) -> usize {
+        self.json.len()
+    }
 }
 
 impl Watched for CacheCluster {
@@ -127,6 +140,11 @@ impl Watched for CacheCluster {
             || now.annotations != before.annotations
             || now.managed_fields != before.managed_fields
     }
+
+    /// A CacheCluster that is left out would not be reconciled. A `ResourceQuota` limits their number.
+    fn weight(&self) -> usize {
+        0
+    }
 }
 
 impl Watched for Pod {
@@ -140,6 +158,10 @@ impl Watched for Pod {
     fn differs_from(&self, before: &Self) -> bool {
         kept_fields::pod_has_changed(before, self)
     }
+
+    fn weight(&self) -> usize {
+        parsed_weight(self)
+    }
 }
 
 impl Watched for PersistentVolumeClaim {
@@ -151,6 +173,10 @@ impl Watched for PersistentVolumeClaim {
 
     fn differs_from(&self, before: &Self) -> bool {
         Claim::of(self) != Claim::of(before)
+    }
+
+    fn weight(&self) -> usize {
+        parsed_weight(self)
     }
 }
 
@@ -167,6 +193,10 @@ impl Watched for Event {
     fn differs_from(&self, before: &Self) -> bool {
         self.note != before.note
     }
+
+    fn weight(&self) -> usize {
+        parsed_weight(self)
+    }
 }
 
 impl Watched for NodeMetadata {
@@ -177,5 +207,10 @@ impl Watched for NodeMetadata {
 
     fn differs_from(&self, _before: &Self) -> bool {
         false
+    }
+
+    /// No tenant can create Kubernetes nodes.
+    fn weight(&self) -> usize {
+        0
     }
 }

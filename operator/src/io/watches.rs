@@ -39,7 +39,7 @@ use super::{
     child_api::child_resource,
     readable::readable,
     watch_health::WatchHealth,
-    watch_store::{WatchStore, watch_store},
+    watch_store::{Incomplete, WatchStore, watch_store},
     watched_object::{NodeMetadata, StoredChild, Watched},
 };
 use crate::{
@@ -52,8 +52,8 @@ use crate::{
     },
 };
 
-/// Page size of a watch's initial list. A page is in memory as a whole, and each of its objects may have 1.5 MB.
-const PAGE: u32 = 20;
+/// Page size of lists. A page is in memory as a whole, and each of its objects may have 1.5 MB.
+pub const PAGE: u32 = 20;
 /// How long startup waits for the watches that only serve diagnostics. The RBAC role of an older installation may
 /// forbid them.
 const EXPLANATIONS_LIMIT: Duration = Duration::from_secs(10);
@@ -80,6 +80,7 @@ pub struct WatchCaches {
     warnings: WatchStore<KubernetesEvent>,
     /// `None` if the operator may not read Kubernetes nodes.
     kubernetes_nodes: Option<Store<NodeMetadata>>,
+    incomplete: Incomplete,
 }
 
 /// A change of clusters or their objects, already visible in the stores.
@@ -104,6 +105,11 @@ impl WatchCaches {
         let nodes = self.kubernetes_nodes.iter().map(|store| store.wait_until_ready().boxed());
         let explanations = join_all(nodes.chain([self.warnings.objects.wait_until_ready().boxed()]));
         let _ = timeout(EXPLANATIONS_LIMIT, explanations).await;
+    }
+
+    /// Whether objects of this namespace may be missing, because it has exceeded a quota.
+    pub fn is_incomplete(&self, namespace: &str) -> bool {
+        self.incomplete.lock().contains(namespace)
     }
 
     pub fn clusters(&self) -> Vec<Arc<CacheCluster>> {
@@ -153,6 +159,7 @@ pub fn watch(
     health: &Arc<WatchHealth>,
 ) -> (WatchCaches, WatchChanges) {
     let mut changes = WatchChanges::new();
+    let incomplete = Incomplete::default();
     let reporter = client.clone();
     let clusters = watcher(scoped::<CacheCluster>(client, namespace), pages());
     let clusters = with_health_tracking(health, "cacheclusters", clusters).filter_map(move |event| {
@@ -160,7 +167,8 @@ pub fn watch(
         let reporter = reporter.clone();
         async move { readable(event, &reporter, &events).await }
     });
-    let clusters = follow(clusters.map(|event| convert(event, kept_fields::of_cluster)), &mut changes).objects;
+    let clusters =
+        follow(clusters.map(|event| convert(event, kept_fields::of_cluster)), &incomplete, &mut changes).objects;
     let children = KINDS.map(|child| {
         let kind = child_resource(child);
         let api = match namespace {
@@ -169,21 +177,22 @@ pub fn watch(
         };
         let objects = only_readable(with_health_tracking(health, child.api_kind().plural, watcher(api, ours())));
         let stored = objects.map(move |event| convert(event, |object| StoredChild::new(object, &kind)));
-        (child.api_kind().plural, follow(stored, &mut changes).objects)
+        (child.api_kind().plural, follow(stored, &incomplete, &mut changes).objects)
     });
     let pods = only_readable(with_health_tracking(health, "pods", watcher(scoped::<Pod>(client, namespace), ours())));
-    let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &mut changes);
+    let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &incomplete, &mut changes);
     let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
     let claims = only_readable(with_health_tracking(health, "persistentvolumeclaims", claims));
-    let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &mut changes);
+    let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &incomplete, &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
     let warnings = with_backoff(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
-    let warnings = follow(only_readable(warnings).map(|event| convert(event, kept_fields::of_event)), &mut changes);
+    let warnings =
+        follow(only_readable(warnings).map(|event| convert(event, kept_fields::of_event)), &incomplete, &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
         let nodes = with_health_tracking(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
-        follow(nodes.map(|event| convert(event, only_labels)), &mut changes).objects
+        follow(nodes.map(|event| convert(event, only_labels)), &incomplete, &mut changes).objects
     });
-    (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes }, changes)
+    (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes, incomplete }, changes)
 }
 
 /// Returns an API for one namespace, or for all.
@@ -271,9 +280,10 @@ fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
 /// Feeds a watch into a new store, and adds its relevant changes to `changes`.
 fn follow<K: Watched>(
     events: impl Stream<Item = Event<K>> + Send + 'static,
+    incomplete: &Incomplete,
     changes: &mut WatchChanges,
 ) -> WatchStore<K> {
-    let (store, mut writer) = watch_store();
+    let (store, mut writer) = watch_store(incomplete.clone());
     let all = events.map(move |event| WatchChange { clusters: writer.apply(&event), trigger: K::TRIGGER });
     changes.push(all.filter(|change| ready(!change.clusters.is_empty())).boxed());
     store

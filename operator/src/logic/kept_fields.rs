@@ -11,7 +11,7 @@ use k8s_openapi::{
 use serde_json::{Map, Value};
 
 use super::{
-    names::RESIZING_ANNOTATION,
+    names::{CONTAINER, RESIZING_ANNOTATION},
     observed::{PodState, pod::data_volume},
 };
 use crate::crd::{CacheCluster, GROUP};
@@ -43,7 +43,9 @@ pub fn of_pod(pod: Pod) -> Pod {
     let is_resizing = annotations.contains_key(RESIZING_ANNOTATION);
     let resources = |all: Vec<Container>| {
         let kept = |Container { name, resources, .. }| Container { name, resources, ..Container::default() };
-        if is_resizing { all.into_iter().map(kept).collect() } else { Vec::new() }
+        let mut node: Vec<_> = all.into_iter().filter(|container| container.name == CONTAINER).map(kept).collect();
+        node.shrink_to_fit();
+        node
     };
     let container = |container: ContainerStatus| ContainerStatus {
         image: String::new(),

@@ -331,6 +331,11 @@ impl Identity {
         ])
     }
 
+    /// Whether an object has all of [`Self::labels`].
+    pub fn has_labelled(&self, object: &ObjectMeta) -> bool {
+        self.labels().iter().all(|(name, value)| object.labels.as_ref().and_then(|all| all.get(name)) == Some(value))
+    }
+
     /// [`Self::labels`] as text, for `kubectl --selector` and autoscalers.
     pub fn selector(&self) -> String {
         let labels: Vec<String> = self.labels().iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use mizuya_wire::{
     credentials::DEFAULT_USER,
-    invalidation,
+    invalidation, memory,
     settings::{Environments, Settings},
     sizing::is_settled,
     wording::counted,
@@ -26,7 +26,7 @@ use self::risks::{Diff, Risks};
 use super::{
     autoscale::curve::{Curve, percent},
     children,
-    names::{Child, TEMPLATE_ANNOTATION},
+    names::{Child, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
     observed::{
         Observed,
         resize::{ContainerResources, Revision},
@@ -81,7 +81,7 @@ pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
 
 /// Returns the size of the largest value that a node with this memory for entries accepts.
 pub fn max_value_bytes(max_bytes: u64) -> u64 {
-    (max_bytes / 8).clamp(1 << 20, 64 << 20).min(max_bytes)
+    max_bytes.min(memory::max_value_bytes(max_bytes) as u64)
 }
 
 fn change(kind: ChangeKind, message: impl Into<String>) -> PlannedChange {
@@ -99,8 +99,18 @@ impl Preview<'_> {
     fn cluster_sizes(&self) -> Option<(ClusterSize, ClusterSize)> {
         let kubernetes = &self.observed.kubernetes;
         let before = ClusterSize { nodes: kubernetes.current_replicas(), budget: kubernetes.template_memory_budget()? };
-        let after = ClusterSize { nodes: self.plan.replicas, budget: memory_budget_of(&kubernetes.cluster.spec) };
+        let after = ClusterSize { nodes: self.plan.replicas, budget: self.memory_budget() };
         (kubernetes.is_clustered() && before.nodes > 0 && after.nodes > 0).then_some((before, after))
+    }
+
+    /// Returns each node's memory for entries after the change. What a policy has added to the template is expected to
+    /// stay, unless the spec's memory falls.
+    fn memory_budget(&self) -> u64 {
+        let kubernetes = &self.observed.kubernetes;
+        let wanted = memory_budget_of(&kubernetes.cluster.spec);
+        let applied = kubernetes.spec_with_current_resources().map(|spec| memory_budget_of(&spec));
+        let kept = kubernetes.template_memory_budget().filter(|_| applied <= Some(wanted));
+        wanted.max(kept.unwrap_or_default())
     }
 
     fn blocked(&self) -> Option<PlannedChange> {
@@ -177,7 +187,7 @@ impl Preview<'_> {
         let has_new_certificate = is_replaced("tls", spec.tls.as_ref().map(|tls| id.tls_secret(tls)));
         roll.breaks(has_new_certificate, "clients must trust the CA of the certificate in the new Secret");
         let Some(old) = kubernetes.template_memory_budget() else { return };
-        let largest = Diff { old, new: memory_budget_of(spec) }.map(max_value_bytes);
+        let largest = Diff { old, new: self.memory_budget() }.map(max_value_bytes);
         let text = format!("values above {} are refused", human_readable(largest.new));
         risks.of(ChangeKind::Resize).breaks(largest.new < largest.old, &text);
     }
@@ -287,15 +297,16 @@ impl Preview<'_> {
         let kubernetes = &self.observed.kubernetes;
         let spec = &kubernetes.cluster.spec;
         let staying = kubernetes.current_replicas().min(self.plan.replicas);
-        let template =
-            self.workload().and_then(|manifest| manifest["metadata"]["annotations"][TEMPLATE_ANNOTATION].as_str());
-        let has_new_template =
-            template.is_some_and(|new| Some(new) != kubernetes.workload_annotation(TEMPLATE_ANNOTATION));
+        let changes = |annotation: &str| {
+            let new = self.workload().and_then(|manifest| manifest["metadata"]["annotations"][annotation].as_str());
+            new.is_some_and(|new| Some(new) != kubernetes.workload_annotation(annotation))
+        };
+        let has_new_template = changes(TEMPLATE_ANNOTATION);
         let changes_volumes = claim_templates_differ(kubernetes, spec)
             && kubernetes.current_volume_size().is_some() != spec.storage.is_some();
         let present = ContainerResources::of(kubernetes.current_container()?.resources.as_ref());
-        let has_new_resources =
-            self.workload().and_then(Revision::of).is_some_and(|new| !present.include(&new.resources));
+        let has_new_resources = changes(RESOURCES_ANNOTATION)
+            && self.workload().and_then(Revision::of).is_some_and(|new| !present.include(&new.resources));
         let pods = if has_new_template || changes_volumes || (has_new_resources && spec.placement.per_node) {
             staying
         } else if has_new_resources {

@@ -59,6 +59,7 @@ mod strings;
 pub mod transaction;
 
 use bytes::Bytes;
+pub use mizuya_wire::memory::{MAX_VALUE_BYTES, max_value_bytes};
 use smallvec::SmallVec;
 
 use self::{
@@ -86,16 +87,6 @@ use crate::{
 
 /// Maximum [`work`](CommandOutcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
 pub const MAX_WORK: usize = 50_000_000;
-
-/// Longest value that any node accepts, and longest argument of a request.
-pub const MAX_VALUE_BYTES: usize = 64 << 20;
-const MIN_MAX_VALUE_BYTES: u64 = 1 << 20;
-
-/// Returns the maximum value size for a memory limit of `max_bytes`: an eighth of it, but between 1 MiB and 64 MiB
-/// (rule M2, longest value).
-pub fn max_value_bytes(max_bytes: u64) -> usize {
-    (max_bytes / 8).clamp(MIN_MAX_VALUE_BYTES, MAX_VALUE_BYTES as u64) as usize
-}
 
 /// A command's inputs besides its arguments and the partition.
 #[derive(Clone, Copy, Debug)]

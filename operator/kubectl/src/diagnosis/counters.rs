@@ -22,7 +22,7 @@ const TARGET_HIT_RATIO: f64 = 0.8;
 /// Minimum number of reads in five minutes for judging the hit ratio.
 const MIN_READS: u64 = 500;
 /// No memory raises the limit of a value above this.
-const LARGEST_VALUE: u64 = 64 << 20;
+const LARGEST_VALUE: u64 = mizuya_wire::memory::MAX_VALUE_BYTES as u64;
 const MAX_REPLICATION_LAG_MS: u64 = 1000;
 
 /// Error replies that indicate a fault, each with its fix.

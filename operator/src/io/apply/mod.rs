@@ -98,7 +98,13 @@ impl Applier {
         let mut conflict = None;
         let mut lacks_prerequisite = false;
         for step in &plan.steps {
-            if lacks_prerequisite && step.needs_earlier_steps() {
+            let lacks_policy = step.needed_policy().is_some_and(|policy| {
+                let creates = |step: &Step| step.applied_child() == Some(policy);
+                !observed.kubernetes.children.contains_key(&policy)
+                    && plan.steps.iter().any(creates)
+                    && !outcome.done.iter().any(creates)
+            });
+            if lacks_policy || lacks_prerequisite && step.needs_earlier_steps() {
                 continue;
             }
             self.metrics.step_started(step);

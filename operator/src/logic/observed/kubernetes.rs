@@ -93,6 +93,8 @@ pub struct KubernetesState {
     pub zones: BTreeMap<String, String>,
     /// The claims of all current and former pods.
     pub volume_claims: Vec<Claim>,
+    /// The name of another application's claim that a pod would mount.
+    pub foreign_claim: Option<String>,
     /// The revisions from [`Self::revisions_to_read`] that could be read, by name.
     pub revisions: BTreeMap<String, Revision>,
     /// The platform gives the pods their `fsGroup` (rule O38, user IDs). Only read for a spec with `storage`.
@@ -115,11 +117,7 @@ impl KubernetesState {
         let daemon_set = typed::<DaemonSet>(&children, Child::DaemonSet)?.filter(|set| id.controls(&set.metadata));
         let workload = stateful_set.as_ref().map(|set| &set.metadata).or(daemon_set.as_ref().map(|set| &set.metadata));
         let owner = workload.and_then(|metadata| metadata.uid.as_deref());
-        let has_our_labels = |meta: &ObjectMeta| {
-            let labels = meta.labels.iter().flatten().collect::<BTreeSet<_>>();
-            id.labels().iter().all(|label| labels.contains(&label))
-        };
-        let is_ours = |meta: &ObjectMeta| controller_uid(meta) == owner && (owner.is_some() || has_our_labels(meta));
+        let is_ours = |meta: &ObjectMeta| controller_uid(meta) == owner && (owner.is_some() || id.has_labelled(meta));
         let mut pods: Vec<PodState> = pods.into_iter().filter(|pod| is_ours(&pod.metadata)).map(PodState::of).collect();
         pods.sort_by(|a, b| a.name.cmp(&b.name));
         let pods: BTreeMap<u32, PodState> = if daemon_set.is_some() {
@@ -141,6 +139,7 @@ impl KubernetesState {
             pods,
             zones,
             volume_claims: Vec::new(),
+            foreign_claim: None,
             revisions: BTreeMap::new(),
             assigns_groups: false,
         })

@@ -6,7 +6,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 
-use super::resize::Resize;
+use super::resize::{ContainerResources, Resize};
 use crate::logic::children::pod_template::DATA_VOLUME;
 use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, ZONE_ANNOTATION};
 
@@ -46,6 +46,8 @@ pub struct PodState {
     pub handed_over: bool,
     /// Revision of the template that the pod was created from, or resized to.
     pub revision: String,
+    /// In bytes. A policy or an autoscaler may have made it differ from the revision's.
+    pub memory_limit: Option<u64>,
     /// An unfinished in-place resize.
     pub resize: Option<Resize>,
     /// Why the pod does not start: reason and message, as Kubernetes reports them.
@@ -91,6 +93,7 @@ impl PodState {
             finished: matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")),
             handed_over: meta.labels.as_ref().is_some_and(|labels| labels.contains_key(HANDED_OVER_LABEL)),
             revision: meta.labels.as_ref().and_then(|labels| labels.get(REVISION_LABEL)).cloned().unwrap_or_default(),
+            memory_limit: ContainerResources::of_pod(pod).and_then(|resources| resources.memory_limit()),
             resize: Resize::of(pod),
             waiting: if ready { None } else { waiting(&status) },
             sidecar: if ready { None } else { Sidecar::unready(&status) },

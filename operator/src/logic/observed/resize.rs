@@ -34,6 +34,19 @@ impl ContainerResources {
         Self { limits, requests }
     }
 
+    /// Reads the resources in a pod's spec.
+    pub fn of_pod(pod: &Pod) -> Option<Self> {
+        let container = pod.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)?;
+        Some(Self::of(container.resources.as_ref()))
+    }
+
+    #[must_use]
+    pub fn without_memory(mut self) -> Self {
+        self.limits.remove("memory");
+        self.requests.remove("memory");
+        self
+    }
+
     /// Returns the memory limit in bytes.
     pub fn memory_limit(&self) -> Option<u64> {
         quantity::bytes(&Quantity(self.limits.get("memory")?.clone()))
@@ -97,7 +110,6 @@ impl Resize {
     /// Returns `None` if the pod has no [`RESIZING_ANNOTATION`].
     pub fn of(pod: &Pod) -> Option<Self> {
         let (revision, started_at) = pod.metadata.annotations.as_ref()?.get(RESIZING_ANNOTATION)?.split_once('/')?;
-        let container = pod.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)?;
         let status = pod.status.as_ref()?;
         let running = status.container_statuses.iter().flatten().find(|container| container.name == CONTAINER);
         let is_infeasible = |condition: &&PodCondition| {
@@ -108,7 +120,7 @@ impl Resize {
         Some(Self {
             revision: revision.to_owned(),
             started_at: started_at.parse().ok()?,
-            accepted: ContainerResources::of(container.resources.as_ref()),
+            accepted: ContainerResources::of_pod(pod)?,
             actual: ContainerResources::of(running.and_then(|container| container.resources.as_ref())),
             infeasible: infeasible.map(|condition| condition.message.clone().unwrap_or_default()),
         })

@@ -51,6 +51,18 @@ pub fn child_write(
     })
 }
 
+/// Returns the writes that close the egress of existing policies if the operator forbids it. An invalid spec must not
+/// keep it open (rule O33, network policies).
+pub fn forbidden_egress(kubernetes: &KubernetesState, desired: &DesiredState<'_>) -> Vec<KubernetesWrite> {
+    let write = |child: Child| {
+        let live = kubernetes.children.get(&child).filter(|_| desired.operator.forbids_egress)?;
+        let allowed = desired.render(child).ok()??;
+        let is_open = live["spec"]["egress"].is_array() && live["spec"]["egress"] != allowed["spec"]["egress"];
+        child_write(kubernetes, desired, child).ok()?.filter(|_| is_open)
+    };
+    [Child::NetworkPolicy, Child::InvalidationPolicy].into_iter().filter_map(write).collect()
+}
+
 /// Returns the write that lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads). `None` if the
 /// `StatefulSet` does not exist or can't be rendered.
 pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, to: u32) -> Option<KubernetesWrite> {

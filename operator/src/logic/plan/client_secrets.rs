@@ -12,9 +12,15 @@ use crate::logic::{names::Child, observed::Observed};
 pub fn steps(observed: &Observed, progress: &ClusterProgress) -> Vec<Step> {
     let kubernetes = &observed.kubernetes;
     let is_served = *progress == ClusterProgress::Complete && observed.credentials.are_confirmed(&kubernetes.cluster);
+    let fingerprint = &observed.credentials.fingerprint;
+    let has_loaded =
+        |ordinal: &u32| matches!(observed.nodes.get(*ordinal), Some(Ok(reply)) if reply.credentials == *fingerprint);
+    // New passwords and certificates reach the nodes even while the spec is refused or a roll is stuck.
+    let running = kubernetes.running_nodes();
+    let is_loaded = !fingerprint.is_empty() && !running.is_empty() && running.iter().all(has_loaded);
     let is_stopped = *progress == ClusterProgress::Complete && kubernetes.pods.is_empty();
     let due = kubernetes.due_secrets.iter().filter(|(child, secret)| {
-        **child != Child::Connection || is_served || is_stopped || secret.resource_version.is_none()
+        **child != Child::Connection || is_served || is_loaded || is_stopped || secret.resource_version.is_none()
     });
     due.map(|(child, _)| KubernetesWrite::WriteClientSecret(*child).into()).collect()
 }

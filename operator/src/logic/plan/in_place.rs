@@ -46,9 +46,14 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
     let budget = kubernetes.template_memory_budget()?;
     let reply = observed.nodes.get(ordinal).and_then(|reply| reply.as_ref().ok());
     let totals = reply.and_then(|reply| reply.totals);
-    let has_new_budget = totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));
+    let limit = newest.resources.memory_limit()?;
+    // Nobody has asked for less memory, so what a policy or an autoscaler has added stays.
+    let keeps_memory = pod.memory_limit > Some(limit)
+        && present.resources.memory_limit() <= Some(limit)
+        && pod.resize.as_ref().is_none_or(|resize| &resize.revision == revision);
+    let wanted = if keeps_memory { newest.resources.clone().without_memory() } else { newest.resources.clone() };
+    let has_new_budget = keeps_memory || totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));
     let Some(resize) = pod.resize.as_ref().filter(|resize| &resize.revision == revision) else {
-        let limit = newest.resources.memory_limit()?;
         let enforced = pod.resize.as_ref().map_or(&present.resources, |earlier| &earlier.actual);
         let has_shrunk = has_new_budget && reply.is_some_and(|it| it.resident_bytes <= limit / 100 * SHRUNK_PERCENT);
         if enforced.memory_limit().is_some_and(|enforced| limit < enforced) && !has_shrunk {
@@ -58,14 +63,14 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
         return Some(ResizeStage::Start(KubernetesWrite::ResizePod {
             pod: pod.name.clone(),
             uid: pod.uid.clone(),
-            resources: newest.resources.clone(),
+            resources: wanted,
             annotation: format!("{revision}/{}", observed.now.as_second()),
         }));
     };
-    if !resize.accepted.include(&newest.resources) {
+    if !resize.accepted.include(&wanted) {
         return None;
     }
-    if resize.actual.include(&newest.resources) && has_new_budget {
+    if resize.actual.include(&wanted) && has_new_budget {
         let finish =
             KubernetesWrite::FinishResize { pod: pod.name.clone(), uid: pod.uid.clone(), revision: revision.clone() };
         return Some(ResizeStage::Finish(finish));

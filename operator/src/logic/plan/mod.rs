@@ -53,10 +53,10 @@ pub mod zone_annotations;
 
 use adoption::adoption;
 use cancelled_operations::{cancelled_drains, cancelled_evictions, unplanned_restart_drain};
-use child_writes::{child_write, child_writes, lower_replicas};
+use child_writes::{child_write, child_writes, forbidden_egress, lower_replicas};
 use live_settings::changed_settings;
 use mizuya_wire::Reason;
-use name_conflicts::name_conflict;
+use name_conflicts::{minor_conflict, name_conflict};
 use newest_files::{is_settings_change, nodes_behind, refreshes};
 use operation::{DrainProgress, Operation, PlannedOperation};
 use pod_problems::pod_problem;
@@ -128,15 +128,7 @@ pub fn plan(observed: &Observed) -> Plan {
     }
     let cluster = &cluster;
     if let Err(error) = plan.add_steps(observed, cluster, planned) {
-        plan.progress = ClusterProgress::blocked(Reason::ConfigRefused, error.to_string());
-        plan.invalid_spec = Some(error.to_string());
-        // The cache keeps running with an invalid spec, so its disruption budget must still be maintained.
-        let desired = plan.desired_state(observed, cluster, &Operation::Idle);
-        let budget =
-            kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
-        plan.steps = budget.and_then(Result::ok).flatten().map(Step::from).into_iter().collect();
-        // A pod that restarts meanwhile still needs its zone annotation to start.
-        plan.steps.extend(zone_annotations(kubernetes));
+        plan.refuse(observed, cluster, &error);
     } else if let Some(refusal) = refusal {
         plan.progress = match (refusal.progress, plan.progress) {
             (waiting @ ClusterProgress::InProgress { .. }, blocked @ ClusterProgress::Blocked { .. }) => {
@@ -144,6 +136,10 @@ pub fn plan(observed: &Observed) -> Plan {
             }
             (refused, other) => refused.followed_by("Also", &other),
         };
+    }
+    if let Some(conflict) = minor_conflict(kubernetes) {
+        plan.steps.retain(|step| step.written_child().is_none_or(Child::is_needed_by_nodes));
+        plan.progress = conflict.followed_by("Also", &plan.progress);
     }
     // Certificates must be renewed even while the spec is invalid.
     if plan.invalid_spec.is_none() || kubernetes.has_workload() {
@@ -336,6 +332,20 @@ impl Plan {
         }
         self.steps = steps;
         Ok(())
+    }
+
+    /// Replaces the steps with those that a running cache needs although its spec is invalid.
+    fn refuse(&mut self, observed: &Observed, cluster: &CacheCluster, error: &RenderError) {
+        let kubernetes = &observed.kubernetes;
+        self.progress = ClusterProgress::blocked(Reason::ConfigRefused, error.to_string());
+        self.invalid_spec = Some(error.to_string());
+        let desired = self.desired_state(observed, cluster, &Operation::Idle);
+        let budget =
+            kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
+        let writes = budget.and_then(Result::ok).flatten().into_iter().chain(forbidden_egress(kubernetes, &desired));
+        self.steps = writes.map(Step::from).collect();
+        // A pod that restarts meanwhile needs its zone annotation to start.
+        self.steps.extend(zone_annotations(kubernetes));
     }
 
     /// Prepends the reports of exited processes, because nodes without a quorum reject all other calls. Members that

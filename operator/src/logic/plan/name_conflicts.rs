@@ -5,16 +5,36 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_wire::Reason;
 
 use super::{adoption::is_orphan, progress::ClusterProgress};
-use crate::{crd::KIND, logic::observed::KubernetesState};
+use crate::{
+    crd::KIND,
+    logic::{names::Child, observed::KubernetesState},
+};
 
-/// Returns the conflict, or `None` if all names are free or taken by our own children.
-///
+/// Returns a conflict that stops all work, or `None`.
+pub fn name_conflict(kubernetes: &KubernetesState) -> Option<ClusterProgress> {
+    let claim = kubernetes.foreign_claim.as_ref().map(|name| {
+        let message = format!(
+            "PersistentVolumeClaim {name} already exists and does not belong to this CacheCluster. It was not \
+             mounted: delete it, use another name for the CacheCluster, or hand it over with the labels {}",
+            kubernetes.id().selector().replace(',', " ")
+        );
+        ClusterProgress::blocked(Reason::NameTaken, message)
+    });
+    claim.or_else(|| conflict_among(kubernetes, |child| child.is_needed_by_nodes() || !kubernetes.has_workload()))
+}
+
+/// Returns a conflict that keeps the operator only from writing the children that the nodes don't need (rule O39,
+/// failed steps).
+pub fn minor_conflict(kubernetes: &KubernetesState) -> Option<ClusterProgress> {
+    conflict_among(kubernetes, |child| !child.is_needed_by_nodes())
+}
+
 /// A child of a deleted CacheCluster of the same name will be deleted soon, as will a child that has a deletion
 /// timestamp. The operator waits for those. Any other owner is a conflict that the user must resolve.
-pub fn name_conflict(kubernetes: &KubernetesState) -> Option<ClusterProgress> {
+fn conflict_among(kubernetes: &KubernetesState, is_included: impl Fn(Child) -> bool) -> Option<ClusterProgress> {
     let id = kubernetes.id();
     let mut waiting = None;
-    for (child, live) in &kubernetes.children {
+    for (child, live) in kubernetes.children.iter().filter(|(child, _)| is_included(**child)) {
         let metadata = live.get("metadata").cloned().unwrap_or_default();
         let metadata: ObjectMeta = serde_json::from_value(metadata).unwrap_or_default();
         let object = child.describe(&id.name);

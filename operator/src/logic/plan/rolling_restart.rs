@@ -37,6 +37,7 @@ use super::{
     in_place::{self, ResizeStage},
     operation::{DrainProgress, Operation, PlannedOperation, RestartStage},
     progress::ClusterProgress,
+    refused_resources,
     safety_checks::{self, WaitReason},
     step::KubernetesWrite,
     surge, volume_changes,
@@ -154,6 +155,9 @@ impl Restart<'_> {
         let name = &self.pod.name;
         if self.pod.terminating {
             return self.wait(&format!("{name} is stopping"));
+        }
+        if let Some(refusal) = refused_resources::lowered_template(self.observed, self.pod) {
+            return Operation::Idle.with_progress(refusal);
         }
         if let Some(resize) = self.resize_in_place() {
             return resize;

@@ -67,20 +67,37 @@ impl Step {
     pub fn is_prerequisite(&self) -> bool {
         match self {
             Self::Kubernetes(
-                KubernetesWrite::ApplyChild { child, .. } | KubernetesWrite::DeleteChild { child, .. },
-            ) => child.is_needed_by_nodes(),
-            Self::Kubernetes(
                 KubernetesWrite::WriteClientSecret(_)
                 | KubernetesWrite::AnnotateZone { .. }
                 | KubernetesWrite::CorrectScale { .. },
             ) => false,
-            _ => true,
+            _ => self.written_child().is_none_or(Child::is_needed_by_nodes),
         }
     }
 
     /// Whether the step is skipped after a prerequisite has failed.
     pub fn needs_earlier_steps(&self) -> bool {
         self.is_prerequisite() && self.applied_child().is_none()
+    }
+
+    /// Returns the policy whose failure skips this step, because the step would start pods that nothing protects.
+    pub fn needed_policy(&self) -> Option<Child> {
+        match self {
+            Self::Kubernetes(KubernetesWrite::ApplyChild { child, changed_field: None, .. }) => match child {
+                Child::StatefulSet | Child::DaemonSet => Some(Child::NetworkPolicy),
+                Child::Invalidation => Some(Child::InvalidationPolicy),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Returns the child that the step creates, changes or deletes.
+    pub fn written_child(&self) -> Option<Child> {
+        match self {
+            Self::Kubernetes(KubernetesWrite::DeleteChild { child, .. }) => Some(*child),
+            _ => self.applied_child(),
+        }
     }
 
     /// Returns the child that the step creates or changes.

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     crd::{CacheClusterSpec, RetentionPolicy},
     logic::{
+        children::pod_template::DATA_VOLUME,
         observed::{KubernetesState, Observed, PodState},
         quantity,
         volumes::Claim,
@@ -25,6 +26,8 @@ use crate::{
 
 /// How long a pod may be unschedulable because of its volume's node affinity before it gets a new volume.
 const LOST_VOLUME_SECONDS: i64 = 60;
+/// Each costs a request. The claims that another `StatefulSet` has left have the lowest ordinals.
+const CHECKED_CLAIMS: usize = 16;
 
 /// Whether the `StatefulSet` has to be recreated, because this spec adds, removes or enlarges its volumes.
 pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
@@ -42,6 +45,16 @@ fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
 /// Whether the spec has volumes, and the `StatefulSet` has none yet.
 pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_none() && claim_templates_differ(kubernetes, &kubernetes.cluster.spec)
+}
+
+/// Returns the names of the claims that the desired pods need, and that neither a pod nor the cache has yet. Kubernetes
+/// would use any claim with such a name.
+pub fn claims_to_create(kubernetes: &KubernetesState) -> Vec<String> {
+    let id = kubernetes.id();
+    let ordinals = (0..kubernetes.desired_replicas()).filter(|_| kubernetes.cluster.spec.storage.is_some());
+    let lacking = ordinals.filter(|ordinal| kubernetes.pods.get(ordinal).is_none_or(|pod| pod.claim.is_none()));
+    let names = lacking.map(|ordinal| format!("{DATA_VOLUME}-{}", id.pod(ordinal)));
+    names.filter(|name| kubernetes.volume_claims.iter().all(|claim| claim.name != *name)).take(CHECKED_CLAIMS).collect()
 }
 
 /// Whether the `StatefulSet` has claims that some pod does not use. The `StatefulSet` controller then fails on that

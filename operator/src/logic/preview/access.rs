@@ -159,6 +159,8 @@ pub(super) fn of_policy(risks: &mut Risks, policy: Diff<&Value>, has_same_server
     // Only the destinations are compared, because the API server adds defaults to ports.
     let destinations = |spec: &Value| items(&spec["egress"]).iter().map(|rule| rule["to"].clone()).collect();
     let has_fewer = spec.falls(|it| items(&it["egress"]).len()) || spec.loses(destinations);
+    let has_more = spec.rises(|it| items(&it["egress"]).len()) || spec.gains(destinations);
+    risks.weakens(limits_egress(spec.old) && has_same_servers && has_more, "the NetworkPolicy allows more egress");
     risks.breaks(
         spec.rises(limits_egress) || limits_egress(spec.new) && has_same_servers && has_fewer,
         "the NetworkPolicy allows less egress, which may cut off a sidecar or the proxy of a mesh",

@@ -93,6 +93,8 @@ pub(super) fn of_volumes(risks: &mut Risks, kubernetes: &KubernetesState, replic
     let storage = kubernetes.cluster.spec.storage.as_ref();
     let loses_storage = storage.is_none() && kubernetes.current_volume_size().is_some();
     risks.of(Roll).weakens(loses_storage, "without volumes, all keys are lost when all pods stop");
+    let is_stopped = kubernetes.current_replicas() == 0;
+    risks.of(Live).deletes(loses_storage && is_stopped, "the keys of the stopped cache are not loaded again");
     for claim in kubernetes.volume_claims.iter().filter(|claim| !claim.terminating) {
         let is_owned = claim.owners.contains(&id.uid);
         let Some(storage) = storage else {

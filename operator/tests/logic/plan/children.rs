@@ -6,8 +6,8 @@ use mizuya_operator::{
     logic::{
         children::pod_template::NEWEST_VERSION,
         names::{Child, TEMPLATE_VERSION_ANNOTATION},
-        observed::{Credentials, credentials::NamedSecret},
-        plan::plan,
+        observed::{Credentials, client_secrets::DueSecret, credentials::NamedSecret},
+        plan::{plan, step::KubernetesWrite},
     },
 };
 use serde_json::json;
@@ -266,6 +266,52 @@ fn the_operators_flags_refuse_external_services_and_open_no_egress() {
     assert!(world.decide().1.invalid_spec.unwrap().contains("--forbid-egress"));
     world.edit(|spec| spec.service.r#type = ServiceType::NodePort);
     assert!(world.decide().1.invalid_spec.unwrap().contains("--forbid-external-services"));
+}
+
+#[test]
+fn egress_that_a_flag_forbids_is_closed_although_the_spec_is_refused() {
+    let mut world = World::settled(3);
+    let egress = |world: &World| world.kubernetes.children[&Child::NetworkPolicy]["spec"]["egress"].clone();
+    let closed = egress(&world);
+    world.edit(|spec| spec.network.egress.rules = serde_json::from_str("[{}]").unwrap());
+    world.run_until_rest(30);
+    assert_ne!(egress(&world), closed);
+    world.operator.forbids_egress = true;
+    world.run(2);
+    assert_eq!(egress(&world), closed);
+    let (_, decided) = world.decide();
+    assert_eq!((decided.steps.len(), reason(&decided.progress)), (0, "ConfigRefused"));
+}
+
+#[test]
+fn a_taken_name_that_the_nodes_do_not_need_blocks_no_scale_up() {
+    let mut world = World::settled(3);
+    let foreign = json!({ "metadata": { "name": "quickstart-http", "uid": "stranger" } });
+    world.kubernetes.children.insert(Child::OriginsService, foreign.clone());
+    world.edit(|spec| {
+        spec.origins = serde_json::from_str(r#"[{"name": "api", "url": "http://api", "port": 8081}]"#).unwrap();
+        spec.replicas = 4;
+    });
+    world.run(120);
+    assert!(world.nodes.all_active(4));
+    assert_eq!(world.kubernetes.children[&Child::OriginsService], foreign);
+    assert_eq!(reason(&world.decide().1.progress), "NameTaken");
+}
+
+#[test]
+fn the_connection_secret_follows_the_nodes_although_the_spec_is_refused() {
+    let mut world = World::settled(3);
+    world.edit(|spec| spec.rules = serde_json::from_str(r#"[{"prefix": "a"}, {"prefix": "a*"}]"#).unwrap());
+    world.credentials.fingerprint = vec![2];
+    for (loaded, is_written) in [(1, false), (2, true)] {
+        world.nodes.credentials = vec![loaded];
+        let mut observed = world.observe();
+        let due = DueSecret { resource_version: Some("1".to_owned()), ..DueSecret::default() };
+        observed.kubernetes.due_secrets.insert(Child::Connection, due);
+        let decided = plan(&observed);
+        assert_eq!(reason(&decided.progress), "ConfigRefused");
+        assert_eq!(decided.steps.contains(&KubernetesWrite::WriteClientSecret(Child::Connection).into()), is_written);
+    }
 }
 
 #[test]

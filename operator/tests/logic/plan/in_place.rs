@@ -1,6 +1,6 @@
 //! New resources without a restart, and when pods are replaced after all (rule O12).
 
-use mizuya_operator::logic::{names::Child, plan::progress::ClusterProgress};
+use mizuya_operator::logic::{names::Child, plan::progress::ClusterProgress, preview::preview};
 
 use super::{
     message, reason,
@@ -139,4 +139,27 @@ fn the_remaining_pods_can_get_more_memory_while_one_is_lost() {
     world.edit(|spec| spec.resources = Some(memory("256Mi")));
     world.run(20);
     assert_eq!(world.steps(&["finish", "evict"]), ["finish the resize of 2", "finish the resize of 0"]);
+}
+
+#[test]
+fn a_full_cache_is_not_shrunk_when_the_policy_that_raised_its_template_is_removed() {
+    let mut world = resizable(3, "160Mi", 100);
+    world.kubernetes.raised_memory = Some("256Mi");
+    world.edit(|spec| spec.resources = Some(memory("161Mi")));
+    world.run_until_rest(60);
+    world.nodes.weight *= 2;
+    world.run(10);
+    assert_budgets(&world, 160);
+    assert_eq!(preview(&world.observe()), []);
+
+    world.kubernetes.raised_memory = None;
+    world.kubernetes.stored.clear();
+    world.run(60);
+    let progress = world.decide().1.progress;
+    assert_eq!(reason(&progress), "ScaleInBlocked", "{progress:?}");
+    assert!(world.nodes.members.values().all(|member| member.max_bytes >> 20 == 160));
+
+    world.edit(|spec| spec.resources = Some(memory("256Mi")));
+    world.run_until_rest(60);
+    assert_budgets(&world, 160);
 }

@@ -45,6 +45,7 @@
 - [{network: {policy: false}}, {}, [the new NetworkPolicy]]
 - [{}, {network: {egress: {enabled: false}}}, ["no longer limits the pods' egress"]]
 - [{network: {egress: {rules: [{ports: [{port: 15012}]}]}}}, {}, [less egress]]
+- [{}, {network: {egress: {rules: [{}]}}}, [more egress]]
 - - {replicas: 0}
   - {replicas: 0, ports: {client: 4000, http: 4100}}
   - [client port changes, port for metrics, from 3320 to 4000]
@@ -99,6 +100,7 @@
 
 # Volumes and placement
 - [{storage: {}}, {}, ["deletes data: volumes are deleted", when all pods stop]]
+- [{storage: {}, replicas: 0}, {replicas: 2}, [not loaded again, when all pods stop]]
 - [{storage: {retention: {whenDeleted: Retain}}}, {}, [when all pods stop]]
 - [{storage: {retention: {whenDeleted: Retain}}}, {storage: {}}, [deleted with the CacheCluster]]
 - [{storage: {}, replicas: 4}, {storage: {}, replicas: 3}, [the volumes of removed pods]]

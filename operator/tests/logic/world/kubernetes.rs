@@ -109,6 +109,8 @@ pub struct Kubernetes {
     pub stored: BTreeMap<Child, Arc<Value>>,
     /// The registry to which a mutating webhook rewrites all images.
     pub mirror: Option<String>,
+    /// The memory limit that a policy gives the pod template.
+    pub raised_memory: Option<&'static str>,
     pub pods: BTreeMap<u32, Pod>,
     pub evicted_by_users: BTreeMap<u32, String>,
     /// Pods that are unschedulable.
@@ -193,6 +195,9 @@ impl Kubernetes {
             let image = &mut new["spec"]["template"]["spec"]["containers"][0]["image"];
             let path = image.as_str().unwrap().trim_start_matches(mirror).to_owned();
             *image = json!(format!("{mirror}{path}"));
+        }
+        if let Some(limit) = self.raised_memory.filter(|_| child == Child::StatefulSet) {
+            new["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["memory"] = json!(limit);
         }
         let spec_changed = old.as_ref().is_none_or(|old| old["spec"] != new["spec"]);
         let generation =
@@ -280,6 +285,7 @@ impl Kubernetes {
                 finished: false,
                 handed_over: false,
                 revision: pod.revision.clone(),
+                memory_limit: Some(memory_limit(&pod.accepted_resources)),
                 resize: self.resize_of(pod),
                 waiting: match pod.phase {
                     Phase::Pending if self.lost_volumes.contains(ordinal) => {
@@ -318,11 +324,15 @@ impl Kubernetes {
     }
 
     /// Returns `None` if the pod has been replaced.
-    pub fn resize(&mut self, name: &str, uid: &str, resources: Value, annotation: &str) -> Option<String> {
+    pub fn resize(&mut self, name: &str, uid: &str, resources: &Value, annotation: &str) -> Option<String> {
         let ordinal = Self::ordinal(name);
         let pod = self.pods.get_mut(&ordinal).filter(|pod| pod.uid == uid)?;
         if self.in_place != InPlace::Refused {
-            pod.accepted_resources = resources;
+            for (kind, amounts) in resources.as_object().unwrap() {
+                for (name, amount) in amounts.as_object().unwrap() {
+                    pod.accepted_resources[kind][name] = amount.clone();
+                }
+            }
         }
         pod.resizing = Some(annotation.to_owned());
         Some(format!("resize {ordinal}"))

@@ -239,6 +239,7 @@ impl World {
             volume_claims: self.kubernetes.claims.values().cloned().collect(),
             revisions: self.kubernetes.revisions.clone(),
             assigns_groups: false,
+            foreign_claim: None,
         };
         let to_read = kubernetes.revisions_to_read();
         kubernetes.revisions.retain(|name, _| to_read.contains(name));
@@ -381,7 +382,7 @@ impl World {
             }
             KubernetesWrite::EvictPod { pod, uid, resource_version } => self.evict(pod, uid, resource_version)?,
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
-                self.kubernetes.resize(pod, uid, json!(resources), annotation)?
+                self.kubernetes.resize(pod, uid, &json!(resources), annotation)?
             }
             KubernetesWrite::FinishResize { pod, uid, revision } => {
                 self.kubernetes.finish_resize(pod, uid, revision)?
