@@ -42,7 +42,7 @@ impl Commands {
     /// Creates the Lua function that executes a command. It returns the reply, and whether that is an error.
     pub(crate) fn function(self: &Rc<Self>, lua: &Lua, reply_use: ReplyUse) -> mlua::Result<Function> {
         let commands = self.clone();
-        lua.create_function(move |lua, arguments: StackArguments| commands.call(lua, &arguments, reply_use))
+        lua.create_function(move |lua, arguments: StackArguments| commands.call(lua, arguments, reply_use))
     }
 
     /// Calls `run`, and routes each `redis.call` to `execute` until `run` returns or panics.
@@ -61,7 +61,7 @@ impl Commands {
         run()
     }
 
-    fn call(&self, lua: &Lua, arguments: &StackArguments, reply_use: ReplyUse) -> mlua::Result<(Value, bool)> {
+    fn call(&self, lua: &Lua, arguments: StackArguments, reply_use: ReplyUse) -> mlua::Result<(Value, bool)> {
         let watch = &self.conversion.watch;
         watch.check()?;
         let mut digits = Digits::new();
@@ -73,6 +73,8 @@ impl Commands {
         } else {
             Reply::error("ERR Lua redis lib command arguments must be strings or integers")
         };
+        drop(args);
+        arguments.pop();
         watch.check_output(reply.size_hint() + reply.item_count() * ITEM_BYTES)?;
         let value = watch.in_host(lua, || self.conversion.to_lua(lua, &reply))?;
         Ok((value, matches!(reply, Reply::Error(_))))
@@ -109,6 +111,13 @@ impl FromLuaMulti for StackArguments {
 }
 
 impl StackArguments {
+    /// Removes the arguments from the stack. Lua gives a function 8,000 slots, and the arguments from `unpack` can fill
+    /// them all, so that `mlua` would find none for the reply.
+    fn pop(self) {
+        // SAFETY: the stack only shrinks, to its height without the arguments. No slice of them outlives `self`.
+        unsafe { ffi::lua_settop(self.state, self.positions.start - 1) }
+    }
+
     /// Appends the text of each argument to `args`. Returns false if an argument is neither a string nor a number.
     fn read<'a>(&'a self, digits: &'a mut Digits, args: &mut SmallVec<[&'a [u8]; 8]>) -> bool {
         let mut numbers = SmallVec::<[_; 8]>::new();

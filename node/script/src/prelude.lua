@@ -265,13 +265,16 @@ local visible = {
 -- (CVE-2025-46817).
 local MAX_RESULTS, MAX_INDEX = 8000, 2 ^ 31 - 1
 local unpack = unpack
-function visible.unpack(list, first, last)
+function visible.unpack(...)
+    local list, first, last = ...
     local from, to = tonumber(first or 1), tonumber(last or type(list) == "table" and #list or 0)
-    if from and to and not (from > -MAX_INDEX and to < MAX_INDEX and to - from < MAX_RESULTS) then
+    -- The arguments and the results share the stack's limit, so a call with one argument can return 7,999 results.
+    local most = MAX_RESULTS - select("#", ...)
+    if from and to and not (from > -MAX_INDEX and to < MAX_INDEX and to - from < most) then
         error("too many results to unpack", 2)
     end
     if from and to and from >= to + 1 and type(list) == "table" then return end
-    return unpack(list, first, last)
+    return unpack(...)
 end
 -- As in Redis, `pcall` returns the errors of commands and libraries as strings.
 local function with_error_text(ok, ...)
@@ -281,7 +284,21 @@ local function with_error_text(ok, ...)
     local text = type(err) == "table" and rawget(err, "err")
     return false, type(text) == "string" and text or err
 end
-function visible.pcall(...) return with_error_text(unless_over(pcall(...))) end
+-- The host's `pcall` needs free slots on the stack, which the results of `unpack` may have filled. So many arguments
+-- bypass it in a table.
+local MAX_PCALL_ARGUMENTS = MAX_RESULTS - 32
+local function spread(values, first, last)
+    if last - first < MAX_PCALL_ARGUMENTS then return unpack(values, first, last) end
+    return values[first], spread(values, first + 1, last)
+end
+local function pcall_with_many(call, ...)
+    local values, count = { ... }, select("#", ...)
+    return pcall(function() return call(spread(values, 1, count)) end)
+end
+function visible.pcall(...)
+    local protected_call = select("#", ...) > MAX_PCALL_ARGUMENTS and pcall_with_many or pcall
+    return with_error_text(unless_over(protected_call(...)))
+end
 function visible.xpcall(call, handler)
     -- Nothing could abort a handler that is called for the timeout error.
     return unless_over(xpcall(call, function(err)
