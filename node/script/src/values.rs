@@ -159,25 +159,8 @@ pub(crate) fn write_number(number: f64, out: &mut Digits) {
     if number.abs() <= 2_f64.powi(62) && (number as i64) as f64 == number {
         out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
     } else {
-        out.extend_from_slice(float_text(number).as_bytes());
+        out.extend_from_slice(double(number).as_bytes());
     }
-}
-
-fn float_text(number: f64) -> String {
-    if (1e-3..1e4).contains(&number.abs()) {
-        return number.to_string();
-    }
-    let scientific = format!("{number:e}");
-    let Some((digits, Ok(exponent))) =
-        scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()))
-    else {
-        return scientific.to_lowercase();
-    };
-    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // The decimal exponent of the last digit.
-    let scale = exponent + 1 - count;
-    let is_plain = if scale >= 0 { exponent < count + 7 } else { scale > -7 || exponent.abs() < 4 };
-    if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
 }
 
 /// Formats a number like C's `%.{digits}g`.

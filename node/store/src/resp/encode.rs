@@ -384,16 +384,24 @@ fn line(kind: u8, text: &str, out: &mut (impl Sink + ?Sized)) {
 /// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with
 /// an exponent if that is much shorter.
 pub fn double(n: f64) -> String {
-    if n.is_nan() {
-        "nan".to_owned()
-    } else if n.is_infinite() {
-        if n > 0.0 { "inf" } else { "-inf" }.to_owned()
-    } else if (1e-7..EXACT).contains(&n.abs()) || n == 0.0 {
-        n.to_string()
-    } else {
-        let text = format!("{n:e}");
-        if n.abs() < 1.0 { text } else { text.replace('e', "e+") }
+    let is_integer = n.abs() <= 2_f64.powi(62) && n.fract() == 0.0;
+    if is_integer {
+        return format!("{n:.0}");
     }
+    if (1e-3..1e4).contains(&n.abs()) {
+        return n.to_string();
+    }
+    let scientific = format!("{n:e}");
+    let Some((digits, Ok(exponent))) =
+        scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()))
+    else {
+        return scientific.to_lowercase();
+    };
+    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
+    // The decimal exponent of the last digit.
+    let scale = exponent + 1 - count;
+    let is_plain = if scale >= 0 { exponent < count + 7 } else { scale > -7 || exponent.abs() < 4 };
+    if is_plain { n.to_string() } else { format!("{digits}e{exponent:+}") }
 }
 
 #[cfg(test)]
