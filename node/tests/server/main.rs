@@ -6,6 +6,7 @@
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
 mod activity;
+mod bad_arguments;
 mod client_access;
 mod client_memory;
 mod client_side_caching;

@@ -89,20 +89,18 @@ impl Unit {
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`
 pub(super) fn bitcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.lookup_read(call.arg(1));
-    let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else { return Ok(Reply::Integer(0)) };
-    let bits = match call.args.len() {
-        2 => 0..value.len() * 8,
-        4 | 5 => {
-            let start = call.integer(2)?;
-            let end = call.integer(3)?;
-            if start < 0 && end < 0 && start > end {
-                return Ok(Reply::Integer(0));
-            }
-            Unit::parse(call.args.get(4))?.bits(value.len(), start, end)
-        }
+    let (start, end) = match call.args.len() {
+        2 => (0, -1),
+        4 | 5 => (call.integer(2)?, call.integer(3)?),
         _ => return Err(errors::syntax()),
     };
+    let unit = Unit::parse(call.args.get(4))?;
+    let found = call.lookup_read(call.arg(1));
+    let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else { return Ok(Reply::Integer(0)) };
+    if end < start && start < 0 {
+        return Ok(Reply::Integer(0));
+    }
+    let bits = unit.bits(value.len(), start, end);
     call.outcome.work += bits.len() / BITS_PER_WORK;
     Ok(Reply::Integer(ones(value, bits)))
 }
@@ -126,10 +124,6 @@ pub(super) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         1 => true,
         _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
     };
-    let found = call.lookup_read(call.arg(1));
-    let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else {
-        return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
-    };
     if call.args.len() > 6 {
         return Err(errors::syntax());
     }
@@ -137,6 +131,10 @@ pub(super) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let unit = Unit::parse(call.args.get(5))?;
     let has_end = call.args.len() > 4;
     let end = if has_end { call.integer(4)? } else { -1 };
+    let found = call.lookup_read(call.arg(1));
+    let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else {
+        return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
+    };
     let bits = unit.bits(value.len(), start, end);
     call.outcome.work += bits.len() / BITS_PER_WORK;
     let behind = bits.end;

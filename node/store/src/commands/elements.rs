@@ -56,11 +56,8 @@ pub(super) fn distinct<'n>(names: impl Iterator<Item = &'n [u8]>) -> SmallVec<[&
     names
 }
 
-/// Redis parses cursors with `strtoul`: an empty one is 0, and negative ones wrap.
 pub(super) fn parse_cursor(arg: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(arg).ok()?;
-    let wrapped = || text.parse::<i64>().ok().map(|n| n as u64);
-    if text.is_empty() { Some(0) } else { text.parse().ok().or_else(wrapped) }
+    std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
 /// The arguments of `HSCAN`, `SSCAN` and `ZSCAN`.
@@ -145,12 +142,40 @@ impl<'a, E> MultiPop<'a, E> {
         let (keys, rest) = args[2..].split_at_checked(keys).ok_or_else(errors::syntax)?;
         let (end, options) = rest.split_first().ok_or_else(errors::syntax)?;
         let end = end_of(&end.to_ascii_lowercase()).ok_or_else(errors::syntax)?;
-        let count = match options {
-            [] => 1,
-            [name, count] if name.eq_ignore_ascii_case(b"count") => positive(count, "count")?,
+        let (count, rest) = match options {
+            [name, count, rest @ ..] if name.eq_ignore_ascii_case(b"count") => (positive(count, "count")?, rest),
+            rest => (1, rest),
+        };
+        if rest.is_empty() { Ok(Self { keys, end, count }) } else { Err(errors::syntax()) }
+    }
+}
+
+/// Parses a count or rank whose sign is a direction, so that its absolute value must be an integer too.
+pub(super) fn parse_signed_count(arg: &[u8]) -> Result<i64, Reply> {
+    match integer::parse(arg).ok_or_else(errors::not_an_integer)? {
+        i64::MIN => Err(errors::not_negatable()),
+        count => Ok(count),
+    }
+}
+
+/// The arguments of `HRANDFIELD` and `ZRANDMEMBER`: `key [count [WITHVALUES | WITHSCORES]]`.
+pub(super) struct RandomOptions {
+    pub(super) count: Option<i64>,
+    pub(super) wants_pairs: bool,
+}
+
+impl RandomOptions {
+    pub(super) fn parse(args: &Args<'_>, pairs_option: &[u8]) -> Result<Self, Reply> {
+        let count = args.get(2).copied().map(parse_signed_count).transpose()?;
+        let wants_pairs = match args.get(3..).unwrap_or_default() {
+            [] => false,
+            [option] if option.eq_ignore_ascii_case(pairs_option) => true,
             _ => return Err(errors::syntax()),
         };
-        Ok(Self { keys, end, count })
+        if wants_pairs && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+            return Err(Reply::error("ERR value is out of range"));
+        }
+        Ok(Self { count, wants_pairs })
     }
 }
 

@@ -39,6 +39,10 @@ pub(super) fn not_an_integer() -> Reply {
     Reply::error("ERR value is not an integer or out of range")
 }
 
+pub(super) fn not_negatable() -> Reply {
+    Reply::error(format!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX))
+}
+
 pub(super) fn not_a_float() -> Reply {
     Reply::error("ERR value is not a valid float")
 }

@@ -80,7 +80,9 @@ fn expire(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     check_kind(call)?;
     let unix = parse_time(call.arg(2), form, call)?;
     let conditions = Conditions::parse(&call.args[3..4]).ok();
-    let rest = &call.args[3 + usize::from(conditions.is_some())..];
+    // The condition may be repeated.
+    let is_condition = |arg: &&&[u8]| conditions.is_some() && arg.eq_ignore_ascii_case(call.arg(3));
+    let rest = &call.args[3 + call.args[3..].iter().take_while(is_condition).count()..];
     let names = parse_fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     let conditions = conditions.unwrap_or_default();
     let new = Life::until(unix, call);

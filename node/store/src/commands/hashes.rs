@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     call::{CommandCall, CommandResult},
-    elements::{distinct, random_elements, scan},
+    elements::{RandomOptions, distinct, random_elements, scan},
     errors,
     long_double::LongDouble,
 };
@@ -190,12 +190,7 @@ pub(super) fn hscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub(super) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let with_values = match call.args.get(3) {
-        None => false,
-        Some(option) if option.eq_ignore_ascii_case(b"withvalues") && call.args.len() == 4 => true,
-        Some(_) => return Err(errors::syntax()),
-    };
-    let count = if call.args.len() > 2 { Some(call.integer(2)?) } else { None };
+    let RandomOptions { count, wants_pairs: with_values } = RandomOptions::parse(call.args, b"withvalues")?;
     let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Hash)?.map(|found| found.elements);
     let chosen = random_elements(found, count.unwrap_or(1), context)?;

@@ -136,14 +136,15 @@ fn copy_to<'a>(call: &mut CommandCall<'a, '_>, target: &'a [u8], options: CopyOp
 
 /// `MEMORY USAGE key [SAMPLES count]` and `MEMORY HELP`. Sizes are known exactly, so nothing is sampled.
 pub(super) fn memory(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    match call.args {
-        [_, _] => {
-            let lines = ["MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", "USAGE <key>", "HELP"];
-            return Ok(Reply::Array(lines.map(Reply::Simple).into()));
+    let Some(options) = call.args.get(3..) else {
+        let lines = ["MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", "USAGE <key>", "HELP"];
+        return Ok(Reply::Array(lines.map(Reply::Simple).into()));
+    };
+    for option in options.chunks(2) {
+        let [name, count] = option else { return Err(errors::syntax()) };
+        if !name.eq_ignore_ascii_case(b"samples") || integer::parse(count).ok_or_else(errors::not_an_integer)? < 0 {
+            return Err(errors::syntax());
         }
-        [_, _, _] => {}
-        [_, _, _, option, _] if option.eq_ignore_ascii_case(b"samples") => drop(call.integer(4)?),
-        _ => return Err(errors::syntax()),
     }
     let entry = call.store.peek(call.map, call.arg(2), call.now());
     Ok(entry.map_or(Reply::Nil, |entry| Reply::Integer(entry.bytes() as i64)))

@@ -12,7 +12,7 @@ use super::{
     call::{
         CollectionState, CommandCall, CommandResult, FoundCollection, MAX_ELEMENTS_AT_ONCE, check_elements_at_once,
     },
-    elements::MultiPop,
+    elements::{MultiPop, parse_signed_count},
     errors,
 };
 use crate::{
@@ -298,7 +298,7 @@ fn inserted(items: CollectionView<'_>, index: usize, new: &[u8]) -> Result<Vec<u
 pub(super) fn lrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     call.count_search_of(key);
-    let count = call.integer(2)?;
+    let count = parse_signed_count(call.arg(2))?;
     let data = call.arg(3);
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
         return Ok(Reply::Integer(0));
@@ -350,8 +350,8 @@ pub(super) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         if ![&b"rank"[..], b"count", b"maxlen"].contains(&&name[..]) {
             return Err(errors::syntax());
         }
-        let value = options.next().ok_or_else(errors::syntax)?;
-        let value = integer::parse(value);
+        let text = options.next().ok_or_else(errors::syntax)?;
+        let value = integer::parse(text);
         let not_negative = |name| {
             let number = value.and_then(|value| usize::try_from(value).ok());
             number.ok_or_else(|| Reply::error(format!("ERR {name} can't be negative")))
@@ -363,7 +363,7 @@ pub(super) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
                      to start from the end of the list",
                 ));
             }
-            b"rank" => rank = value.ok_or_else(errors::not_an_integer)?,
+            b"rank" => rank = parse_signed_count(text)?,
             b"count" => count = Some(not_negative("COUNT")?),
             _ => most = not_negative("MAXLEN")?,
         }

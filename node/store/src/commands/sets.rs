@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     call::{CommandCall, CommandResult, check_elements_at_once},
-    elements::{distinct, random_elements, scan},
+    elements::{distinct, parse_signed_count, random_elements, scan},
     errors,
 };
 use crate::{
@@ -74,10 +74,8 @@ pub(super) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `SPOP key [count]`
 pub(super) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
-    let count = optional_count(call)?;
-    if count.is_some_and(|count| count < 0) {
-        return Err(errors::not_positive());
-    }
+    let not_negative = |arg| integer::parse(arg).filter(|count| *count >= 0).ok_or_else(errors::not_positive);
+    let count = optional_count(call)?.map(not_negative).transpose()?;
     let context = call.context;
     let found = call.collection_to_change(key, Kind::Set)?;
     let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
@@ -90,7 +88,7 @@ pub(super) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `SRANDMEMBER key [count]`
 pub(super) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let count = optional_count(call)?;
+    let count = optional_count(call)?.map(parse_signed_count).transpose()?;
     let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Set)?;
     let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
@@ -98,10 +96,10 @@ pub(super) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(if count.is_some() { Reply::Array(chosen.collect()) } else { chosen.next().unwrap_or(Reply::Nil) })
 }
 
-fn optional_count(call: &CommandCall<'_, '_>) -> Result<Option<i64>, Reply> {
+fn optional_count<'a>(call: &CommandCall<'a, '_>) -> Result<Option<&'a [u8]>, Reply> {
     match call.args.len() {
         2 => Ok(None),
-        3 => call.integer(2).map(Some),
+        3 => Ok(Some(call.arg(2))),
         _ => Err(errors::syntax()),
     }
 }
@@ -179,14 +177,15 @@ pub(super) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = count.ok_or_else(|| Reply::error("ERR numkeys should be greater than 0"))?;
     let too_many = || Reply::error("ERR Number of keys can't be greater than number of args");
     let (keys, options) = call.args[2..].split_at_checked(count).ok_or_else(too_many)?;
-    let limit = match options {
-        [] => 0,
-        [name, limit] if name.eq_ignore_ascii_case(b"limit") => {
-            let limit = integer::parse(limit).and_then(|limit| usize::try_from(limit).ok());
-            limit.ok_or_else(|| Reply::error("ERR LIMIT can't be negative"))?
-        }
-        _ => return Err(errors::syntax()),
-    };
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        let number = match option {
+            [name, number] if name.eq_ignore_ascii_case(b"limit") => integer::parse(number),
+            _ => return Err(errors::syntax()),
+        };
+        let number = number.and_then(|number| usize::try_from(number).ok());
+        limit = number.ok_or_else(|| Reply::error("ERR LIMIT can't be negative"))?;
+    }
     let common = combined(call, keys, Combination::Intersection)?.len();
     Ok(Reply::Integer(if limit == 0 { common } else { common.min(limit) } as i64))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     call::{CommandCall, CommandResult, FoundCollection, check_elements_at_once},
-    elements::{MultiPop, random_elements, scan},
+    elements::{MultiPop, RandomOptions, random_elements, scan},
     errors,
     lists::range_in,
     numbers::parse_double,
@@ -181,7 +181,8 @@ fn position(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let with_score = match call.args.get(3..).unwrap_or_default() {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
-        _ => return Err(errors::syntax()),
+        [_] => return Err(errors::syntax()),
+        _ => return Err(errors::arity(call.name)),
     };
     let wanted = call.arg(2);
     let missing = if with_score { Reply::NilArray } else { Reply::Nil };
@@ -296,7 +297,10 @@ impl<'a> RangeQuery<'a> {
     /// The arguments of `ZRANGE` behind its key.
     fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let [first, second, options @ ..] = args else { return Err(errors::syntax()) };
-        let RangeOptions { by_score, by_name, order, limit, with_scores } = RangeOptions::parse(options)?;
+        let RangeOptions { by_score, by_name, order, limit, written_count, with_scores } =
+            RangeOptions::parse(options)?;
+        // Redis takes the count -1 for no `LIMIT`, and ignores the offset in a range of positions.
+        let limit = limit.filter(|_| by_score || by_name || written_count != -1);
         if limit.is_some() && !by_score && !by_name {
             return Err(Reply::error(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -343,6 +347,8 @@ struct RangeOptions {
     by_name: bool,
     order: Order,
     limit: Option<(usize, usize)>,
+    /// The count of `LIMIT` as in the request, where `limit` doesn't tell negative counts apart.
+    written_count: i64,
     with_scores: bool,
 }
 
@@ -365,6 +371,7 @@ impl RangeOptions {
                     };
                     let skipped = number()?;
                     let most = number()?;
+                    options.written_count = most;
                     // As in Redis, a negative offset finds nothing and a negative count means all.
                     let limit =
                         usize::try_from(skipped).map(|skipped| (skipped, usize::try_from(most).unwrap_or(usize::MAX)));
@@ -570,12 +577,7 @@ pub(super) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub(super) fn zrandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let with_scores = match call.args.get(3..).unwrap_or_default() {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(b"withscores") => true,
-        _ => return Err(errors::syntax()),
-    };
-    let count = if call.args.len() > 2 { Some(call.integer(2)?) } else { None };
+    let RandomOptions { count, wants_pairs: with_scores } = RandomOptions::parse(call.args, b"withscores")?;
     let context = call.context;
     let chosen = random_elements(read(call)?, count.unwrap_or(1), context)?;
     Ok(match count {
