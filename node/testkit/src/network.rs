@@ -8,9 +8,10 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use crc::{CRC_16_XMODEM, Crc};
 use mizuya_pki::{Authority, CA_CERTIFICATE, GOSSIP_KEY, Subject, gossip};
 use mizuya_wire::{
-    admin::{MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient},
+    admin::{MemberState, MemberSummary, StatusReply, StatusRequest, TopologyRequest, admin_client::AdminClient},
     settings::{DEFAULT_CLIENT_PORT, DEFAULT_HTTP_PORT, GOSSIP_PORT_OFFSET, Mode, Settings},
 };
 use tempfile::TempDir;
@@ -18,7 +19,6 @@ use tonic::transport::{self, Certificate, Channel, ClientTlsConfig, Endpoint, Id
 
 use crate::{
     client::Client,
-    resp::{Reply, parse},
     wait::{TIMEOUT, block_on, wait_until},
 };
 
@@ -26,6 +26,9 @@ use crate::{
 pub const HASH_SEED: u64 = 1;
 const MAX_MEMBERS: u8 = 9;
 const PEER_PORT: u16 = DEFAULT_CLIENT_PORT + GOSSIP_PORT_OFFSET;
+/// The hash slots of Redis Cluster, and their hash function.
+const SLOTS: usize = 16384;
+const CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// A loopback subnet `127.x.y.0/24` that no other test on this machine uses. Member `n`, from 1 to 9, has the address
 /// `127.x.y.n` and the default ports.
@@ -132,13 +135,13 @@ impl Network {
 
     /// Returns a key whose primary is this member.
     pub fn key_of(&self, member: u8) -> String {
-        let mut client = self.client(member);
-        let number = |reply: &Reply| reply.text[1..].parse::<u16>().unwrap();
-        let ranges = client.pipeline(&parse("CLUSTER SLOTS")).remove(0).items;
-        let own = ranges.iter().find(|range| range.items[2].items[0].string() == self.name(member)).unwrap();
-        let slots = number(&own.items[0])..=number(&own.items[1]);
-        let mut slot_of = |key: &str| number(&client.pipeline(&parse(&format!("CLUSTER KEYSLOT {key}")))[0]);
-        (0..u32::MAX).map(|number| format!("key-{number}")).find(|key| slots.contains(&slot_of(key))).unwrap()
+        let topology = block_on(self.admin(member).table(TopologyRequest {})).unwrap().into_inner();
+        let is_own = |key: &String| {
+            let slot = usize::from(CRC16.checksum(key.as_bytes())) % SLOTS;
+            let owners = &topology.partitions[slot * topology.partitions.len() / SLOTS];
+            owners.in_sync.first().is_some_and(|primary| topology.members[*primary as usize] == self.name(member))
+        };
+        (0..SLOTS).map(|number| format!("key-{number}")).find(is_own).expect("the member has no primaries")
     }
 
     /// Sends a `GET` request to a node's HTTP port, and returns the status and the body.
