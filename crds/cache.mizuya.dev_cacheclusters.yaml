@@ -105,6 +105,7 @@ spec:
                 maxMissIncreasePercent: 25
               service:
                 ipFamilyPolicy: SingleStack
+                redisCluster: false
                 type: ClusterIP
               sizing:
                 maxMissesAboveBestPercent: 10
@@ -2044,6 +2045,7 @@ spec:
               service:
                 default:
                   ipFamilyPolicy: SingleStack
+                  redisCluster: false
                   type: ClusterIP
                 description: The Service that clients connect to. A change takes effect without a restart.
                 properties:
@@ -2055,7 +2057,7 @@ spec:
                     maxProperties: 64
                     type: object
                   announce:
-                    description: The external `host:port` of this Service, such as `cache.example.com:3320`. Redis Cluster clients outside `podNetworks` are given this address for all slots; if unset, they keep their host and use `port`. Olric clients are always given this address; if unset, the Service's DNS name.
+                    description: The external `host:port` of this Service, such as `cache.example.com:3320`. With `redisCluster`, clients outside `podNetworks` are given this address for all slots; if unset, they keep their host and use `port`. Olric clients are always given this address; if unset, the Service's DNS name.
                     maxLength: 259
                     pattern: ^([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[1-9][0-9]{0,4}$
                     type: string
@@ -2078,7 +2080,7 @@ spec:
                     maxLength: 1024
                     type: string
                   podNetworks:
-                    description: 'CIDRs from which pods are directly reachable, such as `10.244.0.0/16`. Redis Cluster clients in them are given the DNS name of every pod; with `[]` no client is. The default is the /16 (IPv6: /56) around the pod''s own address; set the field if that range also contains hosts other than pods.'
+                    description: 'CIDRs from which pods are directly reachable, such as `10.244.0.0/16`. Redis Cluster clients in them are given the DNS name of every pod; with `[]` no client is. The default is the /16 (IPv6: /56) around the pod''s own address; set the field if that range also contains hosts other than pods. Only with `redisCluster`.'
                     items:
                       maxLength: 43
                       pattern: ^[0-9a-fA-F.:]+/[0-9]{1,3}$
@@ -2089,6 +2091,10 @@ spec:
                     description: Service port for Redis clients, such as 6379. The default is `ports.client`.
                     format: int32
                     type: integer
+                  redisCluster:
+                    default: false
+                    description: 'Presents the cache as a Redis Cluster in `INFO`, `HELLO` and `CLUSTER`. Clients in cluster mode need this, and can then send commands directly to the primaries. Clients that detect the mode, such as rueidis and StackExchange.Redis, then refuse commands with keys in several hash slots, and databases other than 0. If false, the cache looks like a single Redis. Olric clients are not affected. Default: `false`.'
+                    type: boolean
                   sourceRanges:
                     description: External CIDRs that may connect, such as `203.0.113.0/24`. Only for `NodePort` and `LoadBalancer`. If empty, all addresses may connect.
                     items:
@@ -2108,6 +2114,9 @@ spec:
                 x-kubernetes-validations:
                 - message: 'service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them out, or set type to LoadBalancer'
                   rule: (self.type != 'ClusterIP' || !has(self.sourceRanges) && !has(self.externalTrafficPolicy)) && (self.type == 'LoadBalancer' || !has(self.loadBalancerClass))
+                - fieldPath: .podNetworks
+                  message: 'service.podNetworks has no effect while the cache looks like a single Redis: leave it out, or set service.redisCluster to true'
+                  rule: self.redisCluster || !has(self.podNetworks)
                 - fieldPath: .sourceRanges
                   message: service.sourceRanges must be CIDRs such as 203.0.113.0/24
                   rule: '!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches(''^[0-9a-fA-F.:]+/[0-9]{1,3}$''))'

@@ -90,6 +90,8 @@ impl Deployment {
             command.args(["--mode", "ha", "--name", &address.ip().to_string(), "--log", "error"]);
             command.args(["--bind-addr", &address.to_string(), "--http-addr", &format!("{}:{http}", address.ip())]);
             command.args(["--max-memory", &workload.limit.to_string()]);
+            // For `CLUSTER SLOTS`. A build for `BEFORE` that lacks the flag ignores the variable.
+            command.env("MIZUYA_REDIS_CLUSTER", "yes");
             if workload.nodes == 1 {
                 command.args(["--insecure", "--replica-count", "1", "--bootstrap-timeout", "100ms"]);
             } else {

@@ -10,7 +10,7 @@ use mizuya_store::{
     commands::{
         Access,
         command_table::{self, Command, Cost},
-        is_size_error,
+        is_size_error, refused_command,
     },
     entries::GOLDEN_STEP,
     resp::Reply,
@@ -75,6 +75,7 @@ pub(super) struct CommandStats {
     threads: ThreadLocal<ThreadStats>,
     errors: [AtomicU64; ERROR_CODES.len()],
     oversized_values: AtomicU64,
+    refused_commands: Mutex<HashMap<&'static str, u64>>,
 }
 
 /// One thread's counters. Only that thread writes them, so counting needs no atomic addition.
@@ -158,11 +159,13 @@ impl CommandStats {
         samples.durations.entry(command.index()).or_default()[route as usize].record(micros, weight);
     }
 
-    /// Counts the reply if it is an error.
+    /// Counts the reply if it is an error, and the refused commands among the replies of a transaction.
     #[inline]
     pub(super) fn count_reply(&self, reply: &Reply) {
         if let Some(text) = reply.error_text() {
             self.count_error(text);
+        } else if let Reply::Array(items) = reply {
+            items.iter().filter_map(Reply::error_text).for_each(|text| self.count_refusal(text));
         }
     }
 
@@ -174,6 +177,24 @@ impl CommandStats {
         if is_size_error(text) {
             self.count_oversized_value();
         }
+        self.count_refusal(text);
+    }
+
+    /// Counts by the reply, because a script may run several times, and on other nodes, before its client gets one.
+    #[cold]
+    fn count_refusal(&self, error: &str) {
+        if let Some(name) = refused_command(error) {
+            *self.refused_commands.lock().entry(name).or_default() += 1;
+        }
+    }
+
+    pub(super) fn refused_commands(&self) -> HashMap<String, u64> {
+        self.refused_commands.lock().iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
+    }
+
+    /// Returns the number of calls of all commands.
+    pub(super) fn calls(&self) -> u64 {
+        self.threads.iter().flat_map(|thread| &thread.commands).map(|count| count.calls.load(Ordering::Relaxed)).sum()
     }
 
     pub(super) fn count_oversized_value(&self) {

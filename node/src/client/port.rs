@@ -20,7 +20,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     access::{Access, authorize_script},
-    activity::{peers::Peers, slow_log::SlowLog},
+    activity::{
+        peers::Peers,
+        slow_log::SlowLog,
+        usage::{Throughput, UsageHistory},
+    },
     clients::Clients,
     command_stats::CommandStats,
     pushes::Pushes,
@@ -54,6 +58,7 @@ pub(super) struct PortContext {
     pub(super) pushes: Arc<Pushes>,
     pub(super) loads: Arc<Loads>,
     peers: Peers,
+    usage: Mutex<UsageHistory>,
     /// Limits this node to one activity report at a time.
     report_permit: Arc<Semaphore>,
 }
@@ -76,6 +81,7 @@ impl PortContext {
         ClientTraffic {
             commands: self.command_stats.commands(),
             errors: self.command_stats.errors().collect(),
+            refused_commands: self.command_stats.refused_commands(),
             subscribers: self.pushes.subscribers.load(Ordering::Relaxed),
             pushed_messages: self.pushes.pushed_messages.load(Ordering::Relaxed),
             closed_slow_subscribers: self.pushes.closed_slow.load(Ordering::Relaxed),
@@ -108,6 +114,9 @@ impl PortContext {
             self.slow_log.reset();
         }
         let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
+        let totals = node.reports().totals();
+        let peak_bytes = self.usage.lock().observe_memory(totals.bytes);
+        let rates = self.usage.lock().per_second();
         NodeActivity {
             member: self.engine.identity().name.to_string(),
             uptime_ms: clock.now.since(self.engine.started()),
@@ -117,7 +126,7 @@ impl PortContext {
             keys: request.keys.then(|| node.reports().key_activity(clock)),
             slow_log: if request.slow_log { self.slow_log.commands() } else { Vec::new() },
             clients: if request.clients { self.clients.groups() } else { Vec::new() },
-            totals: Some(node.reports().totals()),
+            totals: Some(totals),
             client_list: request
                 .client_list
                 .as_ref()
@@ -128,6 +137,11 @@ impl PortContext {
             max_clients: self.access.connections.limit() as u64,
             user_cpu_us: usage.map_or(0, |usage| usage.user_time().num_microseconds() as u64),
             system_cpu_us: usage.map_or(0, |usage| usage.system_time().num_microseconds() as u64),
+            peak_bytes,
+            commands_per_second: rates.commands,
+            received_bytes_per_second: rates.received_bytes,
+            sent_bytes_per_second: rates.sent_bytes,
+            tracking_clients: self.pushes.trackers.connections() as u64,
         }
     }
 }
@@ -154,6 +168,7 @@ impl ClientPort {
             slow_log: SlowLog::new(engine.identity().name.to_string(), first_id),
             loads: Arc::new(Loads::new(engine.clone(), threads.least_busy())),
             peers: Peers::new(engine.clone(), security),
+            usage: Mutex::default(),
             report_permit: Arc::new(Semaphore::new(1)),
             engine,
         };
@@ -162,6 +177,14 @@ impl ClientPort {
 
     pub(crate) fn traffic(&self) -> ClientTraffic {
         self.context.traffic()
+    }
+
+    /// Samples the counters behind the rates and the peak memory of `INFO`. Call this twice a second.
+    pub(crate) fn sample_usage(&self) {
+        let PortContext { engine, clients, command_stats, usage, .. } = &*self.context;
+        let ClientTraffic { received_bytes, sent_bytes, .. } = clients.traffic();
+        let totals = Throughput { commands: command_stats.calls(), received_bytes, sent_bytes };
+        usage.lock().record(engine.clock().now, totals, engine.node().memory().bytes());
     }
 
     pub(crate) fn oversized_values(&self) -> u64 {

@@ -241,6 +241,8 @@ fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
     counters(registry, "client_commands", "Commands that clients sent to this node, by `command`", "command", calls);
     let help = "Error replies to clients, by their first word (`code`)";
     counters(registry, "error_replies", help, "code", traffic.errors.iter());
+    let help = "Commands that were refused because the cache lacks them, also in scripts, by `command`";
+    counters(registry, "refused_commands", help, "command", traffic.refused_commands.iter());
     let mut series = BTreeMap::<_, Histogram>::new();
     for command in &traffic.commands {
         for (route, histogram) in [("local", &command.local), ("forwarded", &command.forwarded)] {
@@ -502,6 +504,7 @@ mod tests {
             traffic: ClientTraffic {
                 commands: vec![get],
                 errors: [("ERR".to_owned(), 1)].into(),
+                refused_commands: [("brpop".to_owned(), 2)].into(),
                 ..ClientTraffic::default()
             },
             evicted_ages: Histogram { counts: vec![0, 0, 2], sum: 7 },
@@ -550,6 +553,7 @@ mod tests {
             "mizuya_estimated_miss_ratio{nodes=\"6\"} 0.25",
             r#"mizuya_command_duration_seconds_bucket{le="0.000016",group="read",route="local"} 3"#,
             r#"mizuya_evicted_entry_age_seconds_bucket{le="4.0"} 2"#,
+            r#"mizuya_refused_commands_total{command="brpop"} 2"#,
             "mizuya_ready 1",
             "mizuya_epoch 7",
             "mizuya_primaries 3",

@@ -117,6 +117,9 @@ pub struct Run {
     #[arg(long, value_name = "yes|no", env = "MIZUYA_PROTECTED_MODE", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     pub protected_mode: Option<bool>,
+    /// Present the cache as a Redis Cluster, for clients in cluster mode, instead of as a single Redis
+    #[arg(long, env = "MIZUYA_REDIS_CLUSTER", value_parser = BoolishValueParser::new())]
+    pub redis_cluster: bool,
     /// Listen address for health checks, metrics and statistics
     #[arg(long, value_name = "ADDR:PORT")]
     pub http_addr: Option<SocketAddr>,
@@ -272,6 +275,7 @@ impl Run {
             settings.security.dir.clone_from(&self.security_dir);
         }
         settings.security.insecure |= self.insecure;
+        settings.clients.redis_cluster |= self.redis_cluster;
     }
 }
 
@@ -352,12 +356,13 @@ mod tests {
             "--eviction",
             "lru",
             "--insecure",
+            "--redis-cluster",
         ]);
         assert_eq!(checked.warnings, Vec::<String>::new());
         assert_eq!(checked.settings.peers, ["b:3322", "c:3322"]);
         assert_eq!(checked.settings.name.as_deref(), Some("a"));
         assert_eq!((checked.settings.max_memory, checked.settings.eviction), (Some(64 << 20), Eviction::Lru));
-        assert!(checked.settings.security.insecure);
+        assert!(checked.settings.security.insecure && checked.settings.clients.redis_cluster);
         assert_eq!(checked.settings.replica_count, 2);
     }
 

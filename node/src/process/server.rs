@@ -409,6 +409,7 @@ async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
                 cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
                 oversized_values: clients.oversized_values(),
             });
+            clients.sample_usage();
         }
         engine.tick_data();
     }

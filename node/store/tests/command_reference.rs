@@ -21,6 +21,8 @@ const REDIS_COMMANDS: &str = include_str!("redis_commands.txt");
 fn note(command: &Command) -> &'static str {
     match command.name {
         "delex" => "As in Redis 8, without the conditions on digests.",
+        "asking" | "cluster" | "readonly" | "readwrite" => "Only with [`redisCluster`](clients.md#cluster-mode).",
+        "role" => "Always `master`, without replicas.",
         "randomkey" => "Asks every partition.",
         "wait" => {
             "Waits for the connection's earlier commands, so it is a [barrier](#pipelines). An acknowledged write is on its replicas already."

@@ -1,13 +1,61 @@
-//! Cluster-aware clients are told addresses that they can reach.
+//! With `redis_cluster`, clients see a Redis Cluster, and are told addresses that they can reach.
 
-use mizuya_testkit::Cluster;
+use mizuya_testkit::{Client, Cluster};
 use mizuya_wire::settings::{ClientLimits, Settings};
 
 use crate::embedded::{Embedded, single};
 
+fn as_redis_cluster(mut settings: Settings) -> Settings {
+    settings.clients.redis_cluster = true;
+    settings
+}
+
+#[test]
+fn running_nodes_switch_between_the_views_and_keep_their_connections() {
+    let mut cluster = Cluster::new(3).started();
+    let mut client = cluster.client(2);
+    let olric = |client: &mut Client| client.ask("CLUSTER.MEMBERS") + &client.ask("CLUSTER.ROUTINGTABLE");
+    let for_olric = olric(&mut client);
+    assert!(for_olric.starts_with('*'), "{for_olric}");
+
+    cluster.configure(as_redis_cluster);
+    client.ask_until("INFO cluster", |info| info.contains("cluster_enabled:1"));
+    assert!(client.ask("INFO server").contains("redis_mode:cluster\r\n"));
+    assert!(client.ask_text("HELLO").contains("mode $7 cluster"));
+    assert_eq!(client.ask_strings("CONFIG GET cluster-enabled"), ["cluster-enabled", "yes"]);
+    let slots = client.ask("CLUSTER SLOTS");
+    assert!((1..=3).all(|member| slots.contains(&cluster.name(member))), "{slots}");
+    client.expect(&[
+        ("READONLY", "+OK"),
+        ("READWRITE", "+OK"),
+        ("ASKING", "+OK"),
+        ("ROLE", "*3 $6 master :0 *0"),
+        ("CLUSTER MEET a 1", "-ERR unknown subcommand 'cluster|meet': nodes place"),
+        ("SELECT 2", "+OK"),
+    ]);
+    assert_eq!(olric(&mut client), for_olric);
+
+    cluster.configure(|settings| Settings { clients: ClientLimits::default(), ..settings });
+    client.ask_until("CLUSTER SLOTS", |reply| reply.contains("cluster support disabled"));
+}
+
+#[test]
+fn a_single_node_describes_itself_as_a_cluster_with_all_slots() {
+    let node = Embedded::with(as_redis_cluster(single()));
+    let mut client = node.client();
+    assert_eq!(client.ask("CLUSTER KEYSLOT foo"), ":12182\r\n");
+    assert_eq!(client.ask("CLUSTER MYID").len(), "$40\r\n\r\n".len() + 40);
+    assert!(client.ask("CLUSTER INFO").contains("cluster_state:ok\r\ncluster_slots_assigned:16384\r\n"));
+    assert!(client.ask("CLUSTER SLOTS").starts_with("*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n"));
+    assert!(client.ask("CLUSTER NODES").ends_with(" connected 0-16383\n\r\n"));
+    assert!(client.ask("CLUSTER SHARDS").starts_with("*1\r\n*4\r\n$5\r\nslots\r\n*2\r\n:0\r\n:16383\r\n"));
+    assert!(client.ask("CLUSTER HELP").contains("Subcommands are:"));
+}
+
 #[test]
 fn a_client_outside_the_pod_network_gets_the_same_single_node_from_every_member() {
     let clients = ClientLimits {
+        redis_cluster: true,
         announce: Some("cache.example:443".to_owned()),
         pod_networks: Some(vec!["10.244.0.0/16".parse().unwrap()]),
         ..ClientLimits::default()
@@ -40,6 +88,7 @@ fn without_announce_the_host_is_empty_and_the_port_is_that_of_the_service() {
     ];
     for (announce, service, expected) in cases {
         let clients = ClientLimits {
+            redis_cluster: true,
             announce: announce.map(str::to_owned),
             service: service.map(str::to_owned),
             ..ClientLimits::default()

@@ -132,7 +132,7 @@ fn a_full_cache_evicts_by_the_configured_policy_and_reports_its_redis_name() {
 }
 
 #[test]
-fn info_config_command_and_cluster_describe_the_server() {
+fn info_config_and_command_describe_the_server() {
     let node = Embedded::single();
     let mut client = node.client();
     client.ask("SET a 1");
@@ -158,15 +158,9 @@ fn info_config_command_and_cluster_describe_the_server() {
     let commands = client.ask("COMMAND COUNT");
     assert!(client.ask("COMMAND").starts_with(&format!("*{}", &commands[1..])));
     assert!(client.ask("COMMAND INFO GET").starts_with("*1\r\n*10\r\n$3\r\nget\r\n:2\r\n*2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n*3\r\n+@read\r\n+@string\r\n+@fast\r\n"));
-    for help in ["CLIENT", "COMMAND", "CONFIG", "CLUSTER"] {
+    for help in ["CLIENT", "COMMAND", "CONFIG"] {
         assert!(client.ask(&format!("{help} HELP")).contains("Subcommands are:"));
     }
-    assert_eq!(client.ask("CLUSTER KEYSLOT foo"), ":12182\r\n");
-    assert_eq!(client.ask("CLUSTER MYID").len(), "$40\r\n\r\n".len() + 40);
-    assert!(client.ask("CLUSTER INFO").contains("cluster_state:ok\r\ncluster_slots_assigned:16384\r\n"));
-    assert!(client.ask("CLUSTER SLOTS").starts_with("*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n"));
-    assert!(client.ask("CLUSTER NODES").ends_with(" connected 0-16383\n\r\n"));
-    assert!(client.ask("CLUSTER SHARDS").starts_with("*1\r\n*4\r\n$5\r\nslots\r\n*2\r\n:0\r\n:16383\r\n"));
 }
 
 #[test]
@@ -519,10 +513,6 @@ fn any_member_answers_for_any_key_in_request_order() {
     assert_eq!(client.ask("DBSIZE"), format!(":{keys}\r\n"));
     assert_eq!(client.ask("MGET p0:0 none p2:5 p1:10"), "*4\r\n$2\r\n0x\r\n$-1\r\n$2\r\n5x\r\n$3\r\n10x\r\n");
     assert_eq!(client.scan_all("SCAN", "COUNT 100").len(), keys);
-    let slots = client.ask("CLUSTER SLOTS");
-    for member in 1..=3 {
-        assert!(slots.contains(&cluster.name(member)), "{slots}");
-    }
     assert_eq!(client.ask("DEL p0:0 p1:0 p2:0 none"), ":3\r\n");
     assert_eq!(client.ask("DM.PUT m k v"), "+OK\r\n");
     assert_eq!(cluster.client(3).ask("DM.GET m k"), "$1\r\nv\r\n");

@@ -96,6 +96,10 @@ EVAL "#!python\nreturn 1" 0
 EVAL_RO "#!lua\nreturn 1" 0
 SCRIPT LOAD "#!lua flags=nonsense\nreturn 1"
 SCRIPT FLUSH LATER
+EVAL "return redis.call('OBJECT', 'nope', 'a')" 0
+ZADD scores 1e17 a 4e18 b 5e18 c 123456789012345678901234 d 1e-6 e 1e-7 f 1.5e-6 g 0.000123456789 h 0.0000123 i -inf j
+ZRANGE scores 0 -1 WITHSCORES
+ZRANGE scores 0 2 LIMIT 1 -1
 SET a 1 PXAT 9000000000123
 PEXPIRETIME a
 WAIT x 0
@@ -217,7 +221,8 @@ fn a_loaded_script_is_known_after_all_nodes_were_replaced() {
 #[ignore = "needs Redis"]
 fn what_a_cache_leaves_out_is_refused_with_advice() {
     let cluster = Cluster::new(1).started();
-    for (line, advice) in [("XADD s * f v", "use a queue"), ("BLPOP l 0", "use a queue"), ("FUNCTION LIST", "use EVAL")]
+    for (line, advice) in
+        [("XADD s * f v", "keep a Redis"), ("BLPOP l 0", "keep a Redis"), ("FUNCTION LIST", "use EVAL")]
     {
         let reply = cluster.client(1).pipeline(&parse(line)).remove(0);
         assert!(reply.text.starts_with("-ERR unknown command") && reply.text.contains(advice), "{reply:?}");
@@ -434,6 +439,25 @@ mod with_redis_8 {
         compare_written(OF_REDIS_8, &cluster, &redis);
         compare_random(Suite::Conditions, 2000, &cluster, &redis);
         assert_eq!(cluster.client(1).pipeline(&parse("SET a 1\nWAIT 1 0"))[1].text, ":1", "one replica of each key");
+    }
+
+    /// Lua's stack has 8,000 slots for a function's arguments and results.
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn unpack_passes_as_many_items_as_in_redis() {
+        let calls = [
+            "redis.call('LPUSH', KEYS[1], unpack(t))",
+            "redis.call('LPUSH', 'elsewhere', unpack(t))",
+            "redis.pcall('SADD', 'set', unpack(t, 1, #t))",
+            "{pcall(redis.call, 'RPUSH', KEYS[1], unpack(t, 1))}",
+            "redis.pcall('GET', unpack(t))",
+            "#redis.call('HMGET', 'hash', unpack(t))",
+            "select('#', unpack(t))",
+        ];
+        let script =
+            |count, call| format!("EVAL \"local t = {{}} for i = 1, {count} do t[i] = i end return {call}\" 1 a");
+        let lines: Vec<_> = (7997..=8000).flat_map(|count| calls.map(|call| script(count, call))).collect();
+        compare_written(&lines.join("\n"), &Cluster::new(3).started(), &Redis::version_8());
     }
 
     /// Cluster clients use `COMMAND` to find a command's keys.

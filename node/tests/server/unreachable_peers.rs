@@ -10,6 +10,7 @@ type Change = fn(&mut Settings);
 fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_once() {
     let network = Network::default();
     let mut settings = network.settings(1, 2);
+    settings.clients.redis_cluster = true;
     settings.peers.push("no-such-host.invalid:3322".to_owned());
     let _node = Process::start(&settings);
     let absent = network.name(2);
@@ -23,6 +24,7 @@ fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_onc
     assert!(message.contains("getent hosts no-such-host.invalid"), "{message}");
     let reason = network.status(1).not_ready_because;
     assert!(reason.contains("no-such-host.invalid"), "{reason}");
+    assert!(network.client(1).ask("INFO persistence").contains("\r\nloading:1\r\n"));
     // Lettuce fails for good on a reply that lacks the node itself.
     for subcommand in ["NODES", "SLOTS", "SHARDS"] {
         network.client(1).expect(&[(&format!("CLUSTER {subcommand}"), "-LOADING the node is not a member")]);

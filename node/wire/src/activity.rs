@@ -12,6 +12,16 @@ pub const LISTED_KEYS: usize = 32;
 /// The length of the slow log, as in Redis by default.
 pub const SLOW_LOG_LENGTH: usize = 128;
 
+/// The streams and blocking commands of Redis, separated by spaces. Job queues need them, and a cache refuses them.
+pub const QUEUE_COMMANDS: &str = "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin client|unblock xack \
+    xackdel xadd xautoclaim xcfgset xclaim xdel xdelex xgroup xidmprecord xinfo xlen xnack xpending xrange xread \
+    xreadgroup xrevrange xsetid xtrim";
+/// The entry of [`ClientTraffic::refused_commands`] for `CLUSTER`, `READONLY`, `READWRITE` and `ASKING` without
+/// `clients.redis_cluster`.
+pub const CLUSTER_COMMANDS: &str = "cluster";
+/// The entry of [`ClientTraffic::refused_commands`] for all names that Redis doesn't have either.
+pub const OTHER_COMMANDS: &str = "other";
+
 /// Escapes client-supplied bytes for a terminal. Control characters and invalid UTF-8 become `\xNN`, and input beyond
 /// `max_bytes` becomes `...`.
 pub fn printable(bytes: &[u8], max_bytes: usize) -> String {
@@ -74,6 +84,9 @@ impl CacheActivity {
             sum.commands.extend_from_slice(&traffic.commands);
             for (code, count) in &traffic.errors {
                 *sum.errors.entry(code.clone()).or_default() += count;
+            }
+            for (name, count) in &traffic.refused_commands {
+                *sum.refused_commands.entry(name.clone()).or_default() += count;
             }
         }
         let add = |sum: &mut CommandStatistics, other: CommandStatistics| {

@@ -336,6 +336,10 @@ pub struct ClientLimits {
     /// `CONFIG SET` can add more.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub keyspace_events: String,
+    /// Presents the cache as a Redis Cluster, for clients in cluster mode. Default: as a single Redis (rule C5, cluster
+    /// commands).
+    #[serde(skip_serializing_if = "is_default")]
+    pub redis_cluster: bool,
     /// The `host:port` announced to Olric clients and to clients outside `pod_networks`. Default: the address at which
     /// the client reached this node, which is wrong behind NAT, such as a port published by Docker.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -344,8 +348,8 @@ pub struct ClientLimits {
     /// clients its port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// Cluster-aware clients in these networks are told the name of every node. Default: the /16 (IPv6: /56) of this
-    /// node's address.
+    /// With `redis_cluster`, clients in these networks are told the name of every node. Default: the /16 (IPv6: /56) of
+    /// this node's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_networks: Option<Vec<IpNet>>,
 }
@@ -357,6 +361,7 @@ impl Default for ClientLimits {
             idle_timeout: Duration::ZERO,
             commands_per_second: BTreeMap::new(),
             keyspace_events: String::new(),
+            redis_cluster: false,
             announce: None,
             service: None,
             pod_networks: None,

@@ -249,6 +249,13 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.service",
+        ".podNetworks",
+        "self.redisCluster || !has(self.podNetworks)",
+        "service.podNetworks has no effect while the cache looks like a single Redis: leave it out, or set \
+         service.redisCluster to true",
+    ),
+    rule(
+        "spec.service",
         ".sourceRanges",
         "!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches('^[0-9a-fA-F.:]+/[0-9]{1,3}$'))",
         "service.sourceRanges must be CIDRs such as 203.0.113.0/24",

@@ -189,8 +189,11 @@
   spec: {clientLimits: {idleTimeout: a while}}
   refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: pod-network-without-a-prefix
-  spec: {service: {podNetworks: [10.244.0.0]}}
+  spec: {service: {redisCluster: true, podNetworks: [10.244.0.0]}}
   refused: 'should match'
+- name: pod-networks-of-a-single-redis
+  spec: {service: {podNetworks: [10.244.0.0/16]}}
+  refused: 'service.podNetworks has no effect'
 - name: keyspace-events-without-a-channel
   spec: {keyspaceEvents: gx}
   refused: 'should match'

@@ -5,7 +5,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -23,12 +23,18 @@ pub(in crate::client) struct ConnectionLimits {
     most: AtomicUsize,
     /// In milliseconds; 0 disables the timeout.
     idle_timeout: AtomicU64,
+    is_redis_cluster: AtomicBool,
     addresses: Mutex<Arc<Addresses>>,
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
-        let limits = Self { most: AtomicUsize::new(0), idle_timeout: AtomicU64::new(0), addresses: Mutex::default() };
+        let limits = Self {
+            most: AtomicUsize::new(0),
+            idle_timeout: AtomicU64::new(0),
+            is_redis_cluster: AtomicBool::new(false),
+            addresses: Mutex::default(),
+        };
         limits.set(&ClientLimits::default());
         limits
     }
@@ -39,6 +45,12 @@ impl ConnectionLimits {
         self.most.store((limits.max_connections as usize).min(open_files::for_clients()), Ordering::Relaxed);
         self.idle_timeout.store(limits.idle_timeout.as_millis() as u64, Ordering::Relaxed);
         *self.addresses.lock() = Arc::new(Addresses::new(limits));
+        self.is_redis_cluster.store(limits.redis_cluster, Ordering::Relaxed);
+    }
+
+    /// Whether clients see a Redis Cluster, instead of a single Redis (rule C5, cluster commands).
+    pub(in crate::client) fn is_redis_cluster(&self) -> bool {
+        self.is_redis_cluster.load(Ordering::Relaxed)
     }
 
     pub(in crate::client) fn addresses(&self) -> Arc<Addresses> {

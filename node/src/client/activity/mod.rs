@@ -5,3 +5,4 @@
 
 pub(super) mod peers;
 pub(super) mod slow_log;
+pub(super) mod usage;

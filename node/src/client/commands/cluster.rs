@@ -13,13 +13,9 @@ use mizuya_store::{
     partition::{Partition, SLOTS, slot, slots_of},
     resp::Reply,
 };
-use mizuya_wire::settings::Mode;
 
 use super::{CommandContext, help, subcommand};
-use crate::{
-    client::access::addresses::{ConnectionEnds, Endpoint},
-    engine::Engine,
-};
+use crate::client::access::addresses::{ConnectionEnds, Endpoint};
 
 const HELP: &[&str] = &[
     "INFO",
@@ -37,11 +33,6 @@ const HELP: &[&str] = &[
     "    Return information about slots range mappings. Each range is made of:",
     "    start, end, master and replicas IP addresses, ports and ids",
 ];
-
-/// Returns the value of `redis_mode` in `INFO` and `HELLO`.
-pub(super) fn redis_mode(engine: &Engine) -> &'static str {
-    if engine.settings().mode == Mode::Ha { "cluster" } else { "standalone" }
-}
 
 /// CLUSTER subcommand [argument ...]
 pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {

@@ -13,7 +13,7 @@ use mizuya_wire::{
     settings::Eviction,
 };
 
-use super::{CommandContext, MAX_PATTERN_BYTES, cluster::redis_mode, help, patterns_too_long, subcommand};
+use super::{CommandContext, MAX_PATTERN_BYTES, help, patterns_too_long, subcommand};
 use crate::client::activity::slow_log::SLOWER_THAN;
 
 const HELP: &[&str] = &[
@@ -91,7 +91,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
     vec![
         ("appendonly", text("no")),
         ("bind", settings.client_address().ip().to_string()),
-        ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
+        ("cluster-enabled", text(if context.is_redis_cluster() { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
         ("maxclients", connections.limit().to_string()),
         ("maxmemory", engine.node().memory().max_bytes().to_string()),
@@ -100,8 +100,10 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         (KEYSPACE_EVENTS, KeyspaceFlags(engine.node().events().keyspace_flags()).to_string()),
         ("port", settings.client_address().port().to_string()),
         ("proto-max-bulk-len", engine.node().max_value().to_string()),
+        ("replica-read-only", text("yes")),
         ("requirepass", String::new()),
         ("save", String::new()),
+        ("slave-read-only", text("yes")),
         ("slowlog-log-slower-than", SLOWER_THAN.as_micros().to_string()),
         ("slowlog-max-len", SLOW_LOG_LENGTH.to_string()),
         ("tcp-keepalive", text("300")),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::resp::{Protocol, Reply, integer};
 
-use super::{CommandContext, REDIS_VERSION, client, cluster::redis_mode};
+use super::{CommandContext, REDIS_VERSION, client};
 use crate::client::access::{DEFAULT_USER, Refusal};
 
 impl CommandContext<'_> {
@@ -89,7 +89,7 @@ fn greeting(context: &CommandContext<'_>) -> Reply {
         pair("version", Reply::text(REDIS_VERSION)),
         pair("proto", Reply::Integer(version)),
         pair("id", Reply::Integer(context.client.public_id as i64)),
-        pair("mode", Reply::text(redis_mode(context.engine))),
+        pair("mode", Reply::text(context.redis_mode())),
         pair("role", Reply::text("master")),
         pair("modules", Reply::Array(Vec::new())),
     ])

@@ -11,19 +11,21 @@ use mizuya_wire::admin::{
     ActivityRequest, CacheActivity, ClientTraffic, CommandStatistics, DatabaseSize, NodeActivity, Totals,
 };
 
-use super::{Answer, CommandContext, REDIS_VERSION, cluster::redis_mode, config};
+use super::{Answer, CommandContext, REDIS_VERSION, config};
 use crate::engine::Engine;
 
 type Lines = Vec<(String, String)>;
 
 /// The sections in their order.
-const TITLES: [&str; 12] = [
+const TITLES: [&str; 14] = [
     "Server",
     "Clients",
     "Memory",
+    "Persistence",
     "Stats",
     "Replication",
     "CPU",
+    "Modules",
     "Commandstats",
     "Errorstats",
     "Latencystats",
@@ -43,7 +45,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Answer {
     };
     let engine = context.engine;
     let sections: Vec<_> =
-        TITLES.into_iter().filter(is_wanted).map(|title| (title, known_here(title, engine))).collect();
+        TITLES.into_iter().filter(is_wanted).map(|title| (title, known_here(title, context))).collect();
     let needs_nodes = sections.iter().any(|(_, lines)| lines.is_none());
     let member = engine.identity().name.to_string();
     let policy = config::policy(engine.settings().eviction);
@@ -73,21 +75,70 @@ fn lines<V: ToString>(fields: impl IntoIterator<Item = (&'static str, V)>) -> Li
 }
 
 /// Returns a section that this node can fill alone, or `None` if it needs all nodes' counters.
-fn known_here(title: &str, engine: &Engine) -> Option<Lines> {
+fn known_here(title: &str, context: &CommandContext<'_>) -> Option<Lines> {
     Some(match title {
-        "Server" => server(engine),
-        "Replication" => lines([("role", "master"), ("connected_slaves", "0"), ("master_repl_offset", "0")]),
-        "Cluster" => lines([("cluster_enabled", u8::from(redis_mode(engine) == "cluster"))]),
+        "Server" => server(context),
+        "Persistence" => persistence(context.engine),
+        "Replication" => replication(context.engine),
+        "Modules" => Lines::new(),
+        "Cluster" => lines([("cluster_enabled", u8::from(context.is_redis_cluster()))]),
         _ => return None,
     })
 }
 
-fn server(engine: &Engine) -> Lines {
+/// Describes a Redis without RDB and AOF. The nodes' own snapshots have metrics.
+fn persistence(engine: &Engine) -> Lines {
+    let clock = engine.clock();
+    // Without a topology, commands wait and then fail with `LOADING`.
+    let is_loading = engine.node().routing().topology.is_none();
+    lines([
+        ("loading", if is_loading { "1" } else { "0" }),
+        ("async_loading", "0"),
+        ("rdb_changes_since_last_save", "0"),
+        ("rdb_bgsave_in_progress", "0"),
+        // A Redis that has never saved reports the time of its start.
+        ("rdb_last_save_time", &(clock.to_unix(engine.started()) / 1000).to_string()),
+        ("rdb_last_bgsave_status", "ok"),
+        ("rdb_last_bgsave_time_sec", "-1"),
+        ("rdb_current_bgsave_time_sec", "-1"),
+        ("aof_enabled", "0"),
+        ("aof_rewrite_in_progress", "0"),
+        ("aof_rewrite_scheduled", "0"),
+        ("aof_last_rewrite_time_sec", "-1"),
+        ("aof_current_rewrite_time_sec", "-1"),
+        ("aof_last_bgrewrite_status", "ok"),
+        ("aof_last_write_status", "ok"),
+    ])
+}
+
+/// Describes a Redis without replicas, so that no client looks for one to read from.
+fn replication(engine: &Engine) -> Lines {
+    let cluster = engine.node().routing().topology.as_ref().map_or(0, |topology| topology.cluster.0);
+    lines([
+        ("role", "master"),
+        ("connected_slaves", "0"),
+        ("master_failover_state", "no-failover"),
+        ("master_replid", &format!("{cluster:040x}")),
+        ("master_replid2", &"0".repeat(40)),
+        ("master_repl_offset", "0"),
+        ("second_repl_offset", "-1"),
+        ("repl_backlog_active", "0"),
+        ("repl_backlog_size", "0"),
+        ("repl_backlog_first_byte_offset", "0"),
+        ("repl_backlog_histlen", "0"),
+    ])
+}
+
+fn server(context: &CommandContext<'_>) -> Lines {
+    let engine = context.engine;
     let up = engine.clock().now.since(engine.started()) / 1000;
     let identity = engine.identity();
     lines([
         ("redis_version", REDIS_VERSION.to_owned()),
-        ("redis_mode", redis_mode(engine).to_owned()),
+        ("redis_git_sha1", "00000000".to_owned()),
+        ("redis_git_dirty", "0".to_owned()),
+        ("redis_build_id", "0".to_owned()),
+        ("redis_mode", context.redis_mode().to_owned()),
         ("os", std::env::consts::OS.to_owned()),
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", process::id().to_string()),
@@ -129,6 +180,7 @@ impl Sums {
                 ("connected_clients", self.traffic.open_connections),
                 ("maxclients", self.of_nodes(|node| node.max_clients)),
                 ("blocked_clients", 0),
+                ("tracking_clients", self.of_nodes(|node| node.tracking_clients)),
                 ("pubsub_clients", self.traffic.subscribers),
             ]),
             "Memory" => self.memory(),
@@ -136,6 +188,8 @@ impl Sums {
             "CPU" => lines([
                 ("used_cpu_sys", seconds(self.of_nodes(|node| node.system_cpu_us))),
                 ("used_cpu_user", seconds(self.of_nodes(|node| node.user_cpu_us))),
+                ("used_cpu_sys_children", seconds(0)),
+                ("used_cpu_user_children", seconds(0)),
             ]),
             "Commandstats" => commands.map(command_line).collect(),
             "Errorstats" => self.errors(),
@@ -149,15 +203,21 @@ impl Sums {
         let used = self.total(|totals| totals.bytes);
         let most = self.total(|totals| totals.max_bytes);
         let resident = self.of_nodes(|node| node.resident_bytes);
+        let peak = self.of_nodes(|node| node.peak_bytes);
         lines([
             ("used_memory", used.to_string()),
             ("used_memory_human", human(used)),
             ("used_memory_rss", resident.to_string()),
             ("used_memory_rss_human", human(resident)),
+            ("used_memory_peak", peak.to_string()),
+            ("used_memory_peak_human", human(peak)),
+            ("used_memory_peak_perc", format!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64)),
+            ("used_memory_dataset", used.to_string()),
             ("maxmemory", most.to_string()),
             ("maxmemory_human", human(most)),
             ("maxmemory_policy", self.policy.to_owned()),
             ("mem_fragmentation_ratio", format!("{:.2}", resident as f64 / used.max(1) as f64)),
+            ("mem_fragmentation_bytes", (resident as i64 - used as i64).to_string()),
             ("mem_allocator", "mimalloc".to_owned()),
             ("mizuya_memory_budget", self.total(|totals| totals.budget_bytes).to_string()),
         ])
@@ -165,12 +225,21 @@ impl Sums {
 
     fn stats(&self) -> Lines {
         let traffic = &self.traffic;
-        lines([
+        let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+        let rates = lines([
+            ("instantaneous_ops_per_sec", self.of_nodes(|node| node.commands_per_second).to_string()),
+            ("instantaneous_input_kbps", kib(self.of_nodes(|node| node.received_bytes_per_second))),
+            ("instantaneous_output_kbps", kib(self.of_nodes(|node| node.sent_bytes_per_second))),
+        ]);
+        let counters = lines([
             ("total_connections_received", traffic.accepted_connections),
             ("total_commands_processed", traffic.calls()),
             ("total_net_input_bytes", traffic.received_bytes),
             ("total_net_output_bytes", traffic.sent_bytes),
             ("rejected_connections", traffic.rejected_connections),
+            ("sync_full", 0),
+            ("sync_partial_ok", 0),
+            ("sync_partial_err", 0),
             ("expired_keys", self.total(|totals| totals.expirations)),
             ("evicted_keys", self.total(|totals| totals.evictions)),
             ("keyspace_hits", self.total(|totals| totals.hits)),
@@ -178,12 +247,15 @@ impl Sums {
             ("pubsub_channels", self.subscribed[0]),
             ("pubsub_patterns", self.subscribed[1]),
             ("pubsubshard_channels", self.subscribed[2]),
+            ("latest_fork_usec", 0),
+            ("total_forks", 0),
             ("client_output_buffer_limit_disconnections", traffic.closed_slow_subscribers),
             ("total_error_replies", traffic.errors.values().sum()),
             ("mizuya_event_gaps", traffic.event_gaps),
             ("mizuya_nodes", self.cache.nodes.len() as u64),
             ("mizuya_unreachable_nodes", self.cache.unreachable.len() as u64),
-        ])
+        ]);
+        [counters, rates].concat()
     }
 
     fn errors(&self) -> Lines {

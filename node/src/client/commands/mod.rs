@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Args, Database, command_table::Command, parse_database, script},
+    commands::{Args, Database, cluster_disabled, command_table::Command, parse_database, refused_command, script},
     resp::{Protocol, Reply, integer},
 };
 use mizuya_wire::admin::{ActivityRequest, CacheActivity};
@@ -53,6 +53,15 @@ pub(super) struct CommandContext<'a> {
 }
 
 impl CommandContext<'_> {
+    fn is_redis_cluster(&self) -> bool {
+        self.access.connections.is_redis_cluster()
+    }
+
+    /// Returns the mode that `INFO` and `HELLO` report.
+    fn redis_mode(&self) -> &'static str {
+        if self.is_redis_cluster() { "cluster" } else { "standalone" }
+    }
+
     fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
@@ -134,6 +143,7 @@ pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandCon
 fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
     match command.name {
         "acl" => acl::answer(args, context),
+        "asking" | "cluster" | "readonly" | "readwrite" if !context.is_redis_cluster() => cluster_disabled(),
         "auth" => hello::auth(args, context),
         "client" => client::answer(args, context),
         "cluster" => cluster::answer(args, context),
@@ -149,7 +159,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
             context.is_closing = true;
             Reply::OK
         }
-        "readonly" | "readwrite" | "unwatch" => Reply::OK,
+        "asking" | "readonly" | "readwrite" | "unwatch" => Reply::OK,
         "reset" => {
             context.set_protocol(Protocol::Resp2);
             context.select(Database::default());
@@ -160,11 +170,19 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
             context.show_user();
             Reply::Simple("RESET")
         }
+        "role" => Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
         "select" => select(args, context),
         "time" => script::time(context.engine.node().executor().time_in_micros(context.engine.clock())),
         "wait" => wait(args, context.engine),
         name => Reply::error(format!("ERR '{name}' is not supported by this server")),
     }
+}
+
+/// Returns the reply to a request that the command table has rejected with `error`. A single Redis gives every
+/// subcommand of `CLUSTER` the same reply, including those that the cache lacks.
+pub(super) fn rejection(error: Reply, access: &Access) -> Reply {
+    let is_of_cluster = error.error_text().and_then(refused_command).is_some_and(|name| name.starts_with("cluster|"));
+    if is_of_cluster && !access.connections.is_redis_cluster() { cluster_disabled() } else { error }
 }
 
 /// PING [message]

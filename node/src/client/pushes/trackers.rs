@@ -51,6 +51,10 @@ impl Trackers {
         }
     }
 
+    pub(in crate::client) fn connections(&self) -> usize {
+        self.0.lock().mailboxes.len()
+    }
+
     async fn keep_checking(self: Arc<Self>, engine: Arc<Engine>) {
         loop {
             sleep(CHECK_INTERVAL).await;

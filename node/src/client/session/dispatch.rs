@@ -85,7 +85,7 @@ impl Session {
             ParsedKind::Inline => self.execute_inline(batch, &group.inline),
             ParsedKind::Invalid(error, command) => {
                 self.refuse_transaction();
-                self.answer((**error).clone());
+                self.answer(connection_commands::rejection((**error).clone(), &self.port.access));
                 *command
             }
             ParsedKind::Empty => None,
@@ -121,7 +121,7 @@ impl Session {
             }
             Err(error) => {
                 self.refuse_transaction();
-                self.answer(error);
+                self.answer(connection_commands::rejection(error, &self.port.access));
                 args.first().and_then(|name| command_table::find(name))
             }
         }

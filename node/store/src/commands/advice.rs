@@ -1,13 +1,14 @@
 //! Suggests alternatives to the commands of Redis 8 that this cache lacks.
 
+use mizuya_wire::activity::QUEUE_COMMANDS;
+
 /// Names separated by spaces, subcommands as `client|pause`, and the advice for them. A name that ends with `*` matches
 /// all names with that prefix.
 const ADVICE: &[(&str, &str)] = &[
     (
-        "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin client|unblock xack xackdel xadd xautoclaim \
-         xcfgset xclaim xdel xdelex xgroup xidmprecord xinfo xlen xnack xpending xrange xread xreadgroup xrevrange \
-         xsetid xtrim",
-        "a cache evicts data, so it has no streams or blocking commands; use a queue such as NATS",
+        QUEUE_COMMANDS,
+        "a cache evicts data, so it has no streams or blocking commands; keep a Redis for the queue, and use the cache \
+         for the rest",
     ),
     ("fcall fcall_ro function", "functions aren't supported; use EVAL or EVALSHA"),
     (
@@ -35,18 +36,19 @@ const ADVICE: &[(&str, &str)] = &[
     ("migrate", "use `kubectl mizuya warm` to copy keys between caches"),
     ("bgrewriteaof bgsave lastsave save waitaof", "nodes write their snapshots themselves; use spec.storage"),
     (
-        "failover psync replconf replicaof role slaveof sync",
+        "failover psync replconf replicaof slaveof sync",
         "every node has primaries and replicas; use spec.replication, and `kubectl mizuya status` to see them",
     ),
     ("shutdown", "use `kubectl delete pod`, or SIGTERM, so that the node hands over its keys"),
     ("cluster|countkeysinslot cluster|getkeysinslot cluster|slot-stats", "use SCAN, DBSIZE or HOTKEYS GET"),
     (
-        "asking restore-asking trimslots cluster|addslots cluster|addslotsrange cluster|bumpepoch \
+        "restore-asking trimslots cluster|addslots cluster|addslotsrange cluster|bumpepoch \
          cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots \
          cluster|forget cluster|links cluster|meet cluster|migration cluster|myshardid cluster|replicas \
          cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves \
          cluster|syncslots",
-        "nodes place partitions themselves; use `kubectl scale` to resize the cache, and CLUSTER SHARDS to see it",
+        "nodes place partitions themselves; use `kubectl scale` to resize the cache, and `kubectl mizuya status` to \
+         see it",
     ),
     ("config|rewrite", "settings apply to all nodes; use the CacheCluster, or the settings file"),
     ("config|resetstat", "counters are never reset; use the difference between two readings"),
@@ -60,8 +62,16 @@ const ADVICE: &[(&str, &str)] = &[
     ("debug lolwut pfdebug pfselftest", "Redis' internals don't exist here; use INFO or OBJECT"),
 ];
 
-/// `name` is in lower case.
-pub(super) fn for_command(name: &str) -> Option<&'static str> {
-    let matches = |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
-    ADVICE.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, advice)| *advice)
+/// A command that the cache lacks.
+pub(super) struct MissingCommand {
+    /// As in [`ADVICE`], so all commands of a module have one name, such as `json.*`.
+    pub(super) name: &'static str,
+    pub(super) advice: &'static str,
+}
+
+/// Looks up a name in any case.
+pub(super) fn find(name: &str) -> Option<MissingCommand> {
+    let name = name.to_ascii_lowercase();
+    let matches = |pattern: &&str| pattern.strip_suffix('*').map_or(*pattern == name, |start| name.starts_with(start));
+    ADVICE.iter().find_map(|(names, advice)| Some(MissingCommand { name: names.split(' ').find(matches)?, advice }))
 }

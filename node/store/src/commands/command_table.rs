@@ -720,6 +720,7 @@ const COMMANDS: &[Command] = &[
     parent("acl", -2, "admin", ACL),
     connection("activity", 1, INFORMATION, "admin"),
     string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly().uses(WRITES),
+    connection("asking", 1, &["fast"], "connection"),
     connection("auth", -2, HANDSHAKE, "connection"),
     of_key("bitcount", -2, READ, "bitmap", bits::bitcount).costly(),
     of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bitfield).costly(),
@@ -893,6 +894,7 @@ const COMMANDS: &[Command] = &[
         .uses_each(READS_AND_WRITES, WRITES),
     connection("reset", 1, HANDSHAKE, "connection"),
     key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES),
+    connection("role", 1, &["noscript", "loading", "stale", "fast"], "admin"),
     of_key("rpop", -2, WRITE_FAST, "list", lists::rpop),
     of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::rpoplpush, CrossSlot::MoveItem)
         .uses_each(READS_AND_WRITES, WRITES),

@@ -1,6 +1,8 @@
 //! Error replies. Clients compare some of these texts, so where Redis has an error for a case, it is the same
 //! here.
 
+use mizuya_wire::activity::{CLUSTER_COMMANDS, OTHER_COMMANDS};
+
 use super::{Args, advice};
 use crate::resp::Reply;
 
@@ -9,10 +11,33 @@ pub(super) const MAX_REPEATED: usize = 128;
 
 const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list can have at most";
 const VALUE_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+// Clients recognise these starts of errors, and fall back to other commands.
+const UNKNOWN_COMMAND: &str = "ERR unknown command";
+const UNKNOWN_SUBCOMMAND: &str = "ERR unknown subcommand";
+const UNKNOWN_IN_SCRIPT: &str = "ERR Unknown Redis command called from script";
+/// Clients that detect the mode, such as rueidis, recognise a single Redis by this text.
+const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
 
 /// Whether an error reply refuses a value for its size.
 pub fn is_size_error(error: &str) -> bool {
     [COLLECTION_TOO_LARGE, VALUE_TOO_LONG, "OOM "].iter().any(|start| error.starts_with(start))
+}
+
+/// Returns the name under which to count an error reply, if it refuses a command that the cache lacks. A script can
+/// forge the error, but the name always comes from a fixed list.
+pub fn refused_command(error: &str) -> Option<&'static str> {
+    if error == CLUSTER_DISABLED {
+        return Some(CLUSTER_COMMANDS);
+    }
+    let starts = [UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, UNKNOWN_IN_SCRIPT];
+    let rest = starts.iter().find_map(|start| error.strip_prefix(start))?;
+    let quoted = rest.split('\'').nth(1).filter(|name| name.len() <= MAX_REPEATED);
+    Some(quoted.and_then(advice::find).map_or(OTHER_COMMANDS, |missing| missing.name))
+}
+
+/// The reply of a single Redis to the commands of Redis Cluster.
+pub fn cluster_disabled() -> Reply {
+    Reply::error(CLUSTER_DISABLED)
 }
 
 pub(super) fn syntax() -> Reply {
@@ -65,19 +90,29 @@ pub(super) fn unknown_command(args: &Args<'_>) -> Reply {
         arguments.extend(["'", &printable(shown), "' "]);
     }
     let name = args.first().map(|name| printable(&name[..name.len().min(MAX_REPEATED)])).unwrap_or_default();
-    // Clients recognise the start of this error, and fall back to other commands.
-    if let Some(advice) = advice::for_command(&name.to_ascii_lowercase()) {
-        return Reply::error(format!("ERR unknown command '{name}': {advice}"));
-    }
-    Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
+    with_advice(UNKNOWN_COMMAND, &name)
+        .unwrap_or_else(|| Reply::error(format!("{UNKNOWN_COMMAND} '{name}', with args beginning with: {arguments}")))
 }
 
 pub(super) fn unknown_subcommand(command: &str, sub: &[u8]) -> Reply {
     let sub = printable(&sub[..sub.len().min(MAX_REPEATED)]);
-    if let Some(advice) = advice::for_command(&format!("{command}|{}", sub.to_ascii_lowercase())) {
-        return Reply::error(format!("ERR unknown subcommand '{sub}': {advice}"));
+    with_advice(UNKNOWN_SUBCOMMAND, &format!("{command}|{}", sub.to_ascii_lowercase())).unwrap_or_else(|| {
+        Reply::error(format!("{UNKNOWN_SUBCOMMAND} '{sub}'. Try {} HELP.", command.to_ascii_uppercase()))
+    })
+}
+
+/// Names a command that Redis has and the cache lacks, with an alternative. Returns `None` for other names.
+fn with_advice(start: &str, name: &str) -> Option<Reply> {
+    advice::find(name).map(|missing| Reply::error(format!("{start} '{name}': {}", missing.advice)))
+}
+
+/// Turns the error of [`lookup`](super::command_table::lookup) into the one that a script gets. Redis' text names no
+/// command, which would leave the user of a library guessing, so the name is added if Redis has the command.
+pub(super) fn in_script(error: &Reply) -> Reply {
+    match error.error_text().and_then(refused_command) {
+        Some(name) => with_advice(UNKNOWN_IN_SCRIPT, name).unwrap_or_else(|| Reply::error(UNKNOWN_IN_SCRIPT)),
+        None => Reply::error("ERR Wrong number of args calling Redis command from script"),
     }
-    Reply::error(format!("ERR unknown subcommand '{sub}'. Try {} HELP.", command.to_ascii_uppercase()))
 }
 
 pub(super) fn key_too_long(limit: usize) -> Reply {
@@ -96,4 +131,28 @@ pub(super) fn not_for_a_partition(command: &str) -> Reply {
 pub(super) fn printable(bytes: &[u8]) -> String {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     String::from_utf8_lossy(&bytes[..end]).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::command_table;
+
+    #[test]
+    fn a_refusal_has_a_name_from_a_fixed_list_also_in_a_script() {
+        for (line, name) in [
+            ("BrPop list 0", Some("brpop")),
+            ("CLIENT Pause 1", Some("client|pause")),
+            ("JSON.GET key", Some("json.*")),
+            ("secret xadd", Some("other")),
+            ("CLIENT secret", Some("other")),
+            ("GET", None),
+        ] {
+            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            let error = command_table::lookup(&args).unwrap_err();
+            for error in [in_script(&error), error] {
+                assert_eq!(refused_command(error.error_text().unwrap()), name, "{error:?}");
+            }
+        }
+    }
 }

@@ -67,7 +67,7 @@ use self::{
 };
 pub use self::{
     dump::dumped_elements,
-    errors::is_size_error,
+    errors::{cluster_disabled, is_size_error, refused_command},
     fill_budget::{Fill, FillBudget},
     keys::{CopyOptions, parse_database},
     merge::ReplyMerge,

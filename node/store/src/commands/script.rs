@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     Access, Args, Database,
     command_table::{self, Command},
-    http_keys, parse_database,
+    errors, http_keys, parse_database,
     request::Script,
 };
 use crate::{
@@ -125,15 +125,15 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
     /// # Errors
     /// The reply for the script: an error if the call is refused, or the result of `ECHO`, `PING`, `SELECT` or `TIME`.
     pub fn resolve(&mut self, args: &Args<'_>, rules: &Rules) -> Result<&'static Command, Reply> {
-        let command =
-            command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {
-                None => Reply::error("ERR Please specify at least one argument for this redis lib call"),
-                Some(None) => Reply::error("ERR Unknown Redis command called from script"),
-                Some(Some(_)) => Reply::error("ERR Wrong number of args calling Redis command from script"),
-            })?;
+        if args.is_empty() {
+            return Err(Reply::error("ERR Please specify at least one argument for this redis lib call"));
+        }
+        let command = command_table::lookup(args).map_err(|error| errors::in_script(&error))?;
         let needs_no_entries = matches!(command.name, "echo" | "ping" | "select" | "time");
         if !command.is_for_scripts() && !needs_no_entries {
-            return Err(Reply::error("ERR This Redis command is not allowed from script"));
+            // Redis allows the commands without this flag, so their refusal is unexpected, and needs the name.
+            let name = if command.flags.contains(&"noscript") { String::new() } else { format!(" '{}'", command.name) };
+            return Err(Reply::error(format!("ERR This Redis command is not allowed from script{name}")));
         }
         if self.rights.access == Access::Read && command.access == Access::Write {
             return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));

@@ -62,7 +62,10 @@ impl Settings {
         let unused = names.iter().map(|name| format!("{name} has no effect {place}{embedded}; remove it"));
         let tuning = [("num_counters", self.single.num_counters), ("buffer_items", self.single.buffer_items)];
         let tuning = tuning.into_iter().filter(|(_, value)| value.is_some());
+        let networks = (is_node && self.clients.pod_networks.is_some() && !self.clients.redis_cluster)
+            .then(|| "clients.pod_networks has no effect without clients.redis_cluster; set that, or remove it".into());
         unused
+            .chain(networks)
             .chain(
                 tuning.map(|(name, _)| format!("{name} has no effect: the cache tunes this automatically; remove it")),
             )
@@ -98,6 +101,8 @@ mod tests {
             (Host::Program, "{mode: single, replica_count: 2}", vec!["replica_count"]),
             (Host::Program, "{single: {max_cost: 1Mi}, replica_count: 2, log: warn}", vec!["max_cost"]),
             (Host::Program, "{generated_by: operator, single: {num_counters: 1}}", vec![]),
+            (Host::Program, "{clients: {pod_networks: []}}", vec!["clients.pod_networks"]),
+            (Host::Program, "{clients: {pod_networks: [], redis_cluster: true}}", vec![]),
             (Host::Library, "{replica_count: 2, log: warn}", vec!["log"]),
             (Host::Library, "{mode: single, max_memory: 1Gi, maps: [{max_concurrent_fills: 1}]}", vec!["max_memory"]),
             (Host::Library, "{mode: single, maps: [{default_ttl: 1s}]}", vec!["maps,"]),

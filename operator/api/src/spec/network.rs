@@ -48,7 +48,12 @@ pub struct Service {
     /// Service port for Redis clients, such as 6379. The default is `ports.client`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<i32>,
-    /// The external `host:port` of this Service, such as `cache.example.com:3320`. Redis Cluster clients outside
+    /// Presents the cache as a Redis Cluster in `INFO`, `HELLO` and `CLUSTER`. Clients in cluster mode need this, and
+    /// can then send commands directly to the primaries. Clients that detect the mode, such as rueidis and
+    /// StackExchange.Redis, then refuse commands with keys in several hash slots, and databases other than 0. If false,
+    /// the cache looks like a single Redis. Olric clients are not affected.
+    pub redis_cluster: bool,
+    /// The external `host:port` of this Service, such as `cache.example.com:3320`. With `redisCluster`, clients outside
     /// `podNetworks` are given this address for all slots; if unset, they keep their host and use `port`. Olric clients
     /// are always given this address; if unset, the Service's DNS name.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +61,7 @@ pub struct Service {
     pub announce: Option<String>,
     /// CIDRs from which pods are directly reachable, such as `10.244.0.0/16`. Redis Cluster clients in them are given
     /// the DNS name of every pod; with `[]` no client is. The default is the /16 (IPv6: /56) around the pod's own
-    /// address; set the field if that range also contains hosts other than pods.
+    /// address; set the field if that range also contains hosts other than pods. Only with `redisCluster`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 43), regex(pattern = r"^[0-9a-fA-F.:]+/[0-9]{1,3}$")))]
     pub pod_networks: Option<Vec<String>>,

@@ -3,8 +3,11 @@
 //! Counters never fall, so they would still show a fault after its repair. A counter is therefore a warning only if it
 //! rose between two snapshots, and a note otherwise.
 
+use std::collections::BTreeSet;
+
 use mizuya_api::{Isolation, Mode, SizingReason};
 use mizuya_wire::{
+    activity::{CLUSTER_COMMANDS, OTHER_COMMANDS, QUEUE_COMMANDS},
     stats::{Stats, hit_ratio},
     wording::counted,
 };
@@ -84,6 +87,9 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
         refused_plaintext(&readings),
         evictions(&readings),
         split_transactions(&readings),
+        queue_commands(&readings),
+        cluster_commands(&readings),
+        missing_commands(&readings),
         sizing(now),
         low_hit_ratio(now),
         no_clients(now),
@@ -156,6 +162,46 @@ fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {
         Some(Finding::new(count.severity, "ErrorReplies", cause).about(code).fix(fix))
     };
     ERROR_REPLIES.into_iter().filter_map(finding).collect()
+}
+
+/// Reports the refused commands that `is_selected` accepts, with their names as the subjects.
+fn refusals(readings: &Readings<'_>, code: &str, what: &str, is_selected: impl Fn(&str) -> bool) -> Option<Finding> {
+    let selected = |stats: &Stats| {
+        stats.traffic.refused_commands.iter().filter(|(name, _)| is_selected(name)).map(|(_, count)| count).sum()
+    };
+    let count = readings.count(selected)?;
+    let names: BTreeSet<_> = readings.now.stats().flat_map(|stats| stats.traffic.refused_commands.keys()).collect();
+    let subjects = names.into_iter().filter(|name| is_selected(name)).map(|name| name.to_uppercase().replace('|', " "));
+    let cause = format!("{what}: {} refused {}", counted(count.total, "command"), count.period);
+    Some(Finding { subjects: subjects.collect(), ..Finding::new(count.severity, code, cause) })
+}
+
+fn is_for_queues(command: &str) -> bool {
+    QUEUE_COMMANDS.split(' ').any(|name| name == command)
+}
+
+fn queue_commands(readings: &Readings<'_>) -> Option<Finding> {
+    let what = "a client needs streams or blocking commands, as Sidekiq, Celery, RQ and BullMQ do";
+    let fix = "keep a Redis for the queue, and point only caches, sessions and rate limits at this cache";
+    Some(refusals(readings, "QueueCommands", what, is_for_queues)?.fix(fix))
+}
+
+/// Only a note, because some libraries send `CLUSTER` to detect the mode, and work with either reply.
+fn cluster_commands(readings: &Readings<'_>) -> Option<Finding> {
+    let what = "a client asks for a Redis Cluster, and the cache looks like a single Redis";
+    let finding = refusals(readings, "ClusterCommands", what, |name| name == CLUSTER_COMMANDS)?;
+    let fix = "if a client fails with \"cluster support disabled\", turn its cluster mode off, or set \
+               spec.service.redisCluster to true";
+    let is_enabled = readings.now.cache.spec.service.redis_cluster;
+    (!is_enabled).then(|| Finding { severity: Severity::Note, ..finding }.fix(fix))
+}
+
+/// Only a note, because tools and libraries try commands to detect features.
+fn missing_commands(readings: &Readings<'_>) -> Option<Finding> {
+    let is_selected = |name: &str| !is_for_queues(name) && ![CLUSTER_COMMANDS, OTHER_COMMANDS].contains(&name);
+    let finding = refusals(readings, "MissingCommands", "a client sends commands that the cache lacks", is_selected)?;
+    let fix = "if the application needs them, follow the advice in the error reply, or keep a Redis for that part";
+    Some(Finding { severity: Severity::Note, ..finding }.fix(fix))
 }
 
 /// Reports evictions. A full cache always evicts, so they are a warning only while too many reads miss, and more memory
@@ -249,6 +295,7 @@ fn no_clients(snapshot: &Snapshot) -> Option<Finding> {
             && stats.traffic.commands.iter().all(|command| command.group == "other")
             && stats.traffic.failed_handshakes + stats.traffic.refused_plaintext + stats.traffic.subscribers == 0
             && ERROR_REPLIES.iter().all(|(code, _)| stats.traffic.errors.get(*code).is_none_or(|count| *count == 0))
+            && !stats.traffic.refused_commands.keys().any(|name| is_for_queues(name))
             && stats.origins.iter().all(|origin| origin.requests == 0)
     };
     if snapshot.pods.is_empty() || !snapshot.pods.iter().all(|pod| pod.stats().is_some_and(is_idle)) {

@@ -161,6 +161,18 @@ fn plain_transactions_on_several_slots_are_a_note_until_they_are_isolated() {
 }
 
 #[test]
+fn refused_commands_that_may_only_detect_features_are_notes() {
+    let healthy = snapshot(&json!({}));
+    let findings = |changes: &Value| diagnose(&snapshot(changes), Some(&healthy));
+    let changes = json!({ "/stats/traffic/refusedCommands": { "client|pause": 1, "geoadd": 2, "other": 4 } });
+    assert_one(&findings(&changes), [r#"Note MissingCommands ["CLIENT PAUSE", "GEOADD"]"#, "3 commands"]);
+    let mut changes = json!({ "/stats/traffic/refusedCommands/cluster": 1 });
+    assert_one(&findings(&changes), ["Note ClusterCommands", "spec.service.redisCluster"]);
+    changes["/cache/spec/service/redisCluster"] = json!(true);
+    assert_eq!(findings(&changes), []);
+}
+
+#[test]
 fn a_counter_is_a_warning_only_while_it_rises() {
     let healthy = snapshot(&json!({}));
     for (counter, code, text) in [
@@ -168,6 +180,7 @@ fn a_counter_is_a_warning_only_while_it_rises() {
         ("/stats/traffic/rejectedConnections", "ConnectionsRejected", "maxConnections"),
         ("/stats/traffic/failedHandshakes", "TlsHandshakesFail", "trust the certificate's CA"),
         ("/stats/traffic/refusedPlaintext", "PlaintextRejected", "rediss://"),
+        ("/stats/traffic/refusedCommands/brpop", "QueueCommands [\"BRPOP\"]", "keep a Redis for the queue"),
         ("/stats/traffic/errors/WRONGPASS", "ErrorReplies", "password"),
     ] {
         let faulty = snapshot(&json!({ counter: 7 }));

@@ -187,6 +187,7 @@ fn client_settings(desired: &DesiredState<'_>) -> Result<ClientLimits, RenderErr
         })
     };
     Ok(ClientLimits {
+        redis_cluster: cache.service.redis_cluster,
         announce: cache.service.announce.clone(),
         service: Some(desired.id.endpoint(cache)),
         pod_networks: cache.service.pod_networks.as_ref().map(|list| list.iter().map(network).collect()).transpose()?,

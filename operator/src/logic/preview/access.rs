@@ -25,6 +25,11 @@ pub(super) fn of_settings(risks: &mut Risks, settings: Diff<&Settings>, users: &
     let mut live = risks.of(Live);
     live.breaks(clients.falls(|it| it.max_connections), "connections above the lower maxConnections are rejected");
     live.breaks(clients.falls(|it| time_limit(it.idle_timeout)), "idle connections are closed sooner");
+    live.breaks(clients.falls(|it| it.redis_cluster), "clients in cluster mode can no longer discover the nodes");
+    live.breaks(
+        clients.rises(|it| it.redis_cluster),
+        "clients that detect a Redis Cluster refuse cross-slot commands, and databases other than 0",
+    );
     live.breaks(
         clients.changes(|it| (&it.announce, &it.pod_networks)),
         "clients of Redis Cluster and Olric are told other addresses, which they must be able to reach",

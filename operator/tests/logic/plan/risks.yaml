@@ -34,6 +34,8 @@
   - {keyspaceEvents: Ex, clientLimits: {maxConnections: 10, idleTimeout: 1m, commandsPerSecond: {default: 5}}}
   - [keyspace events, maxConnections, idle connections, throttled (default)]
 - [{}, {service: {port: 6379, announce: "a.example:1"}}, [from 3320 to 6379, other addresses]]
+- [{}, {service: {redisCluster: true}}, [refuse cross-slot commands]]
+- [{service: {redisCluster: true}}, {}, [clients in cluster mode]]
 - [{service: {ipFamilyPolicy: PreferDualStack}}, {}, [second IP family]]
 - [{auth: {}}, {auth: {}, service: {type: NodePort}}, [gets an address outside, admits other]]
 - [{auth: {}, service: {type: LoadBalancer}}, {auth: {}}, [loses its external address, no longer lists]]
