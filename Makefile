@@ -160,11 +160,11 @@ newest-postgresql: ## Run the tests with PostgreSQL against the newest version o
 ##@ Long suites on Kubernetes
 .PHONY: clients frameworks loads chaos attack monitoring gitops keda update kind-check
 
-clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
+clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client. VIEW=single or cluster (single).
 	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
 	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
-frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto).
+frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto); VIEW=single or cluster (single).
 	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
 	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 

@@ -34,6 +34,10 @@ jobs:
           - keda
           - monitoring
           - scale
+        view: [single]
+        include:
+          - { target: clients, view: cluster }
+          - { target: frameworks, view: cluster }
     steps:
       - uses: actions/checkout@v6
         # The upgrade test needs the tag of the last release.
@@ -42,12 +46,13 @@ jobs:
       - run: .ci/as-root make "$SUITE"
         env:
           SUITE: ${{ matrix.target }}
+          VIEW: ${{ matrix.view }}
           SLICE: all
           PROPTEST_RNG_SEED: ${{ github.run_id }}
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
-          name: logs-${{ matrix.target }}
+          name: logs-${{ matrix.target }}-${{ matrix.view }}
           path: |
             target/e2e
             target/logs

@@ -15,7 +15,7 @@
 //! - [`audit_log`] tells who has written which object;
 //! - [`processes`] finds the processes of a pod;
 //! - [`idle_pod`] runs programs in the pod network;
-//! - [`languages`] installs and starts client programs;
+//! - [`languages`] installs and starts client programs, and [`view`] chooses what the cache looks like to them;
 //! - [`program`] runs other programs, and [`python`] is one of them.
 
 pub mod audit_log;
@@ -36,6 +36,7 @@ pub mod processes;
 pub mod program;
 pub mod python;
 pub mod scenario;
+pub mod view;
 pub mod wait;
 
 pub use authority::Authority;
@@ -46,4 +47,5 @@ pub use policies::Policy;
 pub use postgres::{Pooler, Postgres, Standby};
 pub use python::python_with_redis;
 pub use scenario::{Scenario, scenario};
+pub use view::View;
 pub use wait::Wait;

@@ -4,7 +4,7 @@ use super::{java_program, run_successfully};
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::scenario;
+use mizuya_e2e::testbed::{View, scenario};
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -47,7 +47,7 @@ const PROGRAMS: [Program; 4] = [
 fn clients_ask_the_database_once_with_the_documented_functions() {
     scenario("documented", LIMIT, async |scenario| {
         let cache = scenario.cache("documented");
-        cache.apply(&json!({})).await?;
+        cache.apply(&json!({ "service": View::chosen()?.service() })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let page = std::fs::read_to_string(source_tree().join("docs/fetch-examples.md"))?;

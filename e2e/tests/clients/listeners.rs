@@ -16,7 +16,7 @@ use mizuya_e2e::load::connection::{Command as RedisCommand, Connection, Reply, a
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::idle_pod::IdlePod;
 use mizuya_e2e::testbed::languages::{Language, Programs};
-use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
+use mizuya_e2e::testbed::{Cache, Scenario, View, Wait, scenario};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ const SUBSCRIBERS: [&str; 9] = [
     "redisson",
 ];
 /// The documentation promises that these clients read current values.
-const READERS: [&str; 10] = [
+const READERS: [&str; 8] = [
     "redis-py/cache",
     "node-redis/cache",
     "go-redis/cache",
@@ -59,9 +59,9 @@ const READERS: [&str; 10] = [
     "jedis+setting/cache",
     "lettuce+setting/cache",
     "redisson+setting/cache",
-    "lettuce/cluster",
-    "lettuce+setting/cluster",
 ];
+/// These readers need a Redis Cluster, so the program starts them only if the cache reports one.
+const CLUSTER_READERS: [&str; 2] = ["lettuce/cluster", "lettuce+setting/cluster"];
 /// The documentation warns that these clients don't recover. They also show that the test notices such a client.
 const NOT_RECOVERING: [&str; 4] = ["redis-py-url/channel", "jedis/channel", "lettuce/cache", "redisson/cache"];
 
@@ -69,7 +69,8 @@ const NOT_RECOVERING: [&str; 4] = ["redis-py-url/channel", "jedis/channel", "let
 fn subscribers_and_client_side_caches_recover_as_documented() {
     scenario("listeners", LIMIT, async |scenario| {
         let cache = scenario.cache("listened");
-        cache.apply(&json!({ "replicas": 4 })).await?;
+        let view = View::chosen()?;
+        cache.apply(&json!({ "replicas": 4, "service": view.service() })).await?;
         let mut installed = Vec::new();
         for (language, name) in PROGRAMS {
             installed.push((Programs::install(language, "clients/roll").await?, name));
@@ -85,14 +86,14 @@ fn subscribers_and_client_side_caches_recover_as_documented() {
         tokio::select! {
             ended = try_join_all(commands.map(|command| listeners.record(command))) => ended.map(drop),
             ended = listeners.publish(service) => ended,
-            result = disrupt(scenario, &cache, &listeners) => result,
+            result = disrupt(scenario, &cache, &listeners, view) => result,
         }
     });
 }
 
-async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners) -> Result<()> {
+async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners, view: View) -> Result<()> {
     let service = cache.service_address().await?;
-    listeners.wait_for(&[recovering(), NOT_RECOVERING.map(String::from).into()].concat(), 0).await?;
+    listeners.wait_for(&[recovering(view), NOT_RECOVERING.map(String::from).into()].concat(), 0).await?;
     for round in 1..=4 {
         wait_for_local_hits(service).await?;
         let value = round.to_string();
@@ -112,15 +113,16 @@ async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners) -> R
             cache.wait_for_recovery(3, READY_LIMIT).await?;
         }
         execute(service, &[args(["SET", "round", &value])]).await?;
-        listeners.wait_for(&recovering(), round.into()).await?;
+        listeners.wait_for(&recovering(view), round.into()).await?;
     }
     wait_for_local_hits(service).await?;
     listeners.check(4)
 }
 
-fn recovering() -> Vec<String> {
+fn recovering(view: View) -> Vec<String> {
     let subscribers = SUBSCRIBERS.iter().flat_map(|library| SUBSCRIPTIONS.map(|kind| format!("{library}/{kind}")));
-    subscribers.chain(READERS.map(String::from)).collect()
+    let cluster_readers = CLUSTER_READERS.into_iter().filter(|_| view == View::RedisCluster);
+    subscribers.chain(READERS.into_iter().chain(cluster_readers).map(String::from)).collect()
 }
 
 fn is_subscriber(name: &str) -> bool {

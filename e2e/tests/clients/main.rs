@@ -1,6 +1,7 @@
 //! Clients of several languages: the functions of the documentation ([`fetch`]), Olric's Go client ([`olric`]), failed
 //! commands in a rolling restart ([`roll`]), subscribers and client-side caches that lose their connection
 //! ([`listeners`]), and connections to the Service over TLS while their password and the certificate change.
+//! `VIEW=cluster` runs them against caches with `spec.service.redisCluster`.
 //!
 //! A client that connects over TLS is a small program that gets an address, the CA certificate and the file with its
 //! password. It runs commands in new connections and in one that stays open. It fails with the first command that
@@ -15,7 +16,7 @@ use anyhow::{Context, Result};
 use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::program::run_successfully;
-use mizuya_e2e::testbed::{Authority, Cache, Scenario, python_with_redis, scenario};
+use mizuya_e2e::testbed::{Authority, Cache, Scenario, View, python_with_redis, scenario};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -30,7 +31,7 @@ const CHANGE_LIMIT: Duration = Duration::from_mins(3);
 fn clients_notice_no_change_of_password_and_certificate() {
     scenario("clients", LIMIT, async |scenario| {
         let cache = scenario.cache("guarded");
-        cache.apply(&json!({})).await?;
+        cache.apply(&json!({ "service": View::chosen()?.service() })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let authority = Authority::new()?;

@@ -3,7 +3,7 @@
 use super::{restart_all_pods, run_successfully};
 use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::scenario;
+use mizuya_e2e::testbed::{View, scenario};
 use serde_json::json;
 use std::time::Duration;
 use tokio::process::Command;
@@ -20,7 +20,7 @@ fn olric_go_client_works_through_the_service_and_notices_no_rolling_restart() {
         run_successfully(build, "").await?;
 
         let cache = scenario.cache("relay");
-        cache.apply(&json!({})).await?;
+        cache.apply(&json!({ "service": View::chosen()?.service() })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?.to_string();
         // The program fails if the cache names any other address than this one.

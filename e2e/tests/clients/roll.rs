@@ -12,7 +12,7 @@ use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::languages::{Language, Programs};
 use mizuya_e2e::testbed::program::run;
-use mizuya_e2e::testbed::{Authority, Scenario, Wait, scenario};
+use mizuya_e2e::testbed::{Authority, Scenario, View, Wait, scenario};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -51,7 +51,7 @@ const ONLY_MEASURED: [&str; 3] = ["jedis", "node-redis", "rueidis"];
 fn libraries_fail_no_more_commands_in_a_rolling_restart_than_documented() {
     scenario("roll", LIMIT, async |scenario| {
         let cache = scenario.cache("rolled");
-        cache.apply(&json!({})).await?;
+        cache.apply(&json!({ "service": View::chosen()?.service() })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let authority = Authority::new()?;

@@ -10,7 +10,7 @@ use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::idle_pod::IdlePod;
 use mizuya_e2e::testbed::languages::{Language, Programs};
 use mizuya_e2e::testbed::program::{run, run_successfully};
-use mizuya_e2e::testbed::{Cache, Scenario, scenario};
+use mizuya_e2e::testbed::{Cache, Scenario, View, scenario};
 use serde_json::json;
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -26,8 +26,11 @@ struct Program<'a> {
     pod: Option<&'a IdlePod>,
 }
 
-/// These programs discover the cache's nodes. The reply differs inside the pod network, so they also run there.
-const CLUSTER_AWARE: [&str; 4] = ["redis-py-cluster", "go-redis-cluster", "rueidis", "LettuceCluster"];
+/// These programs need a Redis Cluster, so they run only with `VIEW=cluster`.
+const CLUSTER_ONLY: [&str; 3] = ["redis-py-cluster", "go-redis-cluster", "LettuceCluster"];
+/// These programs discover the nodes of a Redis Cluster. The reply differs inside the pod network, so they and those of
+/// [`CLUSTER_ONLY`] also run there.
+const DETECTS_CLUSTER: [&str; 1] = ["rueidis"];
 
 /// The programs, by their file names without the extension.
 const PROGRAMS: [(Language, &[&str]); 6] = [
@@ -60,27 +63,34 @@ fn frameworks_work_unchanged_also_while_pods_are_replaced() {
     scenario("frameworks", LIMIT, async |scenario| {
         let cache = scenario.cache("frameworks");
         let isolation = std::env::var("ISOLATION").unwrap_or_else(|_| "auto".to_owned());
+        let view = View::chosen()?;
+        let is_cluster = view == View::RedisCluster;
+        let memory = json!({ "eviction": "volatile-lru" });
         cache
-            .apply(&json!({ "replicas": 3, "isolation": isolation, "memory": { "eviction": "volatile-lru" } }))
+            .apply(&json!({ "replicas": 3, "isolation": isolation, "memory": memory, "service": view.service() }))
             .await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let pod = IdlePod::start(&scenario.kubernetes, &scenario.namespace).await?;
         let ask = pod.command(&["redis-cli", "-u", &format!("redis://{service}"), "CLUSTER", "NODES"]);
         let nodes = run_successfully(ask, "").await?;
-        ensure!(nodes.matches(".frameworks-peers.").count() == 3, "a client in a pod is told {nodes}");
+        let pods = if is_cluster { 3 } else { 0 };
+        ensure!(nodes.matches(".frameworks-peers.").count() == pods, "a client in a pod is told {nodes}");
         let only = std::env::var("ONLY").unwrap_or_default();
         let mut programs = Vec::new();
         for (language, names) in PROGRAMS {
             let installed = Programs::install(language, "frameworks").await?;
             for name in names.iter().filter(|name| only.split(',').any(|part| name.contains(part))) {
-                programs.push(Program { installed: installed.clone(), name, pod: None });
-                if CLUSTER_AWARE.contains(name) {
+                let needs_cluster = CLUSTER_ONLY.contains(name);
+                if is_cluster || !needs_cluster {
+                    programs.push(Program { installed: installed.clone(), name, pod: None });
+                }
+                if is_cluster && (needs_cluster || DETECTS_CLUSTER.contains(name)) {
                     programs.push(Program { installed: installed.clone(), name, pod: Some(&pod) });
                 }
             }
         }
-        ensure!(!programs.is_empty(), "ONLY={only} matches no program");
+        ensure!(!programs.is_empty(), "ONLY={only} matches no program of this VIEW");
 
         let mut failed = run_all(scenario, &programs, service).await?;
         // The programs and the roll each continue until the other has finished: no program runs against a quiet cache,

@@ -49,11 +49,16 @@ fn live_changes_of_logs_limits_and_keyspace_events_are_in_use_when_the_cache_is_
             cache.apply(&spec).await?;
             cache.wait_until_ready(READY_LIMIT).await?;
             let pods = cache.pod_uids().await?;
+            let slots = Connection::open(cache.service_address().await?).await?.call(&["CLUSTER", "SLOTS"]).await;
+            ensure!(format!("{slots:?}").contains("cluster support disabled"), "by default: {slots:?}");
             let changed = Instant::now();
-            let limits = json!({ "maxConnections": 500 });
-            cache
-                .patch(&json!({ "logging": { "level": "debug" }, "clientLimits": limits, "keyspaceEvents": "E$" }))
-                .await?;
+            let changes = json!({
+                "logging": { "level": "debug" },
+                "clientLimits": { "maxConnections": 500 },
+                "keyspaceEvents": "E$",
+                "service": { "redisCluster": true },
+            });
+            cache.patch(&changes).await?;
             cache.wait_until_ready(CHANGE_LIMIT).await?;
             scenario.log(format!("{name}: the change is in use after {:.1} s", changed.elapsed().as_secs_f64()));
             for pod in cache.pod_names().await? {
@@ -65,6 +70,8 @@ fn live_changes_of_logs_limits_and_keyspace_events_are_in_use_when_the_cache_is_
                 let mut connection = Connection::open(cache.reachable_address(&pod, CLIENT_PORT).await?).await?;
                 let limit = connection.call(&["CONFIG", "GET", "maxclients"]).await?;
                 ensure!(format!("{limit:?}").contains("500"), "Ready, but {pod} has the former limit: {limit:?}");
+                let slots = connection.call(&["CLUSTER", "SLOTS"]).await;
+                ensure!(slots.is_ok(), "Ready, but {pod} looks like a single Redis: {slots:?}");
             }
             require_keyspace_events(&cache).await?;
             ensure!(cache.pod_uids().await? == pods, "a pod was replaced");

@@ -74,9 +74,10 @@ fn plugin_reports_values_that_a_single_cache_rejects_while_a_slow_fill_is_stored
 
         ensure!(connection.call(&["SET", "large", &"x".repeat(600 << 10)]).await.is_err(), "the value was accepted");
         ensure!(connection.get("large").await?.is_none());
+        ensure!(connection.call(&["BRPOP", "queue", "2"]).await.is_err(), "BRPOP was accepted");
         // This wait also outlasts the default fill lease, so the `FILL` below depends on the rule's `fillTimeout`.
         let doctor = async || Ok(plugin(scenario, "doctor --interval 6s").await?.stdout);
-        wait_for_text(&["ValuesTooLarge", "above 512Ki"], doctor).await?;
+        wait_for_text(&["ValuesTooLarge", "above 512Ki", "(BRPOP)", "keep a Redis for the queue"], doctor).await?;
 
         connection.call(&["FILL", "llm:1", str::from_utf8(token)?, "answer"]).await?;
         ensure!(connection.get("llm:1").await?.as_deref() == Some("answer"), "the slow fill was not stored");

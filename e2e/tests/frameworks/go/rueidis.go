@@ -1,13 +1,15 @@
 package main
 
 import (
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 )
 
-// With its default options, rueidis is a cluster client and has a client-side cache.
+// With its default options, rueidis detects whether the server is a Redis Cluster, and has a client-side cache.
 func rueidisCache(writer *redis.Client) {
 	reader, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{writer.Options().Addr}})
 	must(err)
@@ -20,6 +22,24 @@ func rueidisCache(writer *redis.Client) {
 			value, _ := result.ToString()
 			return result.IsCacheHit() && value == expected
 		}
+	}
+
+	info, err := writer.Info(ctx, "cluster").Result()
+	must(err)
+	if strings.Contains(info, "cluster_enabled:0") {
+		check("a single Redis takes keys of several slots in one command, in any database", func() {
+			client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{writer.Options().Addr}, SelectDB: 2})
+			must(err)
+			defer client.Close()
+			first, second := unique("first"), unique("second")
+			write := client.B().Mset().KeyValue().KeyValue(first, "a").KeyValue(second, "b").Build()
+			must(client.Do(ctx, write.ToRetryable()).Error())
+			values, err := client.Do(ctx, client.B().Mget().Key(first, second).Build()).AsStrSlice()
+			must(err)
+			if found := strings.Join(values, " "); found != "a b" {
+				must(fmt.Errorf("MGET has returned %q", found))
+			}
+		})
 	}
 
 	check("changes and deletions reach the cache of the client", func() {

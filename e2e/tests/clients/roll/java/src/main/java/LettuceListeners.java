@@ -35,6 +35,11 @@ final class LettuceListeners {
     var documented = documentedCache(client.connect());
     Listen.read("lettuce+setting/cache", () -> documented.apply("round"));
 
+    try (var connection = client.connect()) {
+      if (!connection.sync().info("cluster").contains("cluster_enabled:1")) {
+        return;
+      }
+    }
     readAllPods("lettuce/cluster", RedisClusterClient.create(client.getResources(), uri));
     var refreshing = RedisClusterClient.create(client.getResources(), uri);
     var refresh = ClusterTopologyRefreshOptions.builder().enablePeriodicRefresh(Duration.ofSeconds(10)).build();
