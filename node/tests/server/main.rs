@@ -6,6 +6,7 @@
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
 mod activity;
+mod bad_arguments;
 mod client_access;
 mod client_memory;
 mod client_side_caching;
@@ -37,8 +38,10 @@ mod protected_mode;
 mod pubsub;
 mod recovery;
 mod redis_compatibility;
+mod refused_commands;
 mod restart_from_volume;
 mod same_as_redis;
+mod single_redis;
 mod standalone_program;
 mod status_page;
 mod transactions;
