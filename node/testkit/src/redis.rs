@@ -12,6 +12,11 @@ pub struct Redis {
 
 impl Redis {
     pub fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    /// Passes `options` to the server, such as `["--maxmemory", "4mb"]`.
+    pub fn start_with(options: &[&str]) -> Self {
         let program = env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".to_owned());
         assert!(Command::new(&program).arg("--version").output().is_ok(), "{program} is missing: run `make test`");
         let network = Network::default();
@@ -20,6 +25,7 @@ impl Redis {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", &program, "--save", ""]);
         command.args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()]);
+        command.arg("--dir").arg(network.folder()).args(options);
         let process = Process::spawn(&mut command);
         wait_until("Redis accepts connections", || Client::try_connect(address), Result::is_ok).unwrap();
         Self { _process: process, network }
