@@ -2279,19 +2279,19 @@ spec:
               message: 'replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas'
               rule: self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
             - fieldPath: .ports
-              message: ports cannot be changed while the cache runs, but service.port gives clients another port. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              message: ports cannot be changed while the cache runs, but service.port gives clients another port. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop them, set replicas to 0 and remove storage first
               rule: (self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .mode
-              message: 'mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns caching off. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first'
+              message: 'mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns caching off. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop them, set replicas to 0 and remove storage first'
               rule: ((self.mode == 'disabled') == (oldSelf.mode == 'disabled')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .partitions
-              message: partitions cannot be changed, because they determine where each key is stored. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              message: partitions cannot be changed, because they determine where each key is stored. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop them, set replicas to 0 and remove storage first
               rule: (self.partitions == oldSelf.partitions) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .olric.defaultMap
-              message: olric.defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              message: olric.defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop them, set replicas to 0 and remove storage first
               rule: '((has(self.olric.defaultMap) ? self.olric.defaultMap : ''cc-relay'') == (has(oldSelf.olric.defaultMap) ? oldSelf.olric.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
             - fieldPath: .placement.perNode
-              message: placement.perNode cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              message: placement.perNode cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop them, set replicas to 0 and remove storage first
               rule: (self.placement.perNode == oldSelf.placement.perNode) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .placement.perNode
               message: 'placement.perNode runs independent caches without volumes: set mode to single, and leave storage out'

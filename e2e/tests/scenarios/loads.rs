@@ -110,7 +110,7 @@ async fn warms_by_keys(scenario: &Scenario, shop: &mut Connection, europe: &Cach
     ensure!(europe.call(&["EXISTS", "user:51", "user:300"]).await? == Reply::Integer(2));
 
     let printed = warm(scenario, &["shop", "--from", "europe", "--prefix", "user:29"]).await?;
-    ensure!(printed.contains("copied 0 entries") && printed.contains(" 10 rows are loaded"), "{printed}");
+    ensure!(printed.starts_with("shop: 10 rows are loaded"), "{printed}");
     ensure!(shop.call(&["EXISTS", "user:295"]).await? == Reply::Integer(1));
     Ok(())
 }

@@ -104,7 +104,7 @@ fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
 fn immutable() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
         ("mode disabled", json!({ "mode": "disabled" }), &["mode cannot be changed", "enabledPercent: 0"]),
-        ("other partitions", json!({ "partitions": 512 }), &["partitions cannot be changed", "warm --from"]),
+        ("other partitions", json!({ "partitions": 512 }), &["partitions cannot be changed", "mizuya migrate"]),
         ("another port", json!({ "ports": { "client": 4000 } }), &["ports cannot be changed", "service.port"]),
         (
             "another default map",

@@ -35,7 +35,7 @@ macro_rules! fixed_while_running {
             concat!("(", $is_unchanged, ") || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)"),
             concat!(
                 $what,
-                ". To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop \
+                ". To keep the keys, create a second CacheCluster and fill it with kubectl mizuya migrate. To drop \
                  them, set replicas to 0 and remove storage first"
             ),
         )

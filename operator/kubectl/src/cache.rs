@@ -22,7 +22,7 @@ use mizuya_wire::{
     stats::Stats,
 };
 use rand::seq::IndexedRandom;
-use redis::{AsyncConnectionConfig, RedisConnectionInfo, aio::MultiplexedConnection, cmd};
+use redis::{AsyncConnectionConfig, ProtocolVersion, RedisConnectionInfo, aio::MultiplexedConnection, cmd};
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream},
@@ -74,6 +74,8 @@ impl Cache {
     /// `cc/NAME` as kubectl does.
     pub(crate) async fn find(kubernetes: &Kubernetes, name: Option<&str>) -> Result<Self> {
         let namespace = &kubernetes.namespace;
+        // Such a word is not repeated, because it may contain a password.
+        ensure!(name.is_none_or(|name| !name.contains([':', '@'])), "expected a CacheCluster's name, not an address");
         let name = name.and_then(|name| name.rsplit('/').next());
         if let Some(name) = name {
             let object = kubernetes.request(kubernetes.api().get_opt(name)).await;
@@ -178,10 +180,20 @@ impl Cache {
 
     /// Connects to any ready pod as a Redis client.
     pub(crate) async fn connect(&self, purpose: ConnectionUse) -> Result<MultiplexedConnection> {
+        self.connect_with(purpose, ProtocolVersion::RESP2, connection_config()).await
+    }
+
+    pub(crate) async fn connect_with(
+        &self,
+        purpose: ConnectionUse,
+        protocol: ProtocolVersion,
+        config: AsyncConnectionConfig,
+    ) -> Result<MultiplexedConnection> {
         let pod = self.ready_pod().await?;
-        let login = self.login(purpose).await?;
+        let login = self.login(purpose).await?.set_protocol(protocol);
         let tls = self.required_tls().await?;
-        let open = async { open(&login, self.forward_as_client(&pod, self.spec().ports.client, tls).await?).await };
+        let port = self.spec().ports.client;
+        let open = async { open(&login, self.forward_as_client(&pod, port, tls).await?, config).await };
         let connection = timeout(RESPONSE_TIMEOUT, open).await.unwrap_or_else(|late| Err(late.into()));
         connection.with_context(|| format!("cannot connect to {pod}"))
     }
@@ -267,12 +279,15 @@ impl ActivityReader {
 async fn open(
     login: &RedisConnectionInfo,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    config: AsyncConnectionConfig,
 ) -> Result<MultiplexedConnection> {
-    let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, connection_config()).await?;
+    let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, config).await?;
     tokio::spawn(driver);
     Ok(connection)
 }
 
 pub(crate) fn connection_config() -> AsyncConnectionConfig {
-    AsyncConnectionConfig::new().set_response_timeout(Some(RESPONSE_TIMEOUT))
+    AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(RESPONSE_TIMEOUT))
+        .set_response_timeout(Some(RESPONSE_TIMEOUT))
 }

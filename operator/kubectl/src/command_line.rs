@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use crate::{
     cli, completion, doctor, firewall,
     kubernetes::{KubectlFlags, Kubernetes},
+    migrate,
     output::Format,
     plan, report, sql, status, top, warm,
 };
@@ -18,7 +19,7 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya top sessions             # who uses the cache
   kubectl mizuya cli sessions -- get foo";
 
-/// Inspect, diagnose and warm Mizuya caches.
+/// Inspect, diagnose, migrate and warm Mizuya caches.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-mizuya", bin_name = "kubectl mizuya", version, after_help = EXAMPLES)]
 struct Arguments {
@@ -41,6 +42,7 @@ enum Verb {
     Report(report::Arguments),
     Plan(plan::Arguments),
     Sql(sql::Arguments),
+    Migrate(Box<migrate::Arguments>),
     Warm(Box<warm::Arguments>),
     Completion(completion::Arguments),
 }
@@ -68,6 +70,7 @@ pub(crate) async fn run() -> Result<ExitCode> {
         Verb::Report(verb) => report::run(verb, &kubernetes().await?, format).await,
         Verb::Plan(verb) => Box::pin(plan::run(verb, &kubernetes().await?, format)).await,
         Verb::Sql(verb) => sql::run(verb, kubernetes, format).await,
+        Verb::Migrate(verb) => Box::pin(migrate::run(verb, kubernetes, format)).await,
         Verb::Warm(verb) => Box::pin(warm::run(verb, &kubernetes().await?, format)).await,
         Verb::Completion(verb) => {
             ensure!(format.is_none(), "completion prints a shell script: remove --output");
@@ -138,6 +141,7 @@ mod tests {
             ("stauts", "a similar subcommand exists: 'status'"),
             ("status -o wide", "[possible values: json, yaml]"),
             ("warm sessions", "--from"),
+            ("migrate sessions", "--from"),
         ] {
             let error = usage_error(&parse(line).unwrap_err());
             assert!(error.contains(expected) && !error.contains('\n') && !error.contains("Usage"), "{error}");

@@ -1,10 +1,11 @@
-//! `kubectl mizuya`: the kubectl plugin that inspects, diagnoses and warms caches.
+//! `kubectl mizuya`: the kubectl plugin that inspects, diagnoses, migrates and warms caches.
 //!
 //! Each verb is a module: [`status`], [`top`], [`doctor`], [`cli`], [`firewall`], [`report`], [`plan`], [`sql`],
-//! [`warm`] and [`completion`]. [`command_line`] selects the verb. The verbs share:
+//! [`migrate`], [`warm`] and [`completion`]. [`command_line`] selects the verb. The verbs share:
 //!
 //! - [`kubernetes`]: kubectl's flags, and the connection to the API server;
 //! - [`cache`]: finds a CacheCluster and connects to its pods, as `kubectl port-forward` does, with a [`login`];
+//! - [`source_cache`], [`loaded_keys`] and [`replies`]: what `migrate` and `warm` have in common;
 //! - [`manifests`]: reads each CacheCluster in a file;
 //! - [`snapshot`]: the state of a cache at one moment;
 //! - [`diagnosis`]: turns snapshots into findings, without IO;
@@ -18,12 +19,16 @@ mod diagnosis;
 mod doctor;
 mod firewall;
 mod kubernetes;
+mod loaded_keys;
 mod login;
 mod manifests;
+mod migrate;
 mod output;
 mod plan;
+mod replies;
 mod report;
 mod snapshot;
+mod source_cache;
 mod sql;
 mod status;
 mod top;
@@ -31,12 +36,10 @@ mod warm;
 
 use std::process::ExitCode;
 
-use rustls::crypto::ring;
-
 #[tokio::main]
 async fn main() -> ExitCode {
     // This fails only if a crypto provider is already installed.
-    let _ = ring::default_provider().install_default();
+    let _ = rustls::crypto::ring::default_provider().install_default();
     Box::pin(command_line::run()).await.unwrap_or_else(|error| {
         eprintln!("error: {}", output::error_line(&error));
         ExitCode::FAILURE

@@ -99,7 +99,13 @@ pub(crate) fn error_line(error: &anyhow::Error) -> String {
             line = format!("{line}{separator}{text}");
         }
     }
-    printable(&line.split_whitespace().collect::<Vec<_>>().join(" "))
+    printable(&without_login(&line).split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// Removes the user and password of a URL, such as one that a usage error quotes.
+fn without_login(text: &str) -> String {
+    let parts = text.split_once("://").and_then(|(before, rest)| Some((before, rest.rsplit_once('@')?.1)));
+    parts.map_or_else(|| text.to_owned(), |(before, after)| format!("{before}://…@{after}"))
 }
 
 #[cfg(test)]
@@ -124,5 +130,11 @@ mod tests {
     fn an_error_is_one_line_without_repetitions() {
         let error = anyhow!("refused").context("connect:\n  refused").context("cannot read");
         assert_eq!(error_line(&error), "cannot read: connect: refused");
+    }
+
+    #[test]
+    fn an_error_shows_no_password_of_a_url() {
+        let error = anyhow!("unexpected argument 'redis://app:p@ss/ word@host:6379' found");
+        assert_eq!(error_line(&error), "unexpected argument 'redis://…@host:6379' found");
     }
 }

@@ -1,0 +1,91 @@
+//! `kubectl mizuya migrate` through port forwarding. `operator/kubectl/tests/migration` tests the migration itself.
+
+use anyhow::{Context, Result, ensure};
+use mizuya_e2e::load::connection::{Connection, Reply, args};
+use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::{Authority, Scenario, Wait, scenario};
+use serde_json::json;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+
+const LIMIT: Duration = Duration::from_mins(8);
+const PASSWORD: &str = "former";
+const CLIENT: &str = "--cache-certificate=client";
+
+#[test]
+fn migrate_moves_keys_from_redis_to_a_cache_to_another_cache_and_back() {
+    scenario("migration", LIMIT, async |scenario| {
+        let (_redis, address) = start_redis()?;
+        let url = format!("redis://{address}");
+        let mut redis = Wait::new("redis-server", Duration::from_secs(10))
+            .by_polling(async || Ok(Connection::open(address).await.ok()))
+            .await?;
+        redis.call(&["AUTH", PASSWORD]).await?;
+        let pages: Vec<_> = (0..1000).map(|page| args(["SET", &format!("page:{page}"), "old", "EX", "5000"])).collect();
+        redis.execute_all(&pages).await?;
+        redis.call(&["SET", "long", &"x".repeat(5 << 20)]).await?;
+
+        scenario.apply_secret("users", json!({ "redis-password": "first" })).await?;
+        let authority = Authority::new()?;
+        let mut certificate = authority.sign("guarded")?;
+        certificate["ca.crt"] = json!(authority.pem());
+        scenario.apply_secret("certificate", certificate).await?;
+        scenario.apply_secret("client", authority.sign("client")?).await?;
+        let guarded = scenario.cache("guarded");
+        let open = scenario.cache("open");
+        let tls = json!({ "secretName": "certificate", "requireClientCertificate": true });
+        guarded.apply(&json!({ "auth": { "secretName": "users" }, "tls": tls })).await?;
+        // The comparison must accept the TTLs that this rule shortens.
+        open.apply(&json!({ "replicas": 1, "rules": [{ "prefix": "page:", "jitterPercent": 20 }] })).await?;
+        open.wait_until_ready(READY_LIMIT).await?;
+        guarded.wait_until_ready(READY_LIMIT).await?;
+
+        let log_in =
+            async || redis.execute_all(&[args(["HSET", "session", "user", "a"]), args(["DEL", "page:1"])]).await;
+        migrate(scenario, &["guarded", CLIENT, "--from", &url], log_in, 1001).await?;
+        migrate(scenario, &["open", CLIENT, "--from", "guarded"], async || Ok(()), 1001).await?;
+        let mut cache = Connection::open(open.service_address().await?).await?;
+        let log_out = async || cache.execute_all(&[args(["DEL", "session"]), args(["SET", "page:2", "new"])]).await;
+        migrate(scenario, &["open", "--to", &url, "--replace"], log_out, 1000).await?;
+        ensure!(redis.call(&["EXISTS", "session", "page:1"]).await? == Reply::Integer(0));
+        ensure!(redis.get("page:2").await?.as_deref() == Some("new"));
+        Ok(())
+    });
+}
+
+/// Calls `write` while the plugin follows the source, and then switches over.
+async fn migrate(
+    scenario: &Scenario,
+    arguments: &[&str],
+    write: impl AsyncFnOnce() -> Result<()>,
+    keys: u32,
+) -> Result<()> {
+    let mut kubectl = scenario.plugin("migrate")?;
+    kubectl.args(arguments).env("MIZUYA_FROM_PASSWORD", PASSWORD).env("MIZUYA_TO_PASSWORD", PASSWORD);
+    kubectl.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut plugin = kubectl.kill_on_drop(true).spawn()?;
+    let mut stderr = BufReader::new(plugin.stderr.take().context("the pipe was just created")?);
+    let mut log = String::new();
+    while !log.contains("press Enter") {
+        ensure!(stderr.read_line(&mut log).await? > 0, "migrate {arguments:?} has ended early:\n{log}");
+    }
+    write().await?;
+    plugin.stdin.take().context("the pipe was just created")?.write_all(b"\n").await?;
+    stderr.read_to_string(&mut log).await?;
+    let output = plugin.wait_with_output().await?;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let is_equal = output.status.success() && printed.starts_with(&format!("all {keys} keys are equal"));
+    ensure!(is_equal, "migrate {arguments:?} has printed:\n{log}{printed}");
+    Ok(())
+}
+
+fn start_redis() -> Result<(Child, SocketAddr)> {
+    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+    let mut redis = Command::new("redis-server");
+    redis.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", "", "--requirepass", PASSWORD]);
+    let redis = redis.stdout(Stdio::null()).kill_on_drop(true).spawn().context("can't start redis-server")?;
+    Ok((redis, address))
+}

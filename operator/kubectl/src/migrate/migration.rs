@@ -1,0 +1,405 @@
+//! The main loop. Each step copies one batch of changed keys, and one page of a scan if one is running.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, bail};
+use tokio::time::sleep;
+
+use super::{
+    changes::Batch,
+    console::{Confirmations, Progress, Status},
+    fault::{Fault, Faults, Location},
+    outcome::MigrationOutcome,
+    pair::{Action, KeyOutcome, Pair, Plan},
+    scan::{self, Scan},
+    side::Unavailable,
+    switchover::{Switchover, Verdict},
+};
+use crate::{output::error_line, replies::KEYS_PER_PAGE};
+
+/// Twice a page, so that a scan doesn't make the lag grow.
+const CHANGES_PER_STEP: usize = 2 * KEYS_PER_PAGE;
+/// Lets the changes of a hot key accumulate.
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a side may be unreachable or unavailable.
+const OUTAGE_LIMIT: Duration = Duration::from_mins(2);
+/// Limits the reconnects between two complete scans. A key that breaks the connection would cause any number.
+const MAX_RECONNECTS: u32 = 20;
+/// Limits the warnings about keys that can't be copied. The outcome lists more.
+const MAX_WARNINGS: usize = 10;
+
+const PROMPT: &str = "To switch over, stop the writers, and then press Enter.";
+
+/// What the loop does besides copying changes.
+enum Task {
+    Idle,
+    Copy(Scan),
+    Compare(Scan),
+}
+
+/// What the final comparison has found so far.
+#[derive(Default)]
+struct Comparison {
+    outcome: MigrationOutcome,
+    differences: Faults,
+}
+
+/// The state of both sides that no invalidation reports.
+struct Survey {
+    at: Instant,
+    /// The databases that have had keys on either side. A changed key is looked up in each of them.
+    databases: BTreeSet<u32>,
+    swaps: u64,
+    target_evictions: u64,
+    /// The target's evictions since the start. Its counter begins again when a node restarts.
+    evicted: u64,
+}
+
+/// How the scans that copy are getting on.
+struct Copying {
+    /// The databases that need a scan which starts after now.
+    unscanned: BTreeSet<u32>,
+    /// The time from which the rate limit allows the next page.
+    next_page: Instant,
+    has_completed: bool,
+    reconnects: u32,
+    failures: Faults,
+    warned: BTreeSet<Location>,
+}
+
+pub(super) struct Migration<'a> {
+    plan: &'a Plan,
+    pair: Pair<'a>,
+    survey: Survey,
+    /// Kept until it is copied, so that a failed step loses no change.
+    batch: Option<Batch>,
+    task: Task,
+    copying: Copying,
+    switchover: Option<Switchover>,
+    comparison: Comparison,
+    progress: Progress,
+}
+
+impl<'a> Migration<'a> {
+    pub(super) async fn start(plan: &'a Plan) -> Result<Self> {
+        let mut pair = Pair::open(plan).await?;
+        if !plan.may_replace
+            && let Some((database, key)) = scan::any_key_of_target(&mut pair, &plan.scope).await?
+        {
+            bail!(
+                "the target is not empty: it has {}. Add --replace to overwrite and delete its keys, or limit the \
+                 migration with --database or --prefix",
+                Location { database, key }
+            );
+        }
+        let now = Instant::now();
+        let swaps = pair.source.swaps().await?;
+        let target_evictions = pair.target.evictions().await?;
+        let mut databases: BTreeSet<u32> = pair.source.sizes().await?.into_keys().collect();
+        databases.extend(pair.target_sizes().await?.into_keys());
+        let task = Task::Copy(Scan::start(&mut pair, &plan.scope, &databases).await?);
+        let copying = Copying {
+            unscanned: BTreeSet::new(),
+            next_page: now,
+            has_completed: false,
+            reconnects: 0,
+            failures: Faults::default(),
+            warned: BTreeSet::new(),
+        };
+        Ok(Self {
+            plan,
+            pair,
+            survey: Survey { at: now, databases, swaps, target_evictions, evicted: 0 },
+            batch: None,
+            task,
+            copying,
+            switchover: None,
+            comparison: Comparison::default(),
+            progress: Progress::new(),
+        })
+    }
+
+    pub(super) async fn run(mut self) -> Result<MigrationOutcome> {
+        let mut confirmations = self.plan.follows.then(Confirmations::listen);
+        let mut has_asked = false;
+        let mut failing_since = None;
+        loop {
+            if self.switchover.is_none() {
+                confirmations.as_mut().map(Confirmations::poll).transpose()?;
+                if let Some(confirmations) = confirmations.as_mut().filter(|_| self.copying.has_completed && !has_asked)
+                {
+                    confirmations.forget_typed();
+                    self.progress.say(&format!("The copy is complete, and follows the source's changes. {PROMPT}"));
+                    has_asked = true;
+                }
+                if self.copying.has_completed && confirmations.as_mut().is_none_or(Confirmations::take) {
+                    self.switchover = Some(Switchover::new(Instant::now()));
+                }
+            }
+            match self.step().await {
+                Ok(Verdict::Wait) => failing_since = None,
+                Ok(Verdict::Finish) => break,
+                Ok(Verdict::Abandon(why)) => {
+                    let Some(confirmations) = &mut confirmations else { bail!(why) };
+                    confirmations.forget_typed();
+                    self.progress.say(&format!("Not finished: {why}. {PROMPT}"));
+                    self.switchover = None;
+                    self.stop_comparing();
+                }
+                Err(error) => self.recover(error, *failing_since.get_or_insert_with(Instant::now)).await?,
+            }
+            let status = self.status();
+            self.progress.show(&status);
+        }
+        let Comparison { mut outcome, differences } = self.comparison;
+        outcome.list(&differences, &self.copying.failures);
+        outcome.evicted_by_target = self.survey.evicted;
+        Ok(outcome)
+    }
+
+    /// After an error, the step can be repeated.
+    async fn step(&mut self) -> Result<Verdict> {
+        if self.survey.at.elapsed() >= SURVEY_INTERVAL {
+            self.survey().await?;
+        }
+        self.copy_changes().await?;
+        self.choose_task().await?;
+        let is_scanning = match self.task {
+            Task::Idle => false,
+            Task::Copy(_) => Instant::now() >= self.copying.next_page,
+            Task::Compare(_) => true,
+        };
+        if is_scanning {
+            self.scan_page().await?;
+        } else if self.pair.changes().count() < CHANGES_PER_STEP {
+            sleep(IDLE_PAUSE).await;
+        }
+        match self.verdict() {
+            Verdict::Finish => self.check_again().await,
+            verdict => Ok(verdict),
+        }
+    }
+
+    /// Also proves that each connection to the source is alive, and has delivered its earlier invalidations.
+    async fn survey(&mut self) -> Result<()> {
+        self.pair.source.check_layout().await?;
+        self.pair.target.check_layout().await?;
+        for database in self.pair.source.sizes().await?.into_keys() {
+            if self.survey.databases.insert(database) {
+                self.require_scan([database]);
+            }
+        }
+        let swaps = self.pair.source.swaps().await?;
+        let has_swapped = std::mem::replace(&mut self.survey.swaps, swaps) != swaps;
+        if self.pair.changes().take_incomplete() || has_swapped {
+            self.require_scan(self.survey.databases.clone());
+        }
+        let evictions = self.pair.target.evictions().await?;
+        let evicted = evictions.saturating_sub(std::mem::replace(&mut self.survey.target_evictions, evictions));
+        if evicted > 0 && self.survey.evicted == 0 {
+            self.progress.say("warning: the target evicts keys, so the comparison will fail: give it more memory");
+        }
+        self.survey.evicted += evicted;
+        self.survey.at = Instant::now();
+        Ok(())
+    }
+
+    /// A running scan that copies goes on first, so that frequent invalidations can't starve its last keys.
+    fn require_scan(&mut self, databases: impl IntoIterator<Item = u32>) {
+        self.copying.unscanned.extend(databases);
+        self.stop_comparing();
+        if let Some(switchover) = &mut self.switchover {
+            switchover.interrupt(Instant::now());
+        }
+    }
+
+    fn stop_comparing(&mut self) {
+        if let Task::Compare(_) = self.task {
+            self.task = Task::Idle;
+        }
+    }
+
+    async fn copy_changes(&mut self) -> Result<()> {
+        if self.batch.is_none() {
+            let batch = self.pair.changes().take(CHANGES_PER_STEP);
+            self.batch = batch;
+        }
+        let Some(Batch { keys, newest, .. }) = &self.batch else { return Ok(()) };
+        let all_keys = keys.clone();
+        let reported = *newest;
+        // A repair tells a write from an expiry, which also invalidates its key.
+        let action = if self.switchover.is_some() { Action::Repair } else { Action::Overwrite };
+        for database in self.survey.databases.clone() {
+            let keys = all_keys.iter().filter(|key| self.plan.scope.contains(database, key));
+            let changed = self.copy(database, keys.cloned().collect(), action).await?;
+            if let (Some(switchover), Some(location)) = (&mut self.switchover, changed) {
+                switchover.note_write(reported, location);
+            }
+        }
+        self.batch = None;
+        Ok(())
+    }
+
+    /// Returns one of the keys that were written or deleted.
+    async fn copy(&mut self, database: u32, keys: Vec<Vec<u8>>, action: Action) -> Result<Option<Location>> {
+        let outcomes = self.pair.visit(database, &keys, action).await?;
+        let mut changed = None;
+        for (key, outcome) in keys.into_iter().zip(outcomes) {
+            let location = Location { database, key };
+            let KeyOutcome::Failed(fault) = outcome else {
+                if outcome == KeyOutcome::Changed {
+                    changed = Some(location.clone());
+                }
+                self.copying.failures.set(location, None);
+                continue;
+            };
+            // A key that changes while it is read is unreadable only for a moment.
+            let is_news = fault != Fault::Unreadable && self.copying.warned.len() < MAX_WARNINGS;
+            if is_news && self.copying.warned.insert(location.clone()) {
+                self.progress.say(&format!("warning: cannot copy {location}: {fault}"));
+            }
+            // The comparison may have passed this key already.
+            if self.switchover.is_some() {
+                self.comparison.differences.set(location.clone(), Some(fault.clone()));
+            }
+            self.copying.failures.set(location, Some(fault));
+        }
+        Ok(changed)
+    }
+
+    async fn choose_task(&mut self) -> Result<()> {
+        if !matches!(self.task, Task::Idle) {
+            return Ok(());
+        }
+        let scope = &self.plan.scope;
+        if !self.copying.unscanned.is_empty() {
+            self.task = Task::Copy(Scan::start(&mut self.pair, scope, &self.copying.unscanned).await?);
+            self.copying.unscanned.clear();
+            self.copying.failures.forget_unlisted();
+        } else if self.switchover.as_ref().is_some_and(|switchover| !switchover.is_compared()) {
+            // The user may have removed the cause of a failure.
+            for (database, keys) in self.copying.failures.keys() {
+                self.copy(database, keys, Action::Repair).await?;
+            }
+            let mut databases = self.survey.databases.clone();
+            databases.extend(self.pair.target_sizes().await?.into_keys());
+            self.task = Task::Compare(Scan::start(&mut self.pair, scope, &databases).await?);
+            self.comparison = Comparison::default();
+        }
+        Ok(())
+    }
+
+    async fn scan_page(&mut self) -> Result<()> {
+        let (Task::Copy(scan) | Task::Compare(scan)) = &self.task else { return Ok(()) };
+        let began = Instant::now();
+        let Some(page) = scan.page(&mut self.pair, &self.plan.scope).await? else {
+            if let (Task::Compare(_), Some(switchover)) = (&self.task, &mut self.switchover) {
+                switchover.note_compared(Instant::now());
+            }
+            self.copying.has_completed = true;
+            self.copying.reconnects = 0;
+            self.task = Task::Idle;
+            return Ok(());
+        };
+        if let Task::Copy(_) = self.task {
+            self.copy(page.database, page.keys.clone(), Action::Repair).await?;
+            self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.plan.rate;
+        } else {
+            self.compare(page.database, page.keys.clone()).await?;
+            self.comparison.outcome.skipped += page.skipped as u64;
+        }
+        if let Task::Copy(scan) | Task::Compare(scan) = &mut self.task {
+            scan.advance(&page);
+        }
+        Ok(())
+    }
+
+    async fn compare(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<()> {
+        let outcomes = self.pair.visit(database, &keys, Action::Compare).await?;
+        for (key, outcome) in keys.into_iter().zip(outcomes) {
+            self.comparison.outcome.equal += u64::from(outcome == KeyOutcome::Equal);
+            let fault = if let KeyOutcome::Failed(fault) = outcome { Some(fault) } else { None };
+            self.comparison.differences.set(Location { database, key }, fault);
+        }
+        Ok(())
+    }
+
+    fn oldest_change(&self) -> Option<Instant> {
+        self.batch.as_ref().map(|batch| batch.oldest).or_else(|| self.pair.changes().oldest())
+    }
+
+    fn verdict(&self) -> Verdict {
+        let copied_until = self.oldest_change().unwrap_or_else(Instant::now);
+        self.switchover.as_ref().map_or(Verdict::Wait, |switchover| switchover.verdict(copied_until))
+    }
+
+    /// Compares the differing keys once more, because their changes may have been on the way. Then makes sure that
+    /// nothing has happened in the source meanwhile.
+    async fn check_again(&mut self) -> Result<Verdict> {
+        for (database, keys) in self.comparison.differences.keys() {
+            self.compare(database, keys).await?;
+        }
+        self.survey().await?;
+        while self.oldest_change().is_some_and(|reported| reported <= self.survey.at) {
+            self.copy_changes().await?;
+        }
+        Ok(self.verdict())
+    }
+
+    /// Waits for an unavailable side, or reconnects. Fails when a limit is reached.
+    async fn recover(&mut self, mut error: anyhow::Error, since: Instant) -> Result<()> {
+        let must_reconnect = error.downcast_ref::<Unavailable>().is_none();
+        if must_reconnect {
+            self.copying.reconnects += 1;
+            if self.copying.reconnects > MAX_RECONNECTS {
+                return Err(error.context(format!("no scan was completed in {MAX_RECONNECTS} attempts")));
+            }
+            self.progress.say(&format!("warning: {}; reconnecting", error_line(&error)));
+        }
+        loop {
+            if since.elapsed() > OUTAGE_LIMIT {
+                return Err(error.context(format!("no progress for {} s", OUTAGE_LIMIT.as_secs())));
+            }
+            self.progress.show(&Status { activity: "waiting for a server", scanned: None, lag: None, failed: 0 });
+            sleep(RETRY_PAUSE).await;
+            if !must_reconnect {
+                return Ok(());
+            }
+            match Pair::open(self.plan).await {
+                Ok(pair) => break self.pair = pair,
+                Err(next) => error = next,
+            }
+        }
+        // Invalidations are lost, a side may have restarted, and cursors belong to the former nodes.
+        self.task = Task::Idle;
+        self.batch = None;
+        self.require_scan(self.survey.databases.clone());
+        Ok(())
+    }
+
+    fn status(&self) -> Status {
+        let (activity, scan) = match &self.task {
+            Task::Copy(scan) if self.copying.has_completed => ("scanning again", Some(scan)),
+            Task::Copy(scan) => ("copying", Some(scan)),
+            Task::Compare(scan) => ("comparing", Some(scan)),
+            Task::Idle if !self.copying.unscanned.is_empty() => ("scanning again", None),
+            Task::Idle if self.switchover.is_some() => ("waiting for the last writes", None),
+            Task::Idle => ("following", None),
+        };
+        let age = self.oldest_change().map(|reported| reported.elapsed()).unwrap_or_default();
+        let keys = self.pair.changes().count() + self.batch.as_ref().map_or(0, |batch| batch.keys.len());
+        // While keys may have been missed, the age of the known changes says too little.
+        let knows_lag = self.plan.follows && activity != "scanning again";
+        Status {
+            activity,
+            scanned: scan.map(|scan| (scan.scanned, scan.total)),
+            lag: knows_lag.then_some((age, keys)),
+            failed: self.copying.failures.count(),
+        }
+    }
+}

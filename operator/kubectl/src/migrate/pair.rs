@@ -1,0 +1,251 @@
+//! The source and the target together: copies or compares a list of keys.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use futures::future::try_join;
+use redis::{ProtocolVersion, PushInfo, Value, cmd};
+
+use super::{
+    changes::Changes,
+    entry::Tolerance,
+    fault::Fault,
+    read::{self, Found, Shape},
+    scope::Scope,
+    server::Server,
+    side::{self, Request, Role, Side},
+};
+use crate::{cache::connection_config, replies};
+
+/// Maximum size of the entries that are read together, unless one is larger.
+const BATCH_BYTES: u64 = 4 << 20;
+/// A repair is stricter than a comparison, so that a deadline that passes the former also passes the latter.
+const REPAIR_TOLERANCE_MILLIS: i64 = 500;
+const COMPARISON_TOLERANCE_MILLIS: i64 = 2000;
+const PROBE_TTL_MILLIS: u64 = 600_000;
+
+/// What the user has asked for.
+pub(super) struct Plan {
+    pub(super) source: Server,
+    pub(super) target: Server,
+    pub(super) scope: Scope,
+    /// False for `--once`.
+    pub(super) follows: bool,
+    pub(super) may_replace: bool,
+    /// Maximum keys per second of a scan that copies.
+    pub(super) rate: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Copies without reading the target.
+    Overwrite,
+    /// Copies the keys that differ.
+    Repair,
+    /// Writes nothing.
+    Compare,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum KeyOutcome {
+    Equal,
+    /// Neither side has the key, or it is about to expire.
+    Absent,
+    /// The target's key was written or deleted.
+    Changed,
+    Failed(Fault),
+}
+
+pub(super) struct Pair<'a> {
+    scope: &'a Scope,
+    pub(super) source: Side,
+    pub(super) target: Side,
+    changes: Arc<Mutex<Changes>>,
+    max_argument_bytes: u64,
+}
+
+impl<'a> Pair<'a> {
+    /// Connects, and starts to collect the source's changes.
+    pub(super) async fn open(plan: &'a Plan) -> Result<Self> {
+        let scope = &plan.scope;
+        let probe_key = format!("{}mizuya-migrate-{:016x}", scope.prefix, rand::random::<u64>()).into_bytes();
+        let changes = Arc::new(Mutex::new(Changes::default()));
+        let mut config = connection_config();
+        let mut protocol = ProtocolVersion::RESP2;
+        // Values are read on the connection that tracks: it bypasses a node's near cache, and a read fails if
+        // invalidations were lost with the connection.
+        if plan.follows {
+            let changes = changes.clone();
+            protocol = ProtocolVersion::RESP3;
+            config = config.set_push_sender(move |push: PushInfo| {
+                changes.lock().unwrap_or_else(PoisonError::into_inner).receive(&push, Instant::now());
+                Ok::<(), Infallible>(())
+            });
+        }
+        let only = scope.only.map(|only| only.source);
+        let mut source = Side::open(&plan.source, Role::Source, protocol, &config, only, &probe_key).await?;
+        if plan.follows {
+            let tracked = source.track(&scope.prefix).await;
+            tracked.context("cannot follow the changes; to copy while the writers are stopped, add --once")?;
+        }
+        let only = scope.only.map(|only| only.target);
+        let config = connection_config();
+        let mut target =
+            Side::open(&plan.target, Role::Target, ProtocolVersion::RESP2, &config, only, &probe_key).await?;
+        let max_argument_bytes = target.max_argument_bytes(&plan.target).await?;
+        let mut pair = Self { scope, source, target, changes, max_argument_bytes };
+        pair.require_two_servers(&probe_key).await?;
+        Ok(pair)
+    }
+
+    /// Writes a key to the target, and looks for it in the source. Addresses can't tell: a server may have many.
+    async fn require_two_servers(&mut self, key: &[u8]) -> Result<()> {
+        let request = |command: &mut redis::Cmd| vec![Request { key, commands: vec![command.clone()] }];
+        let written = self.target.call(request(cmd("SET").arg(key).arg(1).arg("PX").arg(PROBE_TTL_MILLIS))).await?;
+        if let Some(error) = replies::errors(&written[0]).next() {
+            bail!("cannot write to the target: {}", replies::error_text(error));
+        }
+        let seen = self.source.call(request(cmd("EXISTS").arg(key))).await?;
+        self.target.call(request(cmd("DEL").arg(key))).await?;
+        let is_same = seen[0] == [Value::Int(1)] || self.changes().contains(key);
+        ensure!(!is_same, "the source and the target are the same server");
+        Ok(())
+    }
+
+    pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn side(&mut self, role: Role) -> &mut Side {
+        if role == Role::Source { &mut self.source } else { &mut self.target }
+    }
+
+    /// Counts the keys in each of the target's databases, by its number in the source.
+    pub(super) async fn target_sizes(&mut self) -> Result<BTreeMap<u32, u64>> {
+        let sizes = self.target.sizes().await?.into_iter();
+        Ok(sizes.map(|(database, keys)| (self.scope.number_in_source(database), keys)).collect())
+    }
+
+    /// Selects a database. Returns false if the server has no such database.
+    pub(super) async fn select(&mut self, role: Role, database: u32) -> Result<bool> {
+        let number = self.scope.number_in(role, database);
+        let side = self.side(role);
+        let exists = side.databases.contains(&number);
+        if exists {
+            side.select(number).await?;
+        }
+        Ok(exists)
+    }
+
+    /// Returns those of the keys that the source lacks.
+    pub(super) async fn missing_in_source(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+        if !self.select(Role::Source, database).await? {
+            return Ok(keys);
+        }
+        let requests = keys.iter().map(|key| Request { key, commands: vec![cmd("EXISTS").arg(key).clone()] });
+        let replies = self.source.call(requests.collect()).await?;
+        Ok(keys.into_iter().zip(replies).filter(|(_, reply)| *reply != [Value::Int(1)]).map(|(key, _)| key).collect())
+    }
+
+    /// Returns an outcome for each key. After an error, the call can be repeated.
+    pub(super) async fn visit(&mut self, database: u32, keys: &[Vec<u8>], action: Action) -> Result<Vec<KeyOutcome>> {
+        let in_source = self.select(Role::Source, database).await?;
+        let in_target = self.select(Role::Target, database).await?;
+        let shapes = async |side, is_read| {
+            if is_read { read::shapes(side, keys).await } else { Ok(vec![Ok(None); keys.len()]) }
+        };
+        let reads_target = in_target && action != Action::Overwrite;
+        let (source_shapes, target_shapes) =
+            try_join(shapes(&mut self.source, in_source), shapes(&mut self.target, reads_target)).await?;
+        if !in_target {
+            let refuse =
+                |shape| if shape == Ok(None) { KeyOutcome::Absent } else { KeyOutcome::Failed(Fault::NoDatabase) };
+            return Ok(source_shapes.into_iter().map(refuse).collect());
+        }
+        let mut outcomes = Vec::with_capacity(keys.len());
+        while outcomes.len() < keys.len() {
+            let first = outcomes.len();
+            let batch = first..first + batch_length(&source_shapes[first..], &target_shapes[first..]);
+            let keys = &keys[batch.clone()];
+            let (originals, copies) = try_join(
+                read::entries(&mut self.source, keys, &source_shapes[batch.clone()]),
+                read::entries(&mut self.target, keys, &target_shapes[batch]),
+            )
+            .await?;
+            let found = keys.iter().zip(&originals).zip(copies);
+            let judged = found.map(|((key, original), copy)| self.judge(database, key, original, &copy, action));
+            let mut judged: Vec<KeyOutcome> = judged.collect();
+            if action != Action::Compare {
+                self.write(keys, originals, &mut judged).await?;
+            }
+            outcomes.extend(judged);
+        }
+        Ok(outcomes)
+    }
+
+    /// Returns `Failed` for a key that has to be written.
+    fn judge(&self, database: u32, key: &[u8], original: &Found, copy: &Found, action: Action) -> KeyOutcome {
+        let (original, copy) = match (original, copy) {
+            (Err(fault), _) | (_, Err(fault)) => return KeyOutcome::Failed(fault.clone()),
+            _ if action == Action::Overwrite => return KeyOutcome::Failed(Fault::Missing),
+            (Ok(original), Ok(copy)) => (original.as_ref(), copy.as_ref()),
+        };
+        let millis = if action == Action::Compare { COMPARISON_TOLERANCE_MILLIS } else { REPAIR_TOLERANCE_MILLIS };
+        let shortens_ttl = self.scope.shortens_ttl(database, key);
+        let may_have_expired = shortens_ttl && original.is_some_and(|entry| entry.deadline.is_some());
+        match (Tolerance { now: side::now(), millis, shortens_ttl }).difference(original, copy) {
+            Some(Fault::Missing) if may_have_expired && action == Action::Compare => KeyOutcome::Absent,
+            Some(fault) => KeyOutcome::Failed(fault),
+            None if original.is_some() && copy.is_some() => KeyOutcome::Equal,
+            None => KeyOutcome::Absent,
+        }
+    }
+
+    /// Writes the keys whose outcome is `Failed`, and updates it. A key that can't be copied is deleted, so that the
+    /// target keeps neither an old value nor a part of a collection.
+    async fn write(&mut self, keys: &[Vec<u8>], originals: Vec<Found>, outcomes: &mut [KeyOutcome]) -> Result<()> {
+        let limit = self.max_argument_bytes;
+        let delete = |key: &[u8]| vec![cmd("DEL").arg(key).clone()];
+        let mut requests = Vec::new();
+        for ((key, original), outcome) in keys.iter().zip(originals).zip(outcomes.iter_mut()) {
+            let mut commands = Vec::new();
+            if let KeyOutcome::Failed(_) = outcome {
+                (commands, *outcome) = match original {
+                    Ok(Some(entry)) if entry.longest_argument() as u64 > limit => {
+                        (delete(key), KeyOutcome::Failed(Fault::TooLarge { limit }))
+                    }
+                    Ok(Some(entry)) => (entry.write(key, self.target.clock), KeyOutcome::Changed),
+                    Ok(None) => (delete(key), KeyOutcome::Changed),
+                    Err(fault) => (delete(key), KeyOutcome::Failed(fault)),
+                };
+            }
+            requests.push(Request { key, commands });
+        }
+        let replies = self.target.call(requests).await?;
+        let mut cleanups = Vec::new();
+        for ((key, replies), outcome) in keys.iter().zip(replies).zip(outcomes) {
+            if let Err(fault) = read::check(&self.target, &replies) {
+                *outcome = KeyOutcome::Failed(fault);
+                cleanups.push(Request { key, commands: delete(key) });
+            }
+        }
+        self.target.call(cleanups).await?;
+        Ok(())
+    }
+}
+
+/// Counts the first keys whose entries on both sides fit into `BATCH_BYTES`, but at least one.
+fn batch_length(source: &[Shape], target: &[Shape]) -> usize {
+    let size = |shape: &Shape| if let Ok(Some((_, bytes))) = shape { *bytes } else { 0 };
+    let mut bytes = 0;
+    let fitting = source.iter().zip(target).take_while(|(source, target)| {
+        bytes += size(source) + size(target);
+        bytes <= BATCH_BYTES
+    });
+    fitting.count().max(1)
+}

@@ -1,0 +1,98 @@
+//! Which keys a migration covers.
+
+use anyhow::Result;
+use mizuya_api::CacheClusterSpec;
+use mizuya_wire::settings::{KeyRule, Origin};
+
+use super::side::Role;
+use crate::loaded_keys::LoadedKeys;
+
+/// One database of the source, and the database of the target that receives its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DatabasePair {
+    pub(super) source: u32,
+    pub(super) target: u32,
+}
+
+/// What the spec of a CacheCluster says about its keys. Empty for a URL.
+#[derive(Default)]
+pub(super) struct CacheKeys {
+    loaded: LoadedKeys,
+    response_prefixes: Vec<String>,
+    rules: Vec<mizuya_api::KeyRule>,
+}
+
+impl CacheKeys {
+    pub(super) fn of(spec: &CacheClusterSpec) -> Result<Self> {
+        let response_prefixes = spec.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
+        Ok(Self { loaded: LoadedKeys::of(spec)?, response_prefixes, rules: spec.rules.clone() })
+    }
+
+    /// Whether the cache itself writes this key, from its database or from an HTTP service.
+    fn fills(&self, database: u32, key: &[u8]) -> bool {
+        let is_response = self.response_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        database == 0 && (is_response || self.loaded.contains(key))
+    }
+
+    fn shortens_ttl(&self, database: u32, key: &[u8]) -> bool {
+        let rules = self.rules.iter().filter(|rule| rule.database.is_none_or(|only| only as u32 == database));
+        let rules = rules.map(|rule| (KeyRule::normalized_prefix(&rule.prefix), rule));
+        let matching = rules.filter(|(prefix, _)| key.starts_with(prefix.as_bytes()));
+        let applied = matching.max_by_key(|(prefix, rule)| (prefix.len(), rule.database));
+        applied.is_some_and(|(_, rule)| {
+            rule.jitter_percent > 0 || rule.negative_ttl.is_some() || rule.fill_window.is_some()
+        })
+    }
+}
+
+/// Databases are named by their numbers in the source.
+pub(super) struct Scope {
+    pub(super) prefix: String,
+    /// `None` for all databases, each into the database with its number.
+    pub(super) only: Option<DatabasePair>,
+    pub(super) source: CacheKeys,
+    pub(super) target: CacheKeys,
+}
+
+impl Scope {
+    pub(super) fn number_in(&self, role: Role, database: u32) -> u32 {
+        self.only.filter(|_| role == Role::Target).map_or(database, |only| only.target)
+    }
+
+    /// Converts the number of one of the target's databases.
+    pub(super) fn number_in_source(&self, database: u32) -> u32 {
+        self.only.map_or(database, |only| only.source)
+    }
+
+    pub(super) fn contains(&self, database: u32, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes())
+            && !self.source.fills(database, key)
+            && !self.target.fills(self.number_in(Role::Target, database), key)
+    }
+
+    /// Whether a rule of the target makes the key expire earlier than it was told to.
+    pub(super) fn shortens_ttl(&self, database: u32, key: &[u8]) -> bool {
+        self.target.shortens_ttl(self.number_in(Role::Target, database), key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_spec_of_the_target_excludes_responses_and_explains_shorter_ttls() {
+        let spec = json!({
+            "origins": [{ "name": "shop", "url": "http://shop", "port": 8090 }],
+            "rules": [{ "prefix": "page:*", "jitterPercent": 10 }, { "prefix": "page:cart:", "evictLast": true }],
+        });
+        let target = CacheKeys::of(&from_value(spec).unwrap()).unwrap();
+        let scope = Scope { prefix: String::new(), only: None, source: CacheKeys::default(), target };
+        let response = Origin::key_prefix("shop") + "/";
+        assert_eq!([0, 1].map(|database| scope.contains(database, response.as_bytes())), [false, true]);
+        let shortens_ttl = |key: &str| scope.shortens_ttl(0, key.as_bytes());
+        assert_eq!(["page:1", "page:cart:1", "user:1"].map(shortens_ttl), [true, false, false]);
+    }
+}

@@ -1,0 +1,128 @@
+//! The address of a source or target, and how to log in there.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Args;
+use redis::{
+    AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
+    ProtocolVersion, TlsCertificates, aio::MultiplexedConnection,
+};
+
+use crate::{cache::Cache, login::ConnectionUse};
+
+#[derive(Debug, Args)]
+pub(super) struct TlsFlags {
+    /// File with the CA certificates that verify the servers of TLS URLs [default: this machine's]
+    #[arg(long = "tls-ca", value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// File with a client certificate for the servers of TLS URLs
+    #[arg(long = "tls-cert", value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// File with the private key of --tls-cert
+    #[arg(long = "tls-key", value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+}
+
+impl TlsFlags {
+    pub(super) fn are_unset(&self) -> bool {
+        self.ca.is_none() && self.certificate.is_none()
+    }
+
+    fn read(&self) -> Result<TlsCertificates> {
+        let read = |file: &Path| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
+        let client_tls = match (&self.certificate, &self.key) {
+            (Some(certificate), Some(key)) => {
+                Some(ClientTlsConfig { client_cert: read(certificate)?, client_key: read(key)? })
+            }
+            _ => None,
+        };
+        Ok(TlsCertificates { client_tls, root_cert: self.ca.as_deref().map(read).transpose()? })
+    }
+}
+
+/// A primary of a Redis Cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Primary {
+    /// Empty for the host of the URL.
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+pub(super) enum Server {
+    Cache(Box<Cache>),
+    Url {
+        login: Box<ConnectionInfo>,
+        /// The database in the URL's path.
+        database: Option<u32>,
+    },
+}
+
+impl Server {
+    /// No error quotes the URL, which may contain a password.
+    pub(super) fn from_url(url: &str, password_variable: &str, tls: &TlsFlags) -> Result<Self> {
+        let malformed = || anyhow!("expected a URL such as redis://HOST:6379, or rediss://HOST:6379/0 with TLS");
+        let parsed = redis::parse_redis_url(url).filter(|url| url.host().is_some()).ok_or_else(malformed)?;
+        ensure!(parsed.query().is_none() && parsed.fragment().is_none(), "remove the options from the URL");
+        let path = parsed.path().trim_matches('/');
+        let database = (!path.is_empty()).then(|| path.parse()).transpose().map_err(|_| malformed())?;
+        let mut login = url.into_connection_info().map_err(|_| malformed())?;
+        let mut settings = login.redis_settings().clone().set_db(0);
+        if let (None, Ok(password)) = (settings.password(), env::var(password_variable)) {
+            settings = settings.set_password(password);
+        }
+        let lacks_password = settings.username().is_some() && settings.password().is_none();
+        ensure!(!lacks_password, "the URL names a user: put the password into {password_variable}");
+        login = login.set_redis_settings(settings);
+        if matches!(login.addr(), ConnectionAddr::TcpTls { .. }) {
+            login = Client::build_with_tls(login, tls.read()?)?.get_connection_info().clone();
+        }
+        Ok(Self::Url { login: Box::new(login), database })
+    }
+
+    pub(super) fn cache(&self) -> Option<&Cache> {
+        if let Self::Cache(cache) = self { Some(cache) } else { None }
+    }
+
+    pub(super) fn database_in_url(&self) -> Option<u32> {
+        if let Self::Url { database, .. } = self { *database } else { None }
+    }
+
+    pub(super) fn is_tls_url(&self) -> bool {
+        matches!(self, Self::Url { login, .. } if matches!(login.addr(), ConnectionAddr::TcpTls { .. }))
+    }
+
+    /// Connects to the server's own address, or with the same login to `primary`.
+    pub(super) async fn connect(
+        &self,
+        primary: Option<&Primary>,
+        protocol: ProtocolVersion,
+        config: AsyncConnectionConfig,
+    ) -> Result<MultiplexedConnection> {
+        let login = match self {
+            Self::Cache(cache) => return cache.connect_with(ConnectionUse::Commands, protocol, config).await,
+            Self::Url { login, .. } => login,
+        };
+        let mut address = login.addr().clone();
+        if let (Some(primary), ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
+            (primary, &mut address)
+        {
+            *port = primary.port;
+            if !primary.host.is_empty() {
+                host.clone_from(&primary.host);
+            }
+        }
+        let settings = login.redis_settings().clone().set_protocol(protocol);
+        let client = Client::open(login.as_ref().clone().set_addr(address.clone()).set_redis_settings(settings))?;
+        match client.get_multiplexed_async_connection_with_config(&config).await {
+            // The server's error quotes the arguments of `HELLO`, and so the password.
+            Err(error) if error.to_string().contains("HELLO") && error.code() != Some("NOAUTH") => {
+                bail!("{address} lacks RESP3, which is needed to follow changes: stop the writers, and add --once")
+            }
+            connected => connected.with_context(|| format!("cannot connect to {address}")),
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! The connections to the source or the target. Nothing here retries or reconnects.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures::future::try_join_all;
+use redis::{
+    Arg, AsyncConnectionConfig, Cmd, FromRedisValue, ProtocolVersion, Value, aio::MultiplexedConnection, cmd,
+    from_redis_value,
+};
+
+use super::{
+    entry::{ClockOffset, UnixMillis},
+    layout::Layout,
+    server::Server,
+};
+use crate::{replies, snapshot::max_value_bytes};
+
+/// Limits of one pipeline, so that a slow network transfers it within the response timeout.
+const PIPELINE_BYTES: usize = 4 << 20;
+const PIPELINE_COMMANDS: usize = 2000;
+/// Each database is polled for keys, so their number is limited.
+const MAX_DATABASES: u32 = 1024;
+/// The default of Redis' `proto-max-bulk-len`, assumed if `CONFIG` is forbidden.
+const DEFAULT_MAX_ARGUMENT_BYTES: u64 = 512 << 20;
+const CLOCK_SAMPLES: usize = 3;
+/// Clocks that differ by less count as synchronized, so that deadlines are copied unchanged.
+const CLOCK_NOISE_MILLIS: i64 = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Source,
+    Target,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Source { "the source" } else { "the target" })
+    }
+}
+
+/// An error reply that passes by itself. The connection stays usable, and has missed no invalidation.
+#[derive(Debug)]
+pub(super) struct Unavailable(String);
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unavailable {}
+
+/// Commands on one key, which run in their order.
+pub(super) struct Request<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) commands: Vec<Cmd>,
+}
+
+/// The optional commands that a server has and permits.
+#[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+pub(super) struct Abilities {
+    /// `PEXPIRETIME`, since Redis 7.0.
+    pub(super) absolute_deadlines: bool,
+    /// `HPEXPIRETIME`, since Redis 7.4.
+    pub(super) field_deadlines: bool,
+    pub(super) memory_usage: bool,
+    info: bool,
+}
+
+pub(super) struct Side {
+    pub(super) role: Role,
+    nodes: Vec<MultiplexedConnection>,
+    layout: Layout,
+    /// `None` if the connections may have different databases.
+    selected: Option<u32>,
+    /// All databases of the server, or the only one that is migrated.
+    pub(super) databases: Vec<u32>,
+    pub(super) abilities: Abilities,
+    pub(super) clock: ClockOffset,
+    is_mizuya: bool,
+}
+
+impl Side {
+    /// Connects to each primary. `probe_key` is a key that the user must be allowed to read.
+    pub(super) async fn open(
+        server: &Server,
+        role: Role,
+        protocol: ProtocolVersion,
+        config: &AsyncConnectionConfig,
+        only_database: Option<u32>,
+        probe_key: &[u8],
+    ) -> Result<Self> {
+        let connect = async |primary| server.connect(primary, protocol, config.clone()).await.context(role);
+        let mut side = Self {
+            role,
+            nodes: vec![connect(None).await?],
+            layout: Layout::default(),
+            selected: Some(0),
+            databases: Vec::new(),
+            abilities: Abilities::default(),
+            clock: ClockOffset::default(),
+            is_mizuya: server.cache().is_some(),
+        };
+        // Each node of Mizuya serves all keys, even if it describes itself as a cluster.
+        let identity = [cmd("INFO").arg("server").clone(), cmd("COMMAND").arg("INFO").arg("INVALIDATEPREFIX").clone()];
+        let identity = side.call_node(0, identity.into()).await?;
+        side.abilities.info = replies::errors(&identity[..1]).next().is_none();
+        side.is_mizuya |= info_field(&identity[0], "mizuya_version").is_some()
+            || matches!(identity[1].as_sequence(), Some([Value::Array(_)]));
+        let layout = side.current_layout().await?;
+        if !layout.primaries.is_empty() {
+            side.nodes = try_join_all(layout.primaries.iter().map(|primary| connect(Some(primary)))).await?;
+        }
+        side.layout = layout;
+        side.databases = match only_database {
+            Some(database) => vec![database],
+            None => (0..side.count_databases().await?).collect(),
+        };
+        side.select(side.databases[0]).await?;
+        side.probe_commands(probe_key).await?;
+        side.clock = side.measure_clock().await?;
+        Ok(side)
+    }
+
+    async fn current_layout(&mut self) -> Result<Layout> {
+        if self.is_mizuya {
+            return Ok(Layout::default());
+        }
+        let role = self.role;
+        let field = match self.call_node(0, vec![cmd("HELLO")]).await?.remove(0) {
+            // Before Redis 6.2, only `INFO` has these fields.
+            Value::ServerError(_) => {
+                let info: Value = self.ask(0, cmd("INFO")).await?;
+                ["redis_mode", "role"].map(|name| info_field(&info, name))
+            }
+            hello => {
+                let hello: HashMap<String, Value> = from_redis_value(hello)?;
+                ["mode", "role"].map(|name| from_redis_value(hello.get(name)?.clone()).ok())
+            }
+        };
+        match field.each_ref().map(Option::as_deref) {
+            [Some("cluster"), _] => {
+                let slots = self.ask(0, cmd("CLUSTER").arg("SLOTS").clone()).await?;
+                Layout::parse(&slots).with_context(|| format!("{role} is an incomplete Redis Cluster"))
+            }
+            [Some("sentinel"), _] => bail!("{role} is a sentinel: use the address of the primary"),
+            [_, Some("replica" | "slave")] => bail!("{role} is a replica: use the address of the primary"),
+            _ => Ok(Layout::default()),
+        }
+    }
+
+    /// Fails if a primary was demoted, or if slots have moved.
+    pub(super) async fn check_layout(&mut self) -> Result<()> {
+        ensure!(self.current_layout().await? == self.layout, "the slots of {} have moved", self.role);
+        Ok(())
+    }
+
+    /// Searches with `SELECT`, which unlike `CONFIG` needs no admin permissions.
+    async fn count_databases(&mut self) -> Result<u32> {
+        let advice = format!("cannot migrate all databases of {}; choose one with --database", self.role);
+        let mut existing = 0;
+        let mut missing = MAX_DATABASES + 1;
+        while existing + 1 < missing {
+            let middle = existing.midpoint(missing);
+            match self.call_node(0, vec![cmd("SELECT").arg(middle).clone()]).await?.remove(0) {
+                Value::ServerError(error) if error.code() == "ERR" => missing = middle,
+                Value::ServerError(error) => bail!("{advice}: {}", replies::error_text(&error)),
+                _ => {
+                    existing = middle;
+                    self.selected = None;
+                }
+            }
+        }
+        ensure!(missing <= MAX_DATABASES, "{advice}: it has more than {MAX_DATABASES}");
+        Ok(missing)
+    }
+
+    async fn probe_commands(&mut self, key: &[u8]) -> Result<()> {
+        let role = self.role;
+        let node = self.layout.node_of(key);
+        let readable = self.ask::<Value>(node, cmd("TYPE").arg(key).clone()).await;
+        readable
+            .with_context(|| format!("the user of {role} must be allowed to read all keys, or those of --prefix"))?;
+        let commands = vec![
+            cmd("PEXPIRETIME").arg(key).clone(),
+            cmd("MEMORY").arg("USAGE").arg(key).clone(),
+            cmd("HPEXPIRETIME").arg(key).arg("FIELDS").arg(1).arg("field").clone(),
+        ];
+        let replies = self.call_node(node, commands).await?;
+        let error = |index: usize| replies::errors(&replies[index..=index]).next();
+        self.abilities.absolute_deadlines = error(0).is_none();
+        self.abilities.memory_usage = error(1).is_none();
+        // If the command is only forbidden, hashes are reported instead of being copied without their fields' TTLs.
+        self.abilities.field_deadlines = error(2).is_none_or(|error| error.code() == "NOPERM");
+        Ok(())
+    }
+
+    /// Uses the sample with the shortest round trip.
+    async fn measure_clock(&mut self) -> Result<ClockOffset> {
+        let mut offsets = BTreeMap::new();
+        for _ in 0..CLOCK_SAMPLES {
+            let sent = now().0;
+            let (seconds, micros): (i64, i64) = self.ask(0, cmd("TIME")).await?;
+            let round_trip = now().0 - sent;
+            offsets.insert(round_trip, seconds.saturating_mul(1000) + micros / 1000 - (sent + round_trip / 2));
+        }
+        let best =
+            offsets.pop_first().filter(|(round_trip, offset)| offset.abs() > round_trip / 2 + CLOCK_NOISE_MILLIS);
+        Ok(ClockOffset(best.map_or(0, |(_, offset)| offset)))
+    }
+
+    /// Returns the length above which an argument makes the server close the connection.
+    pub(super) async fn max_argument_bytes(&mut self, server: &Server) -> Result<u64> {
+        if let Some(cache) = server.cache() {
+            return Ok(max_value_bytes(&cache.stats(&cache.ready_pod().await?).await?));
+        }
+        let setting = vec![cmd("CONFIG").arg("GET").arg("proto-max-bulk-len").clone()];
+        let setting = from_redis_value::<HashMap<String, u64>>(self.call_node(0, setting).await?.remove(0));
+        Ok(setting.ok().and_then(|setting| setting.into_values().next()).unwrap_or(DEFAULT_MAX_ARGUMENT_BYTES))
+    }
+
+    /// Makes each primary push the names of its changed keys.
+    pub(super) async fn track(&mut self, prefix: &str) -> Result<()> {
+        let mut command = cmd("CLIENT");
+        command.arg("TRACKING").arg("ON").arg("BCAST").arg((!prefix.is_empty()).then_some(("PREFIX", prefix)));
+        for node in 0..self.nodes.len() {
+            self.ask::<()>(node, command.clone()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Waits for the reply, because after a failed `SELECT` pipelined commands would run in another database.
+    pub(super) async fn select(&mut self, database: u32) -> Result<()> {
+        if self.selected != Some(database) {
+            self.selected = None;
+            for node in 0..self.nodes.len() {
+                self.ask::<()>(node, cmd("SELECT").arg(database).clone()).await?;
+            }
+            self.selected = Some(database);
+        }
+        Ok(())
+    }
+
+    /// Counts the keys of each database that has any.
+    pub(super) async fn sizes(&mut self) -> Result<BTreeMap<u32, u64>> {
+        let databases = self.databases.clone();
+        let mut commands = Vec::new();
+        if let [only] = databases[..] {
+            self.select(only).await?;
+            commands.push(cmd("DBSIZE"));
+        } else {
+            self.selected = None;
+            commands.extend(databases.iter().flat_map(|number| [cmd("SELECT").arg(number).clone(), cmd("DBSIZE")]));
+        }
+        let mut sizes = BTreeMap::new();
+        for node in 0..self.nodes.len() {
+            let replies = self.call_node(node, commands.clone()).await?;
+            if let Some(error) = replies::errors(&replies).next() {
+                bail!("{} refuses to count its keys: {}", self.role, replies::error_text(error));
+            }
+            let counts =
+                replies.iter().filter_map(|reply| if let Value::Int(keys) = reply { Some(*keys) } else { None });
+            for (database, keys) in databases.iter().zip(counts).filter(|(_, keys)| *keys > 0) {
+                *sizes.entry(*database).or_default() += keys as u64;
+            }
+        }
+        Ok(sizes)
+    }
+
+    /// Counts the calls of `SWAPDB`, for which Redis sends no invalidation.
+    pub(super) async fn swaps(&mut self) -> Result<u64> {
+        if self.is_mizuya { Ok(0) } else { self.counter("commandstats", "cmdstat_swapdb").await }
+    }
+
+    pub(super) async fn evictions(&mut self) -> Result<u64> {
+        self.counter("stats", "evicted_keys").await
+    }
+
+    /// Sums the first number of a field of `INFO` over the nodes. Returns 0 if `INFO` is forbidden.
+    async fn counter(&mut self, section: &str, name: &str) -> Result<u64> {
+        let mut sum = 0;
+        for node in (0..self.nodes.len()).take(if self.abilities.info { usize::MAX } else { 0 }) {
+            let info = self.call_node(node, vec![cmd("INFO").arg(section).clone()]).await?;
+            let field = info_field(&info[0], name).unwrap_or_default();
+            sum += field.split([',', '=']).find_map(|part| part.parse::<u64>().ok()).unwrap_or(0);
+        }
+        Ok(sum)
+    }
+
+    /// Returns the replies to each request, including errors that concern only its key.
+    pub(super) async fn call(&mut self, requests: Vec<Request<'_>>) -> Result<Vec<Vec<Value>>> {
+        let mut commands = vec![Vec::new(); self.nodes.len()];
+        let mut places = Vec::new();
+        for request in requests {
+            let node = self.layout.node_of(request.key);
+            places.push((node, request.commands.len()));
+            commands[node].extend(request.commands);
+        }
+        let calls = self.nodes.iter_mut().zip(commands).map(|(node, commands)| send(node, commands));
+        let mut replies: Vec<_> =
+            try_join_all(calls).await.context(self.role)?.into_iter().map(Vec::into_iter).collect();
+        Ok(places.into_iter().map(|(node, count)| replies[node].by_ref().take(count).collect()).collect())
+    }
+
+    /// Sends one command. An error reply is returned as `Err`.
+    pub(super) async fn ask<T: FromRedisValue>(&mut self, node: usize, command: Cmd) -> Result<T> {
+        let name = arguments(&command).next().unwrap_or_default().escape_ascii().to_string();
+        match self.call_node(node, vec![command]).await?.remove(0) {
+            Value::ServerError(error) => bail!("{} refuses {name}: {}", self.role, replies::error_text(&error)),
+            reply => from_redis_value(reply).with_context(|| format!("{} gives a strange reply to {name}", self.role)),
+        }
+    }
+
+    async fn call_node(&mut self, node: usize, commands: Vec<Cmd>) -> Result<Vec<Value>> {
+        send(&mut self.nodes[node], commands).await.context(self.role)
+    }
+}
+
+/// Returns one reply for each command. Fails on the errors that don't concern a single key.
+async fn send(connection: &mut MultiplexedConnection, commands: Vec<Cmd>) -> Result<Vec<Value>> {
+    let mut all = Vec::with_capacity(commands.len());
+    let mut commands = commands.into_iter().peekable();
+    while commands.peek().is_some() {
+        let mut pipeline = redis::pipe();
+        pipeline.ignore_errors();
+        let mut bytes = 0;
+        while let Some(command) = commands.next_if(|_| bytes < PIPELINE_BYTES && pipeline.len() < PIPELINE_COMMANDS) {
+            bytes += arguments(&command).map(<[u8]>::len).sum::<usize>();
+            pipeline.add_command(command);
+        }
+        let received = connection.send_packed_commands(&pipeline, 0, pipeline.len()).await?;
+        ensure!(received.len() == pipeline.len(), "replies are missing");
+        for error in replies::errors(&received) {
+            if replies::is_transient(error) {
+                return Err(Unavailable(replies::error_text(error)).into());
+            }
+            if ["MOVED", "ASK", "CLUSTERDOWN", "READONLY", "NOAUTH"].contains(&error.code()) {
+                return Err(anyhow!(replies::error_text(error)));
+            }
+        }
+        all.extend(received);
+    }
+    Ok(all)
+}
+
+fn arguments(command: &Cmd) -> impl Iterator<Item = &[u8]> {
+    command.args_iter().filter_map(|argument| if let Arg::Simple(bytes) = argument { Some(bytes) } else { None })
+}
+
+fn info_field(info: &Value, name: &str) -> Option<String> {
+    let info: String = redis::from_redis_value_ref(info).ok()?;
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::to_owned)
+}
+
+pub(super) fn now() -> UnixMillis {
+    UnixMillis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
+}

@@ -1,0 +1,104 @@
+//! What happens to the source and the target during a migration.
+
+use mizuya_testkit::{Cluster, Redis};
+
+use crate::{
+    application::Application,
+    contents::{assert_equal, contents, repeat, run, until_equal},
+    program::{Migration, one_node},
+};
+
+#[test]
+#[ignore = "needs Redis"]
+fn flushes_swaps_new_databases_and_changes_during_a_disconnect_reach_the_target() {
+    let redis = Redis::start();
+    let cluster = one_node();
+    let mut source = redis.client();
+    repeat(&mut source, 300, |number| format!("SELECT {}\nSET key:{} {number}", number % 3, number / 2));
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    for change in [
+        "SELECT 9\nSET first-of-its-database 1",
+        "SELECT 0\nMOVE key:0 7\nRENAME key:1 renamed\nDEL key:3\nRPUSH key:3 another type",
+        "SWAPDB 0 1",
+        "SWAPDB 2 12",
+        "SELECT 1\nFLUSHDB\nSET after-the-flush 1",
+        "CLIENT KILL TYPE normal\nDEL after-the-flush\nSET while-disconnected 1",
+        "FLUSHALL\nSET last 1",
+    ] {
+        run(&mut source, change);
+        until_equal(redis.address(), cluster.client_address(1));
+    }
+    migration.finish();
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_swap_that_info_cannot_report_fails_the_comparison() {
+    let redis = Redis::start_with(&["--rename-command", "INFO", ""]);
+    let cluster = one_node();
+    run(&mut redis.client(), "SET key 0\nSELECT 1\nSET key 1");
+    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    run(&mut redis.client(), "SWAPDB 0 1");
+    migration.press_enter();
+    migration.fails_with(&["key in database 0: the values differ", "key in database 1: the values differ"]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_cache_is_migrated_while_its_nodes_are_restarted() {
+    let redis = Redis::start();
+    let mut cluster = Cluster::new(3).started();
+    let application = Application::default().start(cluster.client_address(3));
+    application.serve(500);
+    let migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    for member in [2, 1] {
+        cluster.restart(member);
+        application.serve(100);
+    }
+    application.stop();
+    cluster.kill(2);
+    migration.finish();
+    assert_equal(cluster.client_address(3), redis.address());
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_target_that_restarts_empty_is_filled_again() {
+    let redis = Redis::start();
+    let mut cluster = one_node();
+    repeat(&mut redis.client(), 1000, |number| format!("RPUSH list:{} {number}", number % 100));
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.settled();
+    migration.finish();
+    assert_equal(redis.address(), cluster.client_address(1));
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn what_the_source_evicts_is_deleted_in_the_target() {
+    let redis = Redis::start_with(&["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-random"]);
+    let cluster = one_node();
+    let write = |prefix| repeat(&mut redis.client(), 2000, |number| format!("SET {prefix}:{number} {:01000}", 0));
+    write("early");
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    write("late");
+    // The buffers of later reads would evict more.
+    run(&mut redis.client(), "CONFIG SET maxmemory 0");
+    migration.finish();
+    assert!(contents(redis.address()).len() < 4000);
+    assert_equal(redis.address(), cluster.client_address(1));
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_burst_of_writes_is_followed_without_loss() {
+    let redis = Redis::start();
+    let cluster = one_node();
+    run(&mut redis.client(), "SET first 1");
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    run(&mut redis.client(), "EVAL \"for n = 1, 30000 do redis.call('SET', 'key:' .. n, n) end\" 0");
+    assert!(migration.finish().contains("all 30001 keys are equal"));
+    cluster.client(1).expect(&[("DBSIZE", ":30001")]);
+}

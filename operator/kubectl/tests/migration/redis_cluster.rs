@@ -1,0 +1,67 @@
+//! A Redis Cluster as source and as target.
+
+use std::process::Command;
+
+use mizuya_testkit::{Redis, parse};
+
+use crate::{
+    contents::{Contents, contents, difference},
+    program::{Migration, one_node},
+};
+
+struct RedisCluster([Redis; 3]);
+
+impl RedisCluster {
+    fn start() -> Self {
+        let cluster = Self([(); 3].map(|()| Redis::start_with(&["--cluster-enabled", "yes"])));
+        for node in &cluster.0 {
+            node.client().expect(&[(&format!("CONFIG SET cluster-announce-ip {}", node.address().ip()), "+OK")]);
+        }
+        let addresses = cluster.0.each_ref().map(|node| node.address().to_string());
+        manage(&format!("create {}", addresses.join(" ")));
+        for node in &cluster.0 {
+            node.client().ask_until("CLUSTER INFO", |info| info.contains("cluster_state:ok"));
+        }
+        cluster
+    }
+
+    /// Sends each line to every node. Only the key's owner accepts it.
+    fn run(&self, lines: impl Iterator<Item = String>) {
+        let commands = parse(&lines.collect::<Vec<_>>().join("\n"));
+        for node in &self.0 {
+            node.client().pipeline(&commands);
+        }
+    }
+
+    fn contents(&self) -> Contents {
+        self.0.iter().flat_map(|node| contents(node.address())).collect()
+    }
+}
+
+fn manage(words: &str) {
+    let output = Command::new("redis-cli").arg("--cluster").args(words.split(' ')).arg("--cluster-yes").output();
+    assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_redis_cluster_is_migrated_from_all_primaries_while_slots_move_and_back() {
+    let redis = RedisCluster::start();
+    let cluster = one_node();
+    let cache = cluster.client_address(1);
+    let keys =
+        || (0..300).flat_map(|n| [format!("k{n}"), format!("{{{n}}}k"), format!("{{}}{{{n}}}"), format!("}}{{{n}")]);
+    redis.run(keys().map(|key| format!("RPUSH {key} first")));
+    let migration = Migration::start(redis.0[0].address(), cache, &[]).following();
+    let [from, to] = [0, 1].map(|node| redis.0[node].client().ask_strings("CLUSTER MYID").remove(0));
+    manage(&format!("reshard {} --cluster-from {from} --cluster-to {to} --cluster-slots 200", redis.0[0].address()));
+    redis.run(keys().step_by(3).map(|key| format!("DEL {key}")));
+    redis.run(keys().step_by(5).map(|key| format!("RPUSH {key} second")));
+    migration.finish();
+    assert_eq!(contents(cache).len(), 880);
+    assert_eq!(difference(&redis.contents(), &contents(cache)), None);
+
+    cluster.client(1).expect(&[("DEL k1 k2", ":2"), ("HSET new a b", ":1")]);
+    Migration::start(cache, redis.0[2].address(), &["--replace"]).finish();
+    assert_eq!(difference(&contents(cache), &redis.contents()), None);
+}
