@@ -28,7 +28,7 @@ fn note(command: &Command) -> &'static str {
         "acl" => "Users are changed in the CacheCluster: see [security](security.md).",
         _ if command.names_map() => "For [Olric's clients](olric.md).",
         "cluster.members" | "cluster.routingtable" | "stats" => "For [Olric's clients](olric.md).",
-        "dump" | "restore" => "The format is not that of Redis.",
+        "dump" | "restore" => "The format is not that of Redis: see [migration](migration.md#other-tools).",
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "script" => "See [scripts](#scripts).",
         "exec" | "multi" | "watch" => "See [transactions](#transactions).",
         "fetch" | "fill" | "fillrenew" => "Not in Redis: see [FETCH](fetch.md).",

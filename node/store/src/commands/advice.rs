@@ -32,7 +32,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("digest lcs", "use GET, and compare the values in the client"),
     ("increx", "use INCRBY and EXPIRE in one MULTI or script"),
     ("swapdb", "use SELECT in the clients, or a version in the keys' prefix"),
-    ("migrate", "use `kubectl mizuya warm` to copy keys between caches"),
+    ("migrate restore-asking", "use `kubectl mizuya migrate` to copy keys from or to Redis, or between caches"),
     ("bgrewriteaof bgsave lastsave save waitaof", "nodes write their snapshots themselves; use spec.storage"),
     (
         "failover psync replconf replicaof role slaveof sync",
@@ -41,7 +41,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("shutdown", "use `kubectl delete pod`, or SIGTERM, so that the node hands over its keys"),
     ("cluster|countkeysinslot cluster|getkeysinslot cluster|slot-stats", "use SCAN, DBSIZE or HOTKEYS GET"),
     (
-        "asking restore-asking trimslots cluster|addslots cluster|addslotsrange cluster|bumpepoch \
+        "asking trimslots cluster|addslots cluster|addslotsrange cluster|bumpepoch \
          cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots \
          cluster|forget cluster|links cluster|meet cluster|migration cluster|myshardid cluster|replicas \
          cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves \

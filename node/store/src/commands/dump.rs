@@ -59,6 +59,11 @@ pub fn dumped_elements(payload: &[u8]) -> usize {
     data.map_or(0, |data| Elements::new(data).count())
 }
 
+/// Recognizes the footer of Redis and Valkey: an RDB version of 16 bits in little-endian order, and a CRC-64.
+fn is_redis_payload(payload: &[u8]) -> bool {
+    !payload.starts_with(MAGIC) && matches!(payload.last_chunk::<10>(), Some([1..=u8::MAX, 0, ..]))
+}
+
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL]`
 pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
@@ -80,6 +85,11 @@ pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     if !replaces && call.lookup_write(key).is_some() {
         return Err(Reply::error("BUSYKEY Target key name already exists."));
+    }
+    if is_redis_payload(call.arg(3)) {
+        return Err(Reply::error(
+            "ERR Redis' DUMP payloads aren't supported; use `kubectl mizuya migrate` to copy keys from or to Redis",
+        ));
     }
     let wrong = || Reply::error("ERR DUMP payload version or checksum are wrong");
     let (body, sum) = call.arg(3).split_last_chunk().ok_or_else(wrong)?;
