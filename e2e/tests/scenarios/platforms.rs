@@ -114,7 +114,7 @@ fn platforms_start_no_pod_without_its_network_policy_or_on_a_foreign_volume() {
     });
 }
 
-/// The ConfigMaps exceed the namespace's quota in the operator's watch cache (rule O37).
+/// The objects exceed the namespace's quota in the operator's watch cache (rule O37).
 #[test]
 fn platforms_whose_tenant_floods_its_namespace_with_labelled_objects_still_run_its_cache() {
     scenario("flood", LIMIT, async |scenario| {

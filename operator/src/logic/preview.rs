@@ -38,6 +38,7 @@ use super::{
         progress::ClusterProgress,
         refused_resources::memory_budget_of,
         step::{KubernetesWrite, NodeCall, SecretChange, Step},
+        surge,
         volume_changes::claim_templates_differ,
     },
     quantity::{human_readable, rough_time},
@@ -114,7 +115,8 @@ impl Preview<'_> {
     }
 
     fn blocked(&self) -> Option<PlannedChange> {
-        if let ClusterProgress::Blocked { reason, message } = &self.plan.progress {
+        let refused_restart = surge::refused_restart(self.observed).filter(|_| self.changes(TEMPLATE_ANNOTATION));
+        if let ClusterProgress::Blocked { reason, message } = refused_restart.as_ref().unwrap_or(&self.plan.progress) {
             return Some(change(ChangeKind::Blocked, format!("{reason}: {message}")));
         }
         // The planner would only check the scale-down after the new template is applied, so check it here.
@@ -293,19 +295,21 @@ impl Preview<'_> {
         })
     }
 
+    /// Whether the plan gives this annotation of the workload another value.
+    fn changes(&self, annotation: &str) -> bool {
+        let new = self.workload().and_then(|manifest| manifest["metadata"]["annotations"][annotation].as_str());
+        new.is_some_and(|new| Some(new) != self.observed.kubernetes.workload_annotation(annotation))
+    }
+
     fn pods(&self, risks: &Risks) -> Option<PlannedChange> {
         let kubernetes = &self.observed.kubernetes;
         let spec = &kubernetes.cluster.spec;
         let staying = kubernetes.current_replicas().min(self.plan.replicas);
-        let changes = |annotation: &str| {
-            let new = self.workload().and_then(|manifest| manifest["metadata"]["annotations"][annotation].as_str());
-            new.is_some_and(|new| Some(new) != kubernetes.workload_annotation(annotation))
-        };
-        let has_new_template = changes(TEMPLATE_ANNOTATION);
+        let has_new_template = self.changes(TEMPLATE_ANNOTATION);
         let changes_volumes = claim_templates_differ(kubernetes, spec)
             && kubernetes.current_volume_size().is_some() != spec.storage.is_some();
         let present = ContainerResources::of(kubernetes.current_container()?.resources.as_ref());
-        let has_new_resources = changes(RESOURCES_ANNOTATION)
+        let has_new_resources = self.changes(RESOURCES_ANNOTATION)
             && self.workload().and_then(Revision::of).is_some_and(|new| !present.include(&new.resources));
         let pods = if has_new_template || changes_volumes || (has_new_resources && spec.placement.per_node) {
             staying

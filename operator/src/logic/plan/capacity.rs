@@ -174,7 +174,10 @@ fn entry_bytes(observed: &Observed) -> u64 {
     // The entries are on volumes, or on nodes that don't reply.
     let statistics = kubernetes.cluster.status.as_ref().and_then(|status| status.statistics.as_ref());
     let nodes = kubernetes.stopped_replicas().unwrap_or_else(|| kubernetes.current_replicas());
-    measured.max(statistics.map_or(0, |last| last.bytes as u64) / u64::from(copies(observed, nodes)))
+    // A CacheCluster that has adopted a stopped cache has no statistics, so the volumes may be full.
+    let if_unknown = kubernetes.stopped_replicas().and(kubernetes.template_memory_budget()).unwrap_or_default();
+    let bytes = statistics.map_or(if_unknown * u64::from(nodes), |last| last.bytes as u64);
+    measured.max(bytes / u64::from(copies(observed, nodes)))
 }
 
 /// Sums a byte count without replicas. Extrapolates from the nodes that replied, so the result also holds while a node

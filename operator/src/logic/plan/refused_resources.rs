@@ -3,10 +3,7 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use mizuya_wire::{
-    Reason,
-    memory::{entries_budget, is_same_budget},
-};
+use mizuya_wire::{Reason, memory::entries_budget};
 
 use super::{
     capacity::{self, ClusterSize},
@@ -16,7 +13,7 @@ use super::{
 use crate::{
     crd::{CacheCluster, CacheClusterSpec},
     logic::{
-        observed::{Observed, PodState, node_sizes::Size},
+        observed::{Observed, node_sizes::Size},
         quantity::{self, human_readable},
     },
 };
@@ -41,27 +38,6 @@ pub fn refusal(observed: &Observed) -> Option<Refusal> {
 /// Bytes that entries may take on each node with this spec.
 pub fn memory_budget_of(spec: &CacheClusterSpec) -> u64 {
     entries_budget(Size::of_spec(spec).memory, spec.memory.max_memory.as_ref().and_then(quantity::bytes))
-}
-
-/// Holds back a roll that has not begun, if the entries don't fit into the newest template. The template loses memory
-/// without a change of the spec when the policy that raised it is removed.
-pub fn lowered_template(observed: &Observed, next: &PodState) -> Option<ClusterProgress> {
-    let kubernetes = &observed.kubernetes;
-    let limit = |revision: &String| kubernetes.revisions.get(revision)?.resources.memory_limit();
-    let is_lower = limit(kubernetes.newest_revision()?)? < limit(&next.revision)?;
-    let budget = kubernetes.template_memory_budget()?;
-    let is_untouched = |(ordinal, pod): (&u32, &PodState)| {
-        pod.resize.is_none()
-            && observed.nodes.budget(*ordinal).is_some_and(|it| it > budget && !is_same_budget(budget, it))
-    };
-    let has_begun = kubernetes.announced_memory_limit().is_some() || !kubernetes.pods.iter().all(is_untouched);
-    if !is_lower || has_begun {
-        return None;
-    }
-    let nodes = kubernetes.desired_replicas().max(1);
-    let shortfall = capacity::check(observed, ClusterSize { nodes, budget }).err()?;
-    let message = format!("the pod template has less memory than the pods: {shortfall}. {}", capacity::REMEDY);
-    Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }
 
 fn exceeds_every_node(observed: &Observed) -> Option<ClusterProgress> {

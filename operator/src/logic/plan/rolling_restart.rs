@@ -33,11 +33,11 @@ use mizuya_wire::{
 };
 
 use super::{
+    capacity::{self, ClusterSize},
     disruption_budget,
     in_place::{self, ResizeStage},
     operation::{DrainProgress, Operation, PlannedOperation, RestartStage},
     progress::ClusterProgress,
-    refused_resources,
     safety_checks::{self, WaitReason},
     step::KubernetesWrite,
     surge, volume_changes,
@@ -89,6 +89,27 @@ fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
         (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
         _ => Ordering::Equal,
     }
+}
+
+/// Holds back a roll that has not begun, if the entries don't fit into the newest template. The template loses memory
+/// without a change of the spec when the policy that raised it is removed.
+fn lowered_template(observed: &Observed, next: &PodState) -> Option<ClusterProgress> {
+    let kubernetes = &observed.kubernetes;
+    let limit = |revision: &String| kubernetes.revisions.get(revision)?.resources.memory_limit();
+    let is_lower = limit(kubernetes.newest_revision()?)? < limit(&next.revision)?;
+    let budget = kubernetes.template_memory_budget()?;
+    let is_untouched = |(ordinal, pod): (&u32, &PodState)| {
+        pod.resize.is_none()
+            && observed.nodes.budget(*ordinal).is_some_and(|it| it > budget && !is_same_budget(budget, it))
+    };
+    let has_begun = kubernetes.announced_memory_limit().is_some() || !kubernetes.pods.iter().all(is_untouched);
+    if !is_lower || has_begun {
+        return None;
+    }
+    let nodes = kubernetes.desired_replicas().max(1);
+    let shortfall = capacity::check(observed, ClusterSize { nodes, budget }).err()?;
+    let message = format!("the pod template has less memory than the pods: {shortfall}. {}", capacity::REMEDY);
+    Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }
 
 /// Plans the next step of the rolling restart. Idle if no pod is outdated.
@@ -156,7 +177,7 @@ impl Restart<'_> {
         if self.pod.terminating {
             return self.wait(&format!("{name} is stopping"));
         }
-        if let Some(refusal) = refused_resources::lowered_template(self.observed, self.pod) {
+        if let Some(refusal) = lowered_template(self.observed, self.pod) {
             return Operation::Idle.with_progress(refusal);
         }
         if let Some(resize) = self.resize_in_place() {
@@ -165,6 +186,10 @@ impl Restart<'_> {
         if surge::is_needed(self.observed) {
             let text = format!("adding a pod that holds the keys while {name} is replaced");
             return Operation::Idle.with_progress(ClusterProgress::in_progress(REASON, text));
+        }
+        let has_begun = current_pod(self.observed) == Some(self.ordinal);
+        if let Some(refusal) = surge::refused_restart(self.observed).filter(|_| self.pod.ready && !has_begun) {
+            return Operation::Idle.with_progress(refusal);
         }
         if self.observed.kubernetes.current_replicas() == 1 {
             return self
@@ -175,7 +200,7 @@ impl Restart<'_> {
         }
         if let Err(reason) = self.is_safe() {
             let waiting = self.wait(&format!("waiting to replace {name}: {reason}"));
-            if current_pod(self.observed) == Some(self.ordinal) {
+            if has_begun {
                 return waiting;
             }
             // The restart has not begun, so there is no need to block evictions.

@@ -20,6 +20,9 @@ pub fn next(observed: &Observed) -> Option<PlannedOperation> {
     if observed.kubernetes.desired_replicas() == 0 {
         let progress = ClusterProgress::in_progress(Reason::Stopping, format!("stopping {}", counted(current, "node")));
         let has_volumes = observed.kubernetes.cluster.spec.storage.is_some();
+        if let Some(refusal) = failed_volumes(observed).filter(|_| has_volumes && current > 0) {
+            return Some(Operation::Idle.with_progress(refusal));
+        }
         let closes = has_volumes && current > 1 && observed.nodes.newest_ready_reply().is_some();
         let stop = Operation::StopAll { closes }.with_progress(progress);
         return Some(if current > 0 { stop } else { PlannedOperation::default() });
@@ -28,6 +31,21 @@ pub fn next(observed: &Observed) -> Option<PlannedOperation> {
     let text = format!("restoring the keys from the volumes of {}", counted(replicas, "node"));
     // A corrected spec must reach pods that can't start.
     Some(rolling_restart::next(observed).operation.with_progress(ClusterProgress::in_progress(Reason::Starting, text)))
+}
+
+/// Refuses a stop while all copies of some key may be on nodes that can't write their volumes.
+fn failed_volumes(observed: &Observed) -> Option<ClusterProgress> {
+    let kubernetes = &observed.kubernetes;
+    let code = Reason::VolumeFailed.to_string();
+    let failing = observed.nodes.successful().filter(|(_, reply)| reply.problems.iter().any(|it| it.code == code));
+    let pods: Vec<String> = failing.map(|(ordinal, _)| kubernetes.pod_name(ordinal)).collect();
+    let copies = (kubernetes.cluster.spec.effective_replication().factor as u32).min(kubernetes.current_replicas());
+    let message = format!(
+        "the cache is not stopped, because these pods can't write their volumes: {}. Repair the volumes, or remove \
+         spec.storage to give up the keys",
+        pods.join(", ")
+    );
+    (pods.len() as u32 >= copies).then(|| ClusterProgress::blocked(Reason::VolumeFailed, message))
 }
 
 /// Returns the number of pods before the stop, while a cache is starting from its volumes and does not serve every key

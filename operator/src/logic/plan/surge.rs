@@ -4,7 +4,14 @@
 //! This module only decides that the extra pod is needed. The rolling restart then treats it like any other, and an
 //! ordinary scale-down removes it.
 
-use super::{capacity::ClusterSize, in_place, volume_changes};
+use mizuya_wire::Reason;
+
+use super::{
+    capacity::{self, ClusterSize},
+    in_place,
+    progress::ClusterProgress,
+    volume_changes,
+};
 use crate::logic::observed::{Observed, PodState};
 
 /// Returns `replicas`, or one more while a surge pod is needed.
@@ -31,9 +38,7 @@ pub fn is_needed(observed: &Observed) -> bool {
 pub fn roll_needs_memory(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let replicas = kubernetes.desired_replicas();
-    let replication = kubernetes.cluster.spec.effective_replication();
-    let rebuilds = replication.write_quorum >= replication.factor && replicas as i32 > replication.factor;
-    if !kubernetes.is_clustered() || !rebuilds {
+    if !restart_moves_copies(observed, replicas) {
         return false;
     }
     let outdated = kubernetes.outdated_pods().unwrap_or_default();
@@ -45,6 +50,32 @@ pub fn roll_needs_memory(observed: &Observed) -> bool {
     let size = ClusterSize::of(observed, &(0..replicas).collect::<Vec<_>>());
     kubernetes.pods.range(..replicas).any(is_replaced)
         && size.is_some_and(|size| ClusterSize { nodes: replicas - 1, ..size }.is_full(observed))
+}
+
+/// Whether the other pods of a cache of this size must take the copies of a pod that restarts.
+fn restart_moves_copies(observed: &Observed, replicas: u32) -> bool {
+    let replication = observed.kubernetes.cluster.spec.effective_replication();
+    observed.kubernetes.is_clustered()
+        && replication.write_quorum >= replication.factor
+        && replicas as i32 > replication.factor
+}
+
+/// Refuses a restart ahead of a scale-down, if the other pods can't take the pod's copies. Such a cache gets no surge
+/// pod.
+pub fn refused_restart(observed: &Observed) -> Option<ClusterProgress> {
+    let kubernetes = &observed.kubernetes;
+    let current = kubernetes.current_replicas();
+    let is_scaling_down = (1..current).contains(&kubernetes.desired_replicas()) && kubernetes.surged_from().is_none();
+    if !is_scaling_down || !restart_moves_copies(observed, current) {
+        return None;
+    }
+    let size = ClusterSize::of(observed, &(0..current).collect::<Vec<_>>())?;
+    let shortfall = capacity::check(observed, ClusterSize { nodes: current - 1, ..size }).err()?;
+    let message = format!(
+        "no pod can restart before the scale-down: {shortfall}. Apply the other changes with {current} replicas \
+         first, or allow evictions with scaleDown.allowEviction"
+    );
+    Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }
 
 /// Whether the only pod holds keys that its upcoming replacement would lose.

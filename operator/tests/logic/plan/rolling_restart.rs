@@ -10,10 +10,14 @@ use mizuya_operator::{
             plan,
             step::{KubernetesWrite, NodeCall, Step},
         },
+        preview::preview,
     },
 };
 
-use super::{message, reason, world::World};
+use super::{
+    message, reason,
+    world::{World, memory},
+};
 
 #[test]
 fn a_restart_replaces_one_pod_at_a_time_highest_first_each_after_its_drain() {
@@ -39,6 +43,30 @@ fn a_restart_adds_a_pod_only_if_writes_need_copies_that_do_not_fit() {
         assert_eq!(steps[..3], ["evict 2", "evict 1", "evict 0"]);
         assert_eq!((steps.len() - 3, world.kubernetes.pods.len()), (surge_pods, 3), "{steps:?}");
     }
+}
+
+#[test]
+fn fewer_and_larger_nodes_with_one_copy_are_refused_if_a_restart_would_evict() {
+    let mut world = World::filled(3, "256Mi", 80);
+    world.edit(|spec| spec.replication.factor = 1);
+    world.run_until_rest(60);
+    world.nodes.weight *= 2;
+    world.run(5);
+    world.edit(|spec| {
+        spec.replicas = 2;
+        spec.resources = Some(memory("1Gi"));
+        spec.image = Some("node:2".to_owned());
+    });
+    assert!(preview(&world.observe())[0].message.contains("with 3 replicas first"));
+    world.run(120);
+    assert_eq!(reason(&world.decide().1.progress), "ScaleInBlocked");
+    assert_eq!(world.steps(&["drain", "evict"]), [""; 0]);
+    for replicas in [3, 2] {
+        world.edit(|spec| spec.replicas = replicas);
+        world.run_until_rest(900);
+    }
+    world.assert_healthy();
+    assert!(!world.nodes.has_evicted);
 }
 
 fn settings_file(world: &World) -> &str {

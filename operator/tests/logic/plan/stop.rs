@@ -4,9 +4,13 @@ use mizuya_operator::{
     crd::{CacheClusterSpec, Mode, Storage},
     logic::names::Child,
 };
+use mizuya_wire::{Reason, admin::Problem};
 use serde_json::json;
 
-use super::{condition, message, reason, world::World};
+use super::{
+    condition, message, reason,
+    world::{World, memory},
+};
 
 fn with_volumes(replicas: i32) -> World {
     World::settled_with(CacheClusterSpec { replicas, storage: Some(Storage::default()), ..CacheClusterSpec::default() })
@@ -29,6 +33,30 @@ fn a_stop_ends_all_pods_together_and_keeps_volumes_and_members() {
     assert!(ready.status == "True" && ready.reason == "Stopped" && ready.message.contains("kept"), "{ready:?}");
     assert_eq!(condition(&status, "Available").status, "False");
     assert_eq!(status.ready, "0/0");
+}
+
+#[test]
+fn a_stop_waits_while_the_volumes_fail() {
+    let mut world = with_volumes(3);
+    world.nodes.problems = vec![Problem::new(Reason::VolumeFailed, "", "permission denied".to_owned())];
+    world.edit(|spec| spec.replicas = 0);
+    world.run(30);
+    assert_eq!((world.kubernetes.pods.len(), reason(&world.decide().1.progress)), (3, "VolumeFailed"));
+    world.edit(|spec| spec.storage = None);
+    stop(&mut world);
+}
+
+#[test]
+fn an_adopted_stopped_cache_keeps_its_memory_until_its_size_is_known() {
+    let mut world = with_volumes(3);
+    stop(&mut world);
+    let spec = CacheClusterSpec { resources: Some(memory("128Mi")), ..world.cluster.spec.clone() };
+    world.replace_without_children(spec);
+    world.run(10);
+    assert_eq!(reason(&world.decide().1.progress), "ScaleInBlocked");
+    world.edit(|spec| spec.replicas = 3);
+    world.run_until_rest(300);
+    world.assert_healthy();
 }
 
 #[test]
