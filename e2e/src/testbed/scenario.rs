@@ -178,14 +178,13 @@ impl Scenario {
                     .await;
             }
         }
+        // A CI job may keep only its output. The operator's log is mostly about other tests.
+        for line in text.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).take(PRINTED_WARNINGS) {
+            self.log(line);
+        }
         let selector = format!("--selector={}", operator::PODS);
         let operator = ["logs", &selector, "--prefix", LOG_LINES];
         self.append_output(&mut text, &[&operator[..], &["--namespace", operator::NAMESPACE]].concat()).await;
-        // A CI job may keep only its output.
-        let warnings: Vec<_> = text.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
-        for line in warnings.iter().take(PRINTED_WARNINGS) {
-            self.log(line);
-        }
         let folder = source_tree().join("target/e2e");
         let file = folder.join(format!("{name}.txt"));
         match std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text)) {

@@ -93,7 +93,7 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         let four = scenario.cache("four");
         let three = scenario.cache("three");
         for (cache, replicas) in [(&four, 4), (&three, 3)] {
-            scenario.apply(&claim_without_a_volume(&cache.pod(replicas - 1)).to_string()).await?;
+            scenario.apply(&claim_without_a_volume(cache, replicas - 1).to_string()).await?;
             cache.apply(&json!({ "replicas": replicas, "storage": {}, "auth": { "secretName": "users" } })).await?;
         }
         for cache in [&four, &three] {
@@ -159,9 +159,14 @@ async fn demand_a_team_label(scenario: &Scenario, cache: &str) -> Result<()> {
 }
 
 /// The claim of a pod, for a storage class that doesn't exist.
-fn claim_without_a_volume(pod: &str) -> Value {
+fn claim_without_a_volume(cache: &Cache, ordinal: u32) -> Value {
+    let labels = json!({
+        "app.kubernetes.io/name": "mizuya", "app.kubernetes.io/instance": cache.name,
+        "app.kubernetes.io/component": "node", "app.kubernetes.io/managed-by": "mizuya-operator",
+    });
     json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": format!("data-{pod}") },
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": { "name": format!("data-{}", cache.pod(ordinal)), "labels": labels },
         "spec": {
             "storageClassName": "no-such-class", "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } },
         },
