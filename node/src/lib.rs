@@ -34,11 +34,9 @@
 //! | `watched_tables` | notices that the invalidation pod has fallen silent |
 //! | [`engine`] | calls the protocol and applies its effects |
 //! | [`memory`] | keeps the process under its memory limit |
-//! | `cgroup` | finds the process's cgroups, and reads their CPU settings |
 //! | `open_files` | how many connections the process may have |
 //! | [`security`] | certificates and the gossip key |
 
-mod cgroup;
 pub mod client;
 pub mod engine;
 mod gossip;

@@ -5,7 +5,7 @@
 //! than the work itself.
 
 use std::{
-    fs, io,
+    io,
     net::SocketAddr,
     num::NonZeroUsize,
     sync::{
@@ -16,10 +16,6 @@ use std::{
     thread,
 };
 
-use rustix::{
-    io::Errno,
-    process::{Pid, getpriority_process, setpriority_process},
-};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     runtime::{Builder, Handle},
@@ -27,8 +23,6 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-use crate::cgroup;
 
 /// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;
@@ -41,8 +35,6 @@ const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 const EVENT_INTERVAL: u32 = 8;
 /// The listen backlog. When it overflows, a client's connect takes a second longer, because the SYN is retransmitted.
 const BACKLOG: u32 = 4096;
-/// The other threads are this much nicer than the control thread, which gives each a tenth of its weight (`sched(7)`).
-const NICENESS: i32 = 10;
 
 /// Limits the accepted connections that wait for their thread to start serving them. Further connections stay in the
 /// listen backlog, so that a burst of a thousand doesn't delay the open connections.
@@ -95,7 +87,16 @@ pub(crate) fn default_count(max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize
 pub(crate) fn usable_cores(threads: usize) -> f64 {
     let cores = thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get())) as f64;
     // `available_parallelism` rounds a limit such as `500m` to whole CPUs.
-    cgroup::cpu_limit().map_or(cores, |limit| limit.min(threads as f64))
+    let read = |file: &str| std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).unwrap_or_default();
+    let limit = cpu_limit(&read("cpu.max"))
+        .or_else(|| cpu_limit(&(read("cpu/cpu.cfs_quota_us") + &read("cpu/cpu.cfs_period_us"))));
+    limit.map_or(cores, |limit| limit.min(threads as f64))
+}
+
+/// The CPUs that a cgroup's quota and period allow. Without a limit, the quota is `max` (version 2) or -1 (version 1).
+fn cpu_limit(quota_and_period: &str) -> Option<f64> {
+    let mut numbers = quota_and_period.split_whitespace().map(|number| number.parse::<u32>().ok().map(f64::from));
+    Some(numbers.next()?? / numbers.next()??)
 }
 
 fn count_for(cores: usize, max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
@@ -144,20 +145,6 @@ impl Threads {
     /// first).
     pub(crate) fn control(&self) -> &Handle {
         &self.control
-    }
-
-    /// Lowers the priority of all other threads of the process, and so of the threads that they start (rule T13,
-    /// heartbeats first). Raising the control thread's priority instead would need a capability.
-    ///
-    /// Does nothing if other processes would gain from it.
-    pub(crate) fn prioritize_control(&self) {
-        if cgroup::has_own_cpu_weight() {
-            self.control.spawn(async {
-                if let Err(error) = lower_other_threads() {
-                    tracing::debug!(%error, "cannot give heartbeats priority over commands");
-                }
-            });
-        }
     }
 
     /// Returns the number of connection threads. It is at least 1, because the caller's runtime counts if it serves the
@@ -238,22 +225,6 @@ impl Threads {
     }
 }
 
-/// Linux keeps a nice value for each thread, which `setpriority(2)` addresses by the thread's ID.
-fn lower_other_threads() -> io::Result<()> {
-    let own = nix::unistd::gettid().as_raw();
-    let niceness = getpriority_process(None)? + NICENESS;
-    let threads = fs::read_dir("/proc/self/task")?.flatten();
-    let ids = threads.filter_map(|thread| Pid::from_raw(thread.file_name().to_str()?.parse().ok()?));
-    for id in ids.filter(|id| id.as_raw_pid() != own) {
-        match setpriority_process(Some(id), niceness) {
-            // The thread has ended meanwhile.
-            Ok(()) | Err(Errno::SRCH) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
-}
-
 /// Starts a thread with a runtime of its own, which runs until `stop`.
 fn start_runtime(name: String, stop: CancellationToken) -> io::Result<Handle> {
     let (started, handle) = mpsc::sync_channel(1);
@@ -306,6 +277,12 @@ mod tests {
             ends.push(end);
         }
         (names, ends)
+    }
+
+    #[test]
+    fn a_cpu_limit_may_be_a_fraction() {
+        let limits = ["25000 100000\n", "150000\n100000\n", "max 100000\n", "-1\n100000\n", ""].map(cpu_limit);
+        assert_eq!(limits, [Some(0.25), Some(1.5), None, None, None]);
     }
 
     #[tokio::test]

@@ -5,12 +5,10 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::FileExt,
-    path::PathBuf,
+    path::Path,
 };
 
 use mizuya_wire::memory::{ENTRIES_PERCENT, entries_budget};
-
-use crate::cgroup;
 
 /// Minimum allowance for memory other than entries when there is no container limit. An idle node uses 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;
@@ -84,12 +82,26 @@ pub(super) struct CgroupLimit {
 
 impl CgroupLimit {
     pub(super) fn open() -> Self {
-        Self::open_in(&cgroup::folders("memory"))
+        Self::open_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
     }
 
-    fn open_in(folders: &BTreeSet<PathBuf>) -> Self {
-        let paths = folders.iter().flat_map(|folder| ["memory.max", "memory.limit_in_bytes"].map(|it| folder.join(it)));
-        Self { files: paths.filter_map(|path| File::open(path).ok()).collect() }
+    /// Inside a container, the files of its own cgroup are at the root.
+    fn open_in(root: &Path, groups: &str) -> Self {
+        let mut paths = BTreeSet::from([root.join("memory.max"), root.join("memory/memory.limit_in_bytes")]);
+        for line in groups.lines() {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
+            let (base, name) = match controllers {
+                "" => (root.to_owned(), "memory.max"),
+                list if list.split(',').any(|controller| controller == "memory") => {
+                    (root.join("memory"), "memory.limit_in_bytes")
+                }
+                _ => continue,
+            };
+            let own = base.join(path.trim_start_matches('/'));
+            paths.extend(own.ancestors().take_while(|group| group.starts_with(&base)).map(|group| group.join(name)));
+        }
+        Self { files: paths.iter().filter_map(|path| File::open(path).ok()).collect() }
     }
 
     /// Returns the lowest limit, or none if no cgroup has one.
@@ -158,10 +170,7 @@ mod tests {
         ];
         for (files, groups, expected) in cases {
             let root = with(&files);
-            let limits = MemoryLimits::new(
-                None,
-                CgroupLimit::open_in(&cgroup::folders_in(root.path(), groups, "memory")).read().unwrap(),
-            );
+            let limits = MemoryLimits::new(None, CgroupLimit::open_in(root.path(), groups).read().unwrap());
             assert_eq!(limits.entries, expected.map_or(DEFAULT_BUDGET, |mib| mib << 20), "{files:?}");
         }
         assert!(resident() > resident_anonymous());
@@ -174,7 +183,7 @@ mod tests {
             [("memory.max", "0::/", "max"), ("memory/memory.limit_in_bytes", "4:memory:/", "9223372036854771712")];
         for (file, groups, unlimited) in versions {
             let root = with(&[(file, "2000\n")]);
-            let cgroup = CgroupLimit::open_in(&cgroup::folders_in(root.path(), groups, "memory"));
+            let cgroup = CgroupLimit::open_in(root.path(), groups);
             for (text, expected) in [("100\n", Some(100)), (unlimited, None), ("3000\n", Some(3000))] {
                 fs::write(root.path().join(file), text).unwrap();
                 assert_eq!(cgroup.read().unwrap(), expected);

@@ -152,9 +152,6 @@ impl Server {
             })?;
         }
         let watchdog = owns_process.then(|| watch_ticks(&engine)).transpose()?;
-        if owns_process {
-            threads.prioritize_control();
-        }
         let throttle = Arc::<ReadThrottle>::default();
         let refusals = Arc::<Refusals>::default();
         let (events, stream_events) = mpsc::channel(gossip::MAX_EVENTS);

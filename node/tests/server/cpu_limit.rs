@@ -1,6 +1,6 @@
 //! A node under a CPU limit, which stretches every command (rule T13, heartbeats first).
 
-use std::{collections::BTreeSet, fs, thread};
+use std::thread;
 
 use mizuya_testkit::{Answer, Client, Network, Process, root::Cgroup};
 use mizuya_wire::admin::StatusReply;
@@ -27,35 +27,8 @@ fn run_endless_scripts(mut client: Client, key: &str) {
     }
 }
 
-/// Returns the names of the threads that are no nicer than any other.
-fn most_urgent_threads(process: &Process) -> BTreeSet<String> {
-    let parse = |stat: String| {
-        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
-        // Field 19 in `proc_pid_stat(5)`.
-        Some((fields.split_whitespace().nth(16)?.parse::<i32>().ok()?, name.to_owned()))
-    };
-    let folders = fs::read_dir(format!("/proc/{}/task", process.id())).unwrap().flatten();
-    let threads: Vec<_> = folders.filter_map(|it| parse(fs::read_to_string(it.path().join("stat")).ok()?)).collect();
-    let lowest = threads.iter().map(|(niceness, _)| *niceness).min();
-    threads.into_iter().filter(|(niceness, _)| Some(*niceness) == lowest).map(|(_, name)| name).collect()
-}
-
 mod as_root {
     use super::*;
-
-    #[test]
-    #[ignore = "needs root"]
-    fn heartbeats_have_priority_unless_other_processes_would_gain() {
-        let cgroup = Cgroup::with_cpu_limit(1000);
-        let network = Network::default();
-        let contained = cgroup.start(&network.settings(1, 2));
-        let uncontained = Process::start(&network.settings(2, 2));
-        network.until_settled(1..=2);
-
-        let urgent = most_urgent_threads(&contained);
-        assert!(urgent.contains("control") && !urgent.contains("connections-0"), "{urgent:?}");
-        assert!(most_urgent_threads(&uncontained).contains("connections-0"));
-    }
 
     #[test]
     #[ignore = "needs root"]
