@@ -5,6 +5,7 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use redis_protocol::codec::Resp2;
 use redis_protocol::resp2::types::BytesFrame;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -42,7 +43,10 @@ impl Connection {
 
     /// Whether the cache has closed the connection. Only call it while no reply is expected.
     pub fn is_closed(&mut self) -> bool {
-        self.framed.next().now_or_never().is_some()
+        // Asks the kernel, as a connection pool does. On a busy machine, Tokio's readiness may be a second old.
+        let socket = self.framed.get_ref().as_fd().try_clone_to_owned().map(std::net::TcpStream::from);
+        let has_ended = socket.is_ok_and(|socket| matches!(socket.peek(&mut [0]), Ok(0)));
+        has_ended || self.framed.next().now_or_never().is_some()
     }
 
     /// Waits until the cache closes the connection. Only call it while no reply is expected.
