@@ -54,7 +54,7 @@ impl ClusterSize {
 }
 
 /// Returns the effective replication factor: a node holds at most one copy of a key.
-fn copies(observed: &Observed, nodes: u32) -> u32 {
+pub fn copies(observed: &Observed, nodes: u32) -> u32 {
     (observed.kubernetes.cluster.spec.effective_replication().factor as u32).min(nodes).max(1)
 }
 

@@ -8,6 +8,7 @@
 use mizuya_wire::{Reason, wording::counted};
 
 use super::{
+    capacity,
     operation::{Operation, PlannedOperation},
     progress::ClusterProgress,
     rolling_restart,
@@ -39,7 +40,7 @@ fn failed_volumes(observed: &Observed) -> Option<ClusterProgress> {
     let code = Reason::VolumeFailed.to_string();
     let failing = observed.nodes.successful().filter(|(_, reply)| reply.problems.iter().any(|it| it.code == code));
     let pods: Vec<String> = failing.map(|(ordinal, _)| kubernetes.pod_name(ordinal)).collect();
-    let copies = (kubernetes.cluster.spec.effective_replication().factor as u32).min(kubernetes.current_replicas());
+    let copies = capacity::copies(observed, kubernetes.current_replicas());
     let message = format!(
         "the cache is not stopped, because these pods can't write their volumes: {}. Repair the volumes, or remove \
          spec.storage to give up the keys",
