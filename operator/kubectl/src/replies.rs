@@ -1,4 +1,4 @@
-//! What `warm` and `migrate` need to know about commands and replies of the Redis protocol.
+//! Redis commands and reply parsing that `warm` and `migrate` share.
 
 use redis::{Cmd, ServerError, Value, cmd};
 

@@ -51,7 +51,7 @@ impl Kind {
     }
 }
 
-/// What a hash has for a field, or a sorted set for a member. Empty in a set.
+/// The value of a hash's field, or the score of a sorted set's member. Empty in a set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Element {
     pub(super) value: Vec<u8>,
@@ -153,7 +153,7 @@ fn rebuild<'a, const N: usize>(add: &str, key: &[u8], elements: impl Iterator<It
     commands
 }
 
-/// What a comparison accepts, because two servers can't be read at the same moment and by the same clock.
+/// The differences that a comparison accepts, because the servers' read times and clocks differ.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
     /// A time after both entries were read.

@@ -35,14 +35,14 @@ const MAX_WARNINGS: usize = 10;
 
 const PROMPT: &str = "To switch over, stop the writers, and then press Enter.";
 
-/// What the loop does besides copying changes.
+/// The scan that runs alongside the copying of changes.
 enum Task {
     Idle,
     Copy(Scan),
     Compare(Scan),
 }
 
-/// What the final comparison has found so far.
+/// The results of the final comparison so far.
 #[derive(Default)]
 struct Comparison {
     outcome: MigrationOutcome,

@@ -29,7 +29,7 @@ const REPAIR_TOLERANCE_MILLIS: i64 = 500;
 const COMPARISON_TOLERANCE_MILLIS: i64 = 2000;
 const PROBE_TTL_MILLIS: u64 = 600_000;
 
-/// What the user has asked for.
+/// The two servers and the options of one migration.
 pub(super) struct Plan {
     pub(super) source: Server,
     pub(super) target: Server,

@@ -14,7 +14,7 @@ pub(super) struct DatabasePair {
     pub(super) target: u32,
 }
 
-/// What the spec of a CacheCluster says about its keys. Empty for a URL.
+/// The settings of a CacheCluster that affect its keys. Empty for a URL.
 #[derive(Default)]
 pub(super) struct CacheKeys {
     loaded: LoadedKeys,
