@@ -14,12 +14,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script"]),
     ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
-    ("node/postgres/Cargo.toml", &["mizuya-pki"]),
-    ("node/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"]),
-    ("node/loader/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-postgres"]),
+    ("node/postgres/connection/Cargo.toml", &["mizuya-pki"]),
+    ("node/postgres/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"]),
+    ("node/postgres/loader/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-postgres"]),
     ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
     (
-        "node/Cargo.toml",
+        "node/server/Cargo.toml",
         &[
             "mizuya-wire",
             "mizuya-pki",
@@ -32,13 +32,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mizuya-http-port",
         ],
     ),
-    ("node/cache/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-node"]),
+    ("node/library/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-node"]),
     (
         "node/fuzz/Cargo.toml",
         &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],
     ),
     ("operator/api/Cargo.toml", &["mizuya-wire"]),
-    ("operator/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
+    ("operator/controller/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
     ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
     ("tools/kubernetes/Cargo.toml", &[]),
     // End-to-end tests use the node and the operator only from outside, as users do.
@@ -71,7 +71,7 @@ fn forbidden_dependencies_and_unknown_packages_are_found() {
             "[dependencies]\nmizuya-wire.workspace = true\nmizuya-cluster.workspace = true\n",
         ),
         Source::new(
-            "operator/Cargo.toml",
+            "operator/controller/Cargo.toml",
             "[dependencies]\nmizuya-wire.workspace = true\nmizuya-node.workspace = true\n",
         ),
         Source::new("other/Cargo.toml", ""),
@@ -82,7 +82,7 @@ fn forbidden_dependencies_and_unknown_packages_are_found() {
         [
             "node/wire/Cargo.toml depends on mizuya-node",
             "node/store/Cargo.toml depends on mizuya-cluster",
-            "operator/Cargo.toml depends on mizuya-node"
+            "operator/controller/Cargo.toml depends on mizuya-node"
         ]
     );
     assert!(faults[3].starts_with("other/Cargo.toml"), "{faults:?}");

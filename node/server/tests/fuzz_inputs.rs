@@ -2,7 +2,7 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
-#[path = "../fuzz/targets/lib.rs"]
+#[path = "../../fuzz/targets/lib.rs"]
 mod targets;
 
 use std::{
@@ -21,7 +21,7 @@ const LONGEST: usize = 4 << 10;
 
 /// Reads a target's corpus, in the format of `scripts/fuzz`.
 fn kept(target: &str) -> Vec<Vec<u8>> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
     let packed = fs::read(file).unwrap();
     let mut inputs = Vec::new();
     let mut rest = &packed[..];

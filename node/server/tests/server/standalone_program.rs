@@ -9,7 +9,7 @@ use mizuya_testkit::{
 use mizuya_wire::admin::StatusReply;
 
 fn shipped(file: &str) -> String {
-    format!("{}/../manifests/standalone/{file}.yaml", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../../manifests/standalone/{file}.yaml", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn cc_relay_file(name: &str) -> String {

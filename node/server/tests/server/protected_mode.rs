@@ -62,7 +62,7 @@ mod as_root {
     #[test]
     #[ignore = "needs root"]
     fn a_bind_address_the_image_and_the_operator_open_all_ports_and_a_password_opens_its_own() {
-        let dockerfile = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../Dockerfile")).unwrap();
+        let dockerfile = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Dockerfile")).unwrap();
         let (name, value) = dockerfile.lines().find_map(|line| line.strip_prefix("ENV ")?.split_once('=')).unwrap();
         for node in [
             start(SETTINGS, |command| command.args(["--insecure", "--bind-addr", "0.0.0.0:3320"])),

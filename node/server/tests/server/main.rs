@@ -16,7 +16,7 @@ mod cluster_clients;
 mod commits;
 mod connection_balance;
 mod cpu_limit;
-#[path = "../../fuzz/targets/differential/mod.rs"]
+#[path = "../../../fuzz/targets/differential/mod.rs"]
 mod differential;
 mod embedded;
 mod fan_out;

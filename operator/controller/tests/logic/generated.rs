@@ -9,7 +9,7 @@ use mizuya_operator::{
 use mizuya_wire::Reason;
 
 fn assert_same(file: &str, command: &str, expected: &str) {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(found == expected, "{file} is out of date: run make generate (mizuya-operator {command})");
 }
@@ -59,7 +59,7 @@ fn the_monitoring_manifest_is_up_to_date() {
 
 #[test]
 fn the_page_of_alerts_lists_every_alert_and_has_exactly_their_runbooks() {
-    let page = include_str!("../../../docs/alerts.md");
+    let page = include_str!("../../../../docs/alerts.md");
     assert_same("docs/alerts.md", "alert-table docs/alerts.md", &monitoring::with_alert_table(page).unwrap());
     let alerts: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| [")?.split(']').next()).collect();
     let runbooks: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
@@ -68,7 +68,7 @@ fn the_page_of_alerts_lists_every_alert_and_has_exactly_their_runbooks() {
 
 #[test]
 fn troubleshooting_has_exactly_one_section_for_every_reason() {
-    let page = include_str!("../../../docs/troubleshooting.md");
+    let page = include_str!("../../../../docs/troubleshooting.md");
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
     let mut documented: Vec<&str> = headings.flat_map(|heading| heading.split('`').skip(1).step_by(2)).collect();
     let mut reasons: Vec<&str> = Reason::described().map(|(reason, _)| reason.as_str()).collect();

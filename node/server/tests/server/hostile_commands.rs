@@ -22,7 +22,7 @@ fn assert_refused(client: &mut Client, request: &[&[u8]]) {
 fn hostile_scripts_and_patterns_get_an_error_and_end_no_node() {
     let cluster = Cluster::new(3).started();
     fill(cluster.client(1), 0..KEYS);
-    let scripts = include_str!("../../script/src/hostile.txt").lines().filter(|line| !line.starts_with('#'));
+    let scripts = include_str!("../../../script/src/hostile.txt").lines().filter(|line| !line.starts_with('#'));
     for (number, script) in scripts.enumerate() {
         assert_refused(&mut cluster.client(number as u8 % 3 + 1), &[b"EVAL_RO", script.as_bytes(), b"1", b"key"]);
     }

@@ -1,4 +1,4 @@
-// Answers "is the cache large enough?" by the rules and in the words of operator/src/logic/autoscale. A node doesn't
+// Answers "is the cache large enough?" by the rules and in the words of operator/controller/src/logic/autoscale. A node doesn't
 // know `spec.sizing` and `spec.autoscaling`, so these are the operator's defaults. Change both places together.
 
 import { counted, percent, sentence } from "./format.js";

@@ -583,7 +583,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_metric() {
-        let page = include_str!("../../../docs/monitoring.md");
+        let page = include_str!("../../../../docs/monitoring.md");
         let text = example();
         let helps = text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));
         for (name, help) in helps {

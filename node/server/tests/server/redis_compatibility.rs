@@ -63,7 +63,7 @@ fn escaped(text: &str) -> String {
 #[test]
 fn replies_are_those_of_redis_in_both_versions() {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
-        replay(include_str!("../../store/src/commands/redis_7.txt"), protocol);
+        replay(include_str!("../../../store/src/commands/redis_7.txt"), protocol);
         replay(include_str!("redis_compatibility/redis_7.txt"), protocol);
     }
 }

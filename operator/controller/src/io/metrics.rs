@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn the_documentation_names_every_metric() {
-        let page = include_str!("../../../docs/monitoring.md");
+        let page = include_str!("../../../../docs/monitoring.md");
         let metrics = Metrics::default();
         metrics.set_cache(&pages(), &gauges(json!({ "autoscaling": { "maxReplicas": 9 } }), Some("node")));
         let text = metrics.render().unwrap();
