@@ -1,12 +1,13 @@
 //! Attacks with collections, scripts and transactions: short commands that cost much CPU or memory.
 
-use super::client::{RawClient, command};
-use super::{HOLD_TIME, MIB, PINNED, Target};
+use super::{
+    HOLD_TIME, MIB, PINNED, Target,
+    client::{RawClient, command},
+};
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
-use mizuya_wire::memory::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES};
-use std::ops::Range;
-use std::time::Duration;
+use mizuya_settings::memory::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES};
+use std::{ops::Range, time::Duration};
 use tokio::time::sleep;
 
 /// Elements of a huge collection. Pods with 256 MiB accept about three times as many.

@@ -7,19 +7,21 @@
 use crate::manifest::{Manifest, items, text};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
-use kube::{Api, ResourceExt};
-use mizuya_e2e::testbed::program::run_successfully;
-use mizuya_e2e::testbed::{Scenario, operator};
-use mizuya_wire::settings::parse_duration;
+use kube::{Api, ResourceExt, api::ListParams};
+use mizuya_e2e::testbed::{Scenario, operator, program::run_successfully};
+use mizuya_settings::parse_duration;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use std::fs;
-use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{SocketAddr, TcpListener},
+    time::{Duration, Instant},
+};
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::sleep;
+use tokio::{
+    process::{Child, Command},
+    time::sleep,
+};
 
 const SPEEDUP: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,14 +8,15 @@ mod setup;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;
-use mizuya_e2e::load::connection::{Connection, Reply};
-use mizuya_e2e::testbed::{Postgres, Standby};
+use mizuya_e2e::{
+    load::connection::{Connection, Reply},
+    testbed::{Postgres, Standby},
+};
+use mizuya_settings::{Loads, Settings};
 use mizuya_testkit::{Cluster, Process, TIMEOUT, try_wait_until, wait_until, wait_until_async};
 use mizuya_wire::Reason;
-use mizuya_wire::settings::{Loads, Settings};
 use serde_json::{Value, json};
-use std::fs;
-use std::time::Duration;
+use std::{fs, time::Duration};
 use tokio::time::timeout;
 use tokio_postgres::Client;
 

@@ -8,20 +8,25 @@ const TESTKIT: &str = "mizuya-testkit";
 /// package need not exist.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("node/wire/Cargo.toml", &[]),
+    ("node/settings/Cargo.toml", &[]),
     ("node/pki/Cargo.toml", &[]),
-    ("node/store/Cargo.toml", &["mizuya-wire"]),
+    ("node/store/Cargo.toml", &["mizuya-wire", "mizuya-settings"]),
     ("node/script/Cargo.toml", &["mizuya-store"]),
-    ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script"]),
-    ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
+    ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script"]),
+    ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
     ("node/postgres/connection/Cargo.toml", &["mizuya-pki"]),
-    ("node/postgres/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"]),
-    ("node/postgres/loader/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-postgres"]),
-    ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
+    (
+        "node/postgres/invalidation/Cargo.toml",
+        &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"],
+    ),
+    ("node/postgres/loader/Cargo.toml", &["mizuya-settings", "mizuya-store", "mizuya-postgres"]),
+    ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     (
         "node/server/Cargo.toml",
         &[
             "mizuya-wire",
+            "mizuya-settings",
             "mizuya-pki",
             "mizuya-store",
             "mizuya-script",
@@ -32,17 +37,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mizuya-http-port",
         ],
     ),
-    ("node/library/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-node"]),
+    ("node/library/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-node"]),
     (
         "node/fuzz/Cargo.toml",
-        &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],
+        &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],
     ),
-    ("operator/api/Cargo.toml", &["mizuya-wire"]),
-    ("operator/controller/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
-    ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
+    ("operator/api/Cargo.toml", &["mizuya-wire", "mizuya-settings"]),
+    (
+        "operator/controller/Cargo.toml",
+        &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-api", "mizuya-http-port"],
+    ),
+    ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
     ("tools/kubernetes/Cargo.toml", &[]),
     // End-to-end tests use the node and the operator only from outside, as users do.
-    ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-local-kubernetes"]),
+    ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-local-kubernetes"]),
 ];
 
 /// The dependencies that are not allowed.

@@ -13,7 +13,7 @@ use mizuya_cluster::{
         member::{Generation, MemberName, MemberState},
     },
     multi::{Task, Watched},
-    origin::RequestId,
+    protocol::origin::RequestId,
     requests::awaited::AwaitedPartitions,
     topology::Topology,
 };

@@ -2,10 +2,7 @@
 //! depend on both.
 
 use mizuya_cluster::topology::electorate::MaxVoters;
-use mizuya_wire::{
-    quorum::MemberQuorum,
-    settings::{Environment, Environments, ReadFrom},
-};
+use mizuya_settings::{Environment, Environments, ReadFrom, quorum::MemberQuorum};
 use rand::{RngExt, rngs::StdRng};
 
 use crate::world::PARTITIONS;

@@ -16,14 +16,16 @@ use parking_lot::Mutex;
 use crate::{
     config::Config,
     effects::{Effects, Level},
-    executor::Executor,
     membership::member::{MemberName, MemberState},
-    message::{MemberReport, Message},
-    origin::Origin,
     partitions::{Partitions, eviction::EvictionContext},
     peers::Outboxes,
+    protocol::{
+        message::{MemberReport, Message},
+        origin::Origin,
+    },
     recent_reads::{Reads, RecentReads},
     replica::{ReadyReply, Replica},
+    task_resources::TaskResources,
     topology::{memory_map::Size, view::View},
 };
 
@@ -35,7 +37,7 @@ pub(crate) struct Shared {
     pub(crate) partitions: Partitions,
     pub(crate) outboxes: Outboxes,
     pub(crate) counters: Counters,
-    pub(crate) executor: Arc<Executor>,
+    pub(crate) task_resources: Arc<TaskResources>,
 }
 
 impl Shared {
@@ -65,7 +67,7 @@ impl Shared {
             replication_lag_ms: load(&counters.replication_lag_ms),
             fills: partitions.protection.fills.begun(),
             hits: load(&counters.near_cache_hits),
-            misses: load(&self.executor.misses_without_store),
+            misses: load(&self.task_resources.misses_without_store),
             ..Totals::default()
         };
         for replica in partitions.iter() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mizuya_wire::settings::{Eviction, Isolation, Restore, Settings, Timing};
+use mizuya_settings::{Eviction, Isolation, Restore, Settings, Timing};
 
 use crate::{
     membership::{

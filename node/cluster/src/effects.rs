@@ -5,7 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use bytes::Bytes;
 use mizuya_store::{entries::Discarded, resp::Reply};
 
-use crate::{membership::member::MemberName, message::Lane, origin::RequestId, topology::Topology};
+use crate::{
+    membership::member::MemberName,
+    protocol::{message::Lane, origin::RequestId},
+    topology::Topology,
+};
 
 /// Work, in nanoseconds, after which the thread yields to its other clients.
 pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;

@@ -7,25 +7,28 @@
 //! Log lines for operators are returned as effects. Details for debugging go to `tracing` at the level `debug`:
 //! promises, topologies, and the roles and states of copies, each with its epoch. Commands log nothing.
 //!
-//! A [`Node`] has two halves. The control plane, [`control`], agrees with the other members on membership and partition
-//! ownership. The data plane, [`requests`], serves clients under that topology, and [`multi`] builds multi-step
-//! commands on top of it. Both halves share these modules:
+//! The server calls a [`Node`] through [`api`], in groups such as [`Node::requests`] and [`Node::peers`]. A client's
+//! command passes the data plane in this order:
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`api`] | the methods that the server calls, in groups such as [`Node::requests`] and [`Node::peers`] |
-//! | [`membership`] | member identities and states, and the failure detector |
-//! | [`topology`] | partition ownership: the plan for the next topology, and how members agree on it |
-//! | [`partitions`], [`replica`] | this member's copies: entries, log, and the progress of replicas |
-//! | [`codec`] | how messages are converted to protobuf and back |
-//! | [`flat`] | how changes and confirmations are encoded, in the log and on the wire |
-//! | [`peers`] | outgoing messages for other members |
-//! | [`events`] | the interests of all members, and the events on their way to them |
-//! | [`tracking`] | client-side caching: the keys that this member's clients have cached |
-//! | [`budget`] | how much memory entries may take |
+//! | [`multi`], [`task_resources`] | commands with several steps, and the scripts and memory that they share |
+//! | [`requests`] | where a command goes: it is executed here, forwarded to its primary, or queued |
 //! | [`protection`] | the rules that protect the database behind the cache |
-//! | [`executor`] | the shared state of multi-step commands: scripts, memory, counters |
-//! | [`snapshot`] | the file format of snapshots |
+//! | [`partitions`], [`budget`] | this member's copies, and how much memory their entries may take |
+//! | [`replica`] | one copy: its entries, its log, and the progress of the other copies |
+//! | [`events`], [`tracking`] | pub/sub messages and invalidations, on their way to members and clients |
+//! | [`peers`] | outgoing messages for other members |
+//! | [`protocol`] | the messages and snapshots, and their encodings |
+//!
+//! The control plane decides which member holds which partition:
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`membership`] | member identities and states, and the failure detector |
+//! | [`control`] | heartbeats, leases and votes, joining and leaving |
+//! | [`topology`] | partition ownership: the plan for the next topology, and how members agree on it |
+//! | [`reports`] | status, problems and the miss-ratio curve |
 //!
 //! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
 //!
@@ -39,33 +42,22 @@ extern crate mizuya_store;
 pub mod api;
 pub mod budget;
 mod call;
-pub mod codec;
 pub mod config;
 mod control;
 pub mod effects;
-pub mod event;
 pub mod events;
-pub mod executor;
-pub mod flat;
-pub mod forward_batch;
 mod interest_fence;
 pub mod membership;
-pub mod message;
 pub mod multi;
-pub mod origin;
 mod partitions;
 pub mod peers;
-mod problems;
 pub mod protection;
-mod receiving;
+pub mod protocol;
 mod recent_reads;
 pub mod replica;
+pub mod reports;
 pub mod requests;
-mod send_queue;
-mod sending;
-mod sizing;
-pub mod snapshot;
-pub mod status;
+pub mod task_resources;
 #[cfg(test)]
 mod tests;
 pub mod topology;
@@ -86,15 +78,16 @@ use crate::{
     control::Control,
     effects::Effects,
     events::Events,
-    executor::Executor,
     interest_fence::InterestFence,
     membership::member::MemberName,
-    message::Path,
     partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
+    protocol::message::Path,
     replica::CopyReports,
+    reports::{sizing, status},
     requests::Requests,
+    task_resources::TaskResources,
     topology::{Routing, copy_report::Demotion, view::View},
 };
 pub use crate::{
@@ -106,8 +99,8 @@ pub use crate::{
     },
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
-    requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand, scripts::LocalScript},
-    status::{ClientConnections, MemberConnections, ProcessUsage},
+    reports::status::{ClientConnections, MemberConnections, ProcessUsage},
+    requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand, execute::scripts::LocalScript},
 };
 
 /// One member of a cluster.
@@ -133,7 +126,7 @@ impl Node {
                 partitions: Partitions::new(&config),
                 outboxes: Outboxes::new(config.partitions, config.min_transfer_rate),
                 counters: Counters::default(),
-                executor: Arc::new(Executor::new(&config)),
+                task_resources: Arc::new(TaskResources::new(&config)),
                 config,
             },
         }
@@ -206,8 +199,8 @@ impl Node {
     }
 
     /// Shared state of all tasks: scripts, memory pool and counters.
-    pub fn executor(&self) -> &Executor {
-        &self.shared.executor
+    pub fn task_resources(&self) -> &TaskResources {
+        &self.shared.task_resources
     }
 
     /// Returns the per-prefix policies (`spec.rules`) and their counters.
@@ -305,7 +298,7 @@ impl Node {
             primaries.bytes += replica.store.bytes();
             if let Some(locks) = replica.locks_mut().filter(|locks| !locks.is_empty()) {
                 let has_left = |attempt| routing.topology.as_ref().is_some_and(|it| it.lacks_owner(attempt));
-                self.shared.executor.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
+                self.shared.task_resources.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
                 if self.has_lease(clock.now) && !mutant!("owner_is_never_asked") {
                     inquiries.extend(locks.due_inquiries(clock.now).into_iter().map(|attempt| (partition, attempt)));
                 }

@@ -17,13 +17,11 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use crc::{CRC_32_ISCSI, Crc};
 use mizuya_cluster::{
-    codec,
     membership::{
         failure_detector::{FailureDetector, Output, Setup},
         member::{Generation, MemberName},
     },
-    message::Message as PeerMessage,
-    snapshot,
+    protocol::{codec, message::Message as PeerMessage, snapshot},
 };
 use mizuya_node::{
     client,
@@ -33,6 +31,7 @@ use mizuya_node::{
     },
     security::init_secrets,
 };
+use mizuya_settings::{Auth, Environment, Mode, Settings, Tls};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{self, Args, CommandOutcome, Context, Database, FillBudget, Route, Samples, borrow_args, command_table},
@@ -41,10 +40,7 @@ use mizuya_store::{
     rules,
     version::Version,
 };
-use mizuya_wire::{
-    peer::Frame,
-    settings::{Auth, Environment, Mode, Settings, Tls},
-};
+use mizuya_wire::peer::Frame;
 use prost::Message;
 use tokio::{net::TcpListener, runtime::Runtime};
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use mizuya_wire::settings::Origin;
+use mizuya_settings::Origin;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 

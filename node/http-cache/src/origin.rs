@@ -20,7 +20,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
 };
 use mizuya_pki::tls;
-use mizuya_wire::settings::Origin as Settings;
+use mizuya_settings::Origin as Settings;
 use tokio::{net::TcpStream, time::timeout};
 use tower::util::MapResponse;
 

@@ -15,7 +15,8 @@ use hyper::{
     header,
     http::request,
 };
-use mizuya_wire::{settings::Origin as Settings, stats::OriginTraffic};
+use mizuya_settings::Origin as Settings;
+use mizuya_wire::stats::OriginTraffic;
 use tokio::time::error::Elapsed;
 
 use super::{

@@ -15,7 +15,7 @@ use hyper::{
     header::{self, HeaderName},
     http::request::Parts,
 };
-use mizuya_wire::settings::{Origin, TAG_PREFIX};
+use mizuya_settings::{Origin, TAG_PREFIX};
 use sha2::{Digest, Sha256};
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use hyper::{HeaderMap, Response, body::Incoming, http::request};
-use mizuya_wire::settings::Origin as Settings;
+use mizuya_settings::Origin as Settings;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 

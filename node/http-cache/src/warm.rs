@@ -12,7 +12,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
     http::request,
 };
-use mizuya_wire::settings::Origin as Settings;
+use mizuya_settings::Origin as Settings;
 use tokio::sync::Semaphore;
 
 use super::origin::{Collected, Origin, only};

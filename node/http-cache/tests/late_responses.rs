@@ -15,10 +15,8 @@ use futures::FutureExt;
 use mizuya_http_cache::{
     Cluster, Comparison, FallbackCache, MIN_MEMORY, Proxy, Resources, Storage, StorageResult, serve_connection,
 };
-use mizuya_wire::{
-    fill::Fetched,
-    settings::{Origin, RequestBodies},
-};
+use mizuya_settings::{Origin, RequestBodies};
+use mizuya_wire::fill::Fetched;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

@@ -11,7 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt;
-use mizuya_wire::{fill::Fetched, settings::Settings};
+use mizuya_settings::Settings;
+use mizuya_wire::fill::Fetched;
 use parking_lot::Mutex;
 use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
 use tokio::{

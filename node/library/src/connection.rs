@@ -7,8 +7,8 @@
 use std::{collections::BTreeSet, convert::Infallible, io, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::select_ok};
+use mizuya_settings::Settings;
 use mizuya_store::commands::MAX_KEY_BYTES;
-use mizuya_wire::settings::Settings;
 use parking_lot::Mutex;
 use redis::{
     AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo, ProtocolVersion, RedisError, RedisResult, Value,

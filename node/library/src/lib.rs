@@ -27,11 +27,9 @@ mod single;
 use std::sync::Arc;
 
 use mizuya_node::process::server::StartError;
-use mizuya_wire::settings::{Host, Mode};
-pub use mizuya_wire::{
-    fill::Fetched,
-    settings::{Settings, SettingsError},
-};
+use mizuya_settings::{Host, Mode};
+pub use mizuya_settings::{Settings, SettingsError};
+pub use mizuya_wire::fill::Fetched;
 
 pub use self::interface::{Cache, CacheError, CacheFuture, Item, Stats};
 

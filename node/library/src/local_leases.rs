@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use mizuya_settings::{MapSettings, Settings};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
@@ -15,7 +16,6 @@ use mizuya_store::{
     rules::Rules,
     version::Version,
 };
-use mizuya_wire::settings::{MapSettings, Settings};
 
 use crate::interface::CacheError;
 

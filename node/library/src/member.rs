@@ -19,11 +19,12 @@ use mizuya_node::{
         shutdown,
     },
 };
+use mizuya_settings::Settings;
 use mizuya_store::{
     commands::{command_table::position, decode_fetch_reply},
     resp::Reply,
 };
-use mizuya_wire::{fill::Fetched, settings::Settings};
+use mizuya_wire::fill::Fetched;
 use parking_lot::Mutex;
 
 use crate::{

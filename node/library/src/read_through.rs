@@ -4,7 +4,8 @@ use std::{collections::HashMap, convert::Infallible, future::pending, time::Dura
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mizuya_wire::fill::{DEFAULT_LEASE, Fetched, MAX_LEASE};
+use mizuya_settings::{DEFAULT_LEASE, MAX_LEASE};
+use mizuya_wire::fill::Fetched;
 use tokio::time::{Instant, sleep};
 
 use crate::interface::{Cache, CacheError, Item};

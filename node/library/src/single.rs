@@ -12,8 +12,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::ready};
+use mizuya_settings::Settings;
 use mizuya_store::{commands::decode_fetch_reply, resp::Reply};
-use mizuya_wire::{fill::Fetched, settings::Settings};
+use mizuya_wire::fill::Fetched;
 use moka::{Expiry, notification::RemovalCause, sync::Cache as Moka};
 use parking_lot::Mutex;
 
@@ -238,12 +239,12 @@ impl Cache for Single {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_wire::{fill::DEFAULT_LEASE, settings::MapSettings};
+    use mizuya_settings::{DEFAULT_LEASE, MapSettings};
 
     use super::*;
 
     fn cache(max_cost: u64) -> Single {
-        let single = mizuya_wire::settings::Single { max_cost: Some(max_cost), ..Default::default() };
+        let single = mizuya_settings::Single { max_cost: Some(max_cost), ..Default::default() };
         Single::new(&Settings { single, ..Settings::default() })
     }
 

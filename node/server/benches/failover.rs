@@ -12,8 +12,8 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_settings::{Environment, Settings};
 use mizuya_testkit::{Answer, Cluster, TIMEOUT};
-use mizuya_wire::settings::{Environment, Settings};
 
 const MEMBERS: u8 = 3;
 /// Pause between two attempts of a write.

@@ -17,14 +17,13 @@ use bytes::Bytes;
 use clap::Parser;
 use mizuya_cluster::{
     NearCacheConfig, Node,
-    codec::to_wire,
     config::{Config, Identity, RepairPolicy},
     effects::Effects,
     membership::{
         failure_detector::{Destination, FailureDetector, LivenessChange, Output},
         member::{Generation, MemberName, MemberState, ProtocolRange},
     },
-    message::Message,
+    protocol::{codec::to_wire, message::Message},
     topology::{
         LiveSettings, Topology,
         difference::Difference,
@@ -33,11 +32,9 @@ use mizuya_cluster::{
     },
 };
 use mizuya_node::peer::FRAME_BYTES;
+use mizuya_settings::{Environment, Eviction, Isolation};
 use mizuya_store::clock::{Clock, Millis};
-use mizuya_wire::{
-    peer::Frame,
-    settings::{Environment, Eviction, Isolation},
-};
+use mizuya_wire::peer::Frame;
 use nix::time::{ClockId, clock_gettime};
 use prost::Message as _;
 

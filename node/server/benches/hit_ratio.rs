@@ -14,16 +14,16 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use mizuya_cluster::budget::lottery::Lottery;
+use mizuya_settings::Eviction;
 use mizuya_store::{
     clock::Millis,
     entries::{
         self, Op, Store, Victims, WINDOW_GENERATIONS, WINDOW_SHARE,
-        miniatures::{Capacity, Miniatures, Scale},
+        statistics::miniatures::{Capacity, Miniatures, Scale},
     },
     partition::Partition,
     version::Version,
 };
-use mizuya_wire::settings::Eviction;
 
 const PARTITIONS: u64 = 64;
 /// Numbers from here on are keys of scans and loops.

@@ -10,8 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mizuya_settings::{Isolation, Settings};
 use mizuya_testkit::{Cluster, Words, workload};
-use mizuya_wire::settings::{Isolation, Settings};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const LEVELS: [Isolation; 3] = [Isolation::Auto, Isolation::Transactions, Isolation::Strict];

@@ -17,8 +17,8 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_settings::Settings;
 use mizuya_testkit::{Answer, Client, Cluster};
-use mizuya_wire::settings::Settings;
 
 const PIPELINE: u64 = 256;
 const EVERY: Duration = Duration::from_millis(1);

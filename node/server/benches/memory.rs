@@ -21,8 +21,8 @@ use std::{
 
 use clap::Parser;
 use mizuya_node::memory::limit::process_limit;
+use mizuya_settings::{Settings, parse_bytes};
 use mizuya_testkit::{Answer, Client, Cluster};
-use mizuya_wire::settings::{Settings, parse_bytes};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);

@@ -18,11 +18,9 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_settings::{Settings, parse_bytes};
 use mizuya_testkit::{Answer, Client, Cluster, Network, Redis, block_on, is_settled, wait_within, workload::Keys};
-use mizuya_wire::{
-    admin::{DrainRequest, Intent, StatusReply},
-    settings::{Settings, parse_bytes},
-};
+use mizuya_wire::admin::{DrainRequest, Intent, StatusReply};
 
 const PREFIX: &str = "key-";
 /// The length of a typical key.

@@ -14,12 +14,10 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_settings::{MAX_NEAR_CACHE_TTL, Settings};
 use mizuya_store::{entries::mix, partition::partition_of};
 use mizuya_testkit::{Answer, Client, Network, Process, block_on};
-use mizuya_wire::{
-    admin::TopologyRequest,
-    settings::{MAX_NEAR_CACHE_TTL, Settings},
-};
+use mizuya_wire::admin::TopologyRequest;
 
 const MEMBERS: u8 = 3;
 const PARTITIONS: u16 = 256;

@@ -10,10 +10,12 @@ use std::{collections::BTreeSet, hint::black_box, sync::Arc};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use mizuya_cluster::{
-    codec::{from_wire, to_wire},
-    flat::{Append, AppendsWriter, write_record},
     membership::member::{Generation, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
-    message::Message,
+    protocol::{
+        codec::{from_wire, to_wire},
+        flat::{Append, AppendsWriter, write_record},
+        message::Message,
+    },
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
         electorate::MaxVoters,

@@ -15,14 +15,12 @@ use std::{
 };
 
 use clap::Parser;
+use mizuya_settings::{Settings, Sizing, parse_bytes};
 use mizuya_testkit::{
     Cluster,
     workload::{Keys, zipf},
 };
-use mizuya_wire::{
-    admin::SizingWindow,
-    settings::{Settings, Sizing, parse_bytes},
-};
+use mizuya_wire::admin::SizingWindow;
 
 const NODES: u8 = 4;
 const VALUES: Keys = Keys::new("key:", 500);

@@ -16,7 +16,7 @@
 //! replicas; when they have confirmed it, the reply goes back to the connection. If another member is the primary, the
 //! command is forwarded to it over the peer stream.
 //!
-//! In `mizuya_cluster` the path is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
+//! In `mizuya_cluster` the path is `requests/execute/mod.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
 //! replica `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
 //!
 //! # Where to look

@@ -7,11 +7,11 @@ use futures::{
     future::{BoxFuture, join},
 };
 use mizuya_loader::{Failure, Loader, Storage};
+use mizuya_settings::Settings;
 use mizuya_store::{clock::Millis, resp::Reply};
 use mizuya_wire::{
     Reason,
     admin::{ClockReading, ConfirmChangesRequest, LoadsStatus, Problem, StreamPosition},
-    settings::Settings,
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::sleep};

@@ -15,8 +15,8 @@ use std::{
 };
 
 use mizuya_node::security::init_secrets;
+use mizuya_settings::{Settings, Tls};
 use mizuya_testkit::{Network, TIMEOUT, frame, wait_until};
-use mizuya_wire::settings::{Settings, Tls};
 use peak_alloc::PeakAlloc;
 
 use crate::embedded::{Embedded, single};

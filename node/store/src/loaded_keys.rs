@@ -9,10 +9,8 @@ use std::{
     time::Duration,
 };
 
-use mizuya_wire::{
-    admin::{CoveredRows, Problem},
-    settings::loads::{Loads, RowKey, Rows},
-};
+use mizuya_settings::loads::{Loads, RowKey, Rows};
+use mizuya_wire::admin::{CoveredRows, Problem};
 
 use crate::clock::Millis;
 

@@ -1,7 +1,7 @@
 //! Recognizes negative entries: the values by which applications and frameworks cache "no such row". `negativeTtl`
 //! shortens their TTL.
 
-use mizuya_wire::settings::KeyRule;
+use mizuya_settings::KeyRule;
 
 const SPRING: &[u8] = b"\xac\xed\0\x05sr\0+org.springframework.cache.support.NullValue\0\0\0\0\0\0\0\x01\x02\0\0xp";
 

@@ -1,16 +1,13 @@
 //! Per-prefix policies: default TTLs, stale values and stampede protection.
 //!
-//! Users write these rules in `spec.rules`. `commands/refill.rs` applies most of them, such as `serve_stale`. The
+//! Users write these rules in `spec.rules`. `commands/fill/mod.rs` applies most of them, such as `serve_stale`. The
 //! cluster keeps them in its module `protection`, and passes them to each command.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use crc::{CRC_32_ISO_HDLC, Crc, Table};
-use mizuya_wire::{
-    fill::DEFAULT_LEASE,
-    settings::{Drill, Eviction, KeyRule, MapSettings, RuleEviction},
-};
+use mizuya_settings::{DEFAULT_LEASE, Drill, Eviction, KeyRule, MapSettings, RuleEviction};
 
 use crate::{
     clock::{Clock, Millis},
@@ -232,7 +229,7 @@ impl Rules {
         }
     }
 
-    /// Whether any rule has `serveStale`. Readers get such values from `stale_value` in `commands/refill.rs`.
+    /// Whether any rule has `serveStale`. Readers get such values from `stale_value` in `commands/fill/mod.rs`.
     #[inline]
     pub fn any_serves_stale(&self) -> bool {
         !self.longest_stale.is_zero()

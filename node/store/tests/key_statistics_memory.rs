@@ -4,17 +4,19 @@
 #![allow(missing_docs)]
 
 use bytes::Bytes;
+use mizuya_settings::Eviction;
 use mizuya_store::{
     clock::Millis,
     entries::{
         Cause, Change, Groups, Store, Tags,
-        activity::{KeyStatistics, ReportScope},
-        miniatures::{Capacity, Miniatures, Scale},
+        statistics::{
+            activity::{KeyStatistics, ReportScope},
+            miniatures::{Capacity, Miniatures, Scale},
+        },
     },
     partition::Partition,
     version::Version,
 };
-use mizuya_wire::settings::Eviction;
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]

@@ -7,7 +7,7 @@ use std::{
     process::{Command, ExitStatus},
 };
 
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 
 use crate::{
     network::Network,

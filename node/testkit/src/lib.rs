@@ -3,7 +3,7 @@
 //!
 //! ```no_run
 //! use mizuya_testkit::Cluster;
-//! use mizuya_wire::settings::Settings;
+//! use mizuya_settings::Settings;
 //!
 //! let mut cluster = Cluster::new(3).with(|settings| Settings { write_quorum: 2, ..settings }).started();
 //! cluster.client(1).expect(&[("SET greeting hello", "+OK")]);

@@ -10,9 +10,9 @@ use std::{
 
 use crc::{CRC_16_XMODEM, Crc};
 use mizuya_pki::{Authority, CA_CERTIFICATE, GOSSIP_KEY, Subject, gossip};
-use mizuya_wire::{
-    admin::{MemberState, MemberSummary, StatusReply, StatusRequest, TopologyRequest, admin_client::AdminClient},
-    settings::{DEFAULT_CLIENT_PORT, DEFAULT_HTTP_PORT, GOSSIP_PORT_OFFSET, Mode, Settings},
+use mizuya_settings::{DEFAULT_CLIENT_PORT, DEFAULT_HTTP_PORT, GOSSIP_PORT_OFFSET, Mode, Settings};
+use mizuya_wire::admin::{
+    MemberState, MemberSummary, StatusReply, StatusRequest, TopologyRequest, admin_client::AdminClient,
 };
 use tempfile::TempDir;
 use tonic::transport::{self, Certificate, Channel, ClientTlsConfig, Endpoint, Identity};

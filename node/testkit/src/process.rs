@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -1,14 +1,6 @@
-//! Single-flight with `FETCH` and `FILL` (rule R1, refills): the limits of a fill lease, and the reply of `FETCH`.
-
-use std::time::Duration;
+//! Single-flight with `FETCH` and `FILL` (rule R1, refills): the reply of `FETCH`.
 
 use bytes::Bytes;
-
-/// Duration of a fill lease if neither `FETCH … LEASE` nor a rule sets it.
-pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
-/// Longest lease that `FETCH … LEASE`, `FILLRENEW` or a rule may ask for. A filler that dies blocks its key for this
-/// long.
-pub const MAX_LEASE: Duration = Duration::from_hours(1);
 
 /// The decoded reply of `FETCH`.
 #[derive(Clone, Debug, PartialEq, Eq)]

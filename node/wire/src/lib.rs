@@ -1,20 +1,16 @@
-//! The interfaces between the operator and the nodes, and between nodes: the protobuf messages of the admin service and
-//! the peer streams, the settings file, and the quorum rules, which the operator validates and the nodes apply.
+//! The messages that Mizuya's programs exchange.
+//!
+//! 1. [`fill`]: a client's requests for single-flight fills, and their replies.
+//! 2. [`peer`]: the stream between two nodes.
+//! 3. [`admin`]: the operator's calls to a node, and the node's status. Each problem in it has a [`Reason`].
+//! 4. [`activity`], [`histogram`] and [`sizing`] merge the reports of several nodes, and [`stats`] shows them as JSON.
 
 pub mod activity;
-pub mod credentials;
 pub mod fill;
 pub mod histogram;
-pub mod invalidation;
-pub mod keyspace_flags;
-pub mod memory;
-pub mod permissions;
-pub mod quorum;
 mod reason;
-pub mod settings;
 pub mod sizing;
 pub mod stats;
-pub mod wording;
 
 pub use reason::Reason;
 

@@ -1,11 +1,7 @@
 //! Arithmetic on the miss-ratio curves that nodes report (rule Z2, windows).
 
-use std::time::Duration;
-
 use crate::admin::{CurvePoint, SizingWindow};
 
-/// Default of [`Sizing::window`](crate::settings::Sizing::window).
-pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
 /// Closed windows that a node keeps: an hour by default.
 pub const KEPT_WINDOWS: usize = 12;
 /// A miss ratio counts as falling if it has dropped by this share of itself, plus this share of the reads.

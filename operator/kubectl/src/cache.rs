@@ -16,11 +16,8 @@ use mizuya_pki::{
     CA_CERTIFICATE, CERTIFICATE, file,
     tls::{mutual_client, unverified_client},
 };
-use mizuya_wire::{
-    admin::CacheActivity,
-    credentials::{DEFAULT_USER, Files},
-    stats::Stats,
-};
+use mizuya_settings::credentials::{DEFAULT_USER, Files};
+use mizuya_wire::{admin::CacheActivity, stats::Stats};
 use rand::seq::IndexedRandom;
 use redis::{AsyncConnectionConfig, ProtocolVersion, RedisConnectionInfo, aio::MultiplexedConnection, cmd};
 use rustls::{ClientConfig, pki_types::ServerName};

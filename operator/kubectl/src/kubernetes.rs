@@ -10,7 +10,7 @@ use kube::{
     config::{AuthInfo, KubeConfigOptions, Kubeconfig},
     core::NamespaceResourceScope,
 };
-use mizuya_wire::settings::parse_duration;
+use mizuya_settings::parse_duration;
 use tokio::time::timeout;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 use mizuya_api::CacheClusterSpec;
-use mizuya_wire::settings::loads::RowKey;
+use mizuya_settings::loads::RowKey;
 
 /// The key templates of a cache's `spec.postgres.loads`. They apply to database 0.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use mizuya_api::Auth;
-use mizuya_wire::credentials::{DEFAULT_USER, Files, logins};
+use mizuya_settings::credentials::{DEFAULT_USER, Files, logins};
 
 /// Environment variable with the password, for users who may not read the Secret.
 pub(crate) const PASSWORD_VARIABLE: &str = "MIZUYA_PASSWORD";

@@ -3,18 +3,20 @@
 //! The load runs in the first zone. Its Service spreads the connections over the nodes of all zones, so that nodes also
 //! close connections whose client is a round trip away.
 
-use crate::bench::server::Server;
-use crate::load::{Load, Options, Retries};
-use crate::testbed::Wait;
-use crate::testbed::program::run_successfully;
+use crate::{
+    bench::server::Server,
+    load::{Load, Options, Retries},
+    testbed::{Wait, program::run_successfully},
+};
 use anyhow::{Result, ensure};
-use mizuya_wire::admin::admin_client::AdminClient;
-use mizuya_wire::admin::{MemberState, StatusReply, StatusRequest};
-use mizuya_wire::settings::{DEFAULT_CLIENT_PORT, GOSSIP_PORT_OFFSET};
-use std::fmt::Write;
-use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use mizuya_settings::{DEFAULT_CLIENT_PORT, GOSSIP_PORT_OFFSET};
+use mizuya_wire::admin::{MemberState, StatusReply, StatusRequest, admin_client::AdminClient};
+use std::{
+    fmt::Write,
+    fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
 use tokio::process::Command;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 

@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use mizuya_e2e::load::connection::{Command as RedisCommand, Connection, Reply};
+use mizuya_settings::{Settings, Sizing};
 use mizuya_testkit::Cluster;
-use mizuya_wire::settings::{Settings, Sizing};
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 

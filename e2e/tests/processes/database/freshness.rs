@@ -3,11 +3,13 @@
 use super::{SLOT, Shop, StreamAge, key, loaded_rows, wait_for_count};
 use anyhow::Result;
 use mizuya_e2e::load::connection::{Connection, Reply};
+use mizuya_settings::{KeyRule, MapSettings, Settings};
 use mizuya_testkit::wait_until_async;
 use mizuya_wire::Reason;
-use mizuya_wire::settings::{KeyRule, MapSettings, Settings};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::json;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::{HELD_COMMITS, NAME, SLOT, Shop, wait_for_count};
 use anyhow::{Context, Result};
+use mizuya_settings::Settings;
 use mizuya_wire::Reason;
-use mizuya_wire::settings::Settings;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -2,14 +2,18 @@
 
 use super::relay::Relay;
 use anyhow::{Context, Result, bail};
-use mizuya_e2e::load::connection::{Connection, Reply};
-use mizuya_e2e::testbed::Postgres;
+use mizuya_e2e::{
+    load::connection::{Connection, Reply},
+    testbed::Postgres,
+};
+use mizuya_settings::Settings;
 use mizuya_testkit::{Cluster, Process, try_wait_until, wait_until_async};
-use mizuya_wire::settings::Settings;
 use serde_json::{Value, json};
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+};
 use tempfile::TempDir;
 use tokio_postgres::Client;
 

@@ -5,8 +5,7 @@ use mizuya_cluster::{
     BatchContext, Node, ReadSource, RoutedCommand,
     effects::{Effects, LongReply},
     membership::member::Generation,
-    message::Message,
-    origin::RequestId,
+    protocol::{message::Message, origin::RequestId},
 };
 use mizuya_store::{
     clock::Millis,

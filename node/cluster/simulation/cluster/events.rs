@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use mizuya_cluster::{
     effects::Effects,
-    event::{Delivery, Event, Interest, InterestKind},
-    origin::RequestId,
+    protocol::{
+        event::{Delivery, Event, Interest, InterestKind},
+        origin::RequestId,
+    },
 };
 use mizuya_store::{partition::Partition, resp::Reply};
 

@@ -14,9 +14,9 @@ mod volumes;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use mizuya_cluster::{config::RepairPolicy, event::Delivery, membership::member::ProtocolRange};
+use mizuya_cluster::{config::RepairPolicy, membership::member::ProtocolRange, protocol::event::Delivery};
+use mizuya_settings::{Isolation, MapSettings};
 use mizuya_store::resp::Reply;
-use mizuya_wire::settings::{Isolation, MapSettings};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::faults::Faults;

@@ -12,8 +12,8 @@ use mizuya_cluster::{
     membership::member::{Generation, ProtocolRange},
     topology::LiveSettings,
 };
+use mizuya_settings::Eviction;
 use mizuya_store::{clock::Clock, rules::Rules};
-use mizuya_wire::settings::Eviction;
 use rand::RngExt;
 
 use super::Cluster;

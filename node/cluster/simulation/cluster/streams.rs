@@ -2,7 +2,7 @@
 
 use mizuya_cluster::{
     membership::member::Generation,
-    message::{Lane, Message},
+    protocol::message::{Lane, Message},
 };
 use mizuya_store::clock::Millis;
 use rand::RngExt;

@@ -7,7 +7,7 @@ use mizuya_cluster::{
     LocalScript, ReadSource, RoutedCommand,
     effects::{Effects, LongReply},
     multi::{Caller, Output, Task, TaskProgress},
-    origin::RequestId,
+    protocol::origin::RequestId,
 };
 use mizuya_store::{
     commands::{

@@ -5,10 +5,11 @@ use mizuya_cluster::{
     Node, Persist,
     effects::Effects,
     membership::member::Generation,
-    snapshot::{self, Cursor, Reader, Section},
+    protocol::snapshot::{self, Reader, Section},
+    replica::SnapshotCursor,
 };
+use mizuya_settings::Restore;
 use mizuya_store::clock::Clock;
-use mizuya_wire::settings::Restore;
 use rand::RngExt;
 
 use super::Cluster;
@@ -109,7 +110,7 @@ impl Cluster {
             return;
         };
         let mut bytes = BytesMut::new();
-        let cursor = Cursor::new(&header);
+        let cursor = SnapshotCursor::new(&header);
         snapshot::write_start(&mut bytes);
         snapshot::write(&Section::Header(header), clock, &mut bytes);
         self.world.log(|| format!("node-{host} writes a snapshot{}", if then_exit { " and exits" } else { "" }));

@@ -2,7 +2,7 @@
 //! another protocol than the simulated ones, for example because a decoder refuses a value that nodes do send.
 
 use bytes::Bytes;
-use mizuya_cluster::{codec, message::Message};
+use mizuya_cluster::protocol::{codec, message::Message};
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer as wire;
 use prost::Message as _;

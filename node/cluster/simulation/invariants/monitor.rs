@@ -7,9 +7,11 @@ use std::{
 };
 
 use mizuya_cluster::{
-    forward_batch::BatchedCommand,
     membership::member::{Generation, MemberState},
-    message::{Forwarded, Message},
+    protocol::{
+        forward_batch::BatchedCommand,
+        message::{Forwarded, Message},
+    },
     topology::{Epoch, SyncState, Topology},
 };
 use mizuya_store::{

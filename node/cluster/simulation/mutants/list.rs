@@ -248,7 +248,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::commits::a_commit_that_arrives_after_its_lease_is_applied",
     ),
     mutant("begun_commit_is_aborted", "scenarios::commits::a_move_ends_although_its_client_has_left"),
-    mutant("aborted_attempt_is_committed", "executor::attempts::tests::an_attempt_is_either_aborted_or_committed"),
+    mutant(
+        "aborted_attempt_is_committed",
+        "task_resources::attempts::tests::an_attempt_is_either_aborted_or_committed",
+    ),
     mutant(
         "owner_that_is_down_may_commit",
         "scenarios::commits::an_owner_that_was_declared_down_reports_no_false_success",

@@ -1,8 +1,8 @@
 //! A commit that has begun, ends (rule X4, commits; rule X8, leases; rule X9, handovers).
 
 use mizuya_cluster::membership::member::Intent;
+use mizuya_settings::{Environment, Environments};
 use mizuya_store::resp::Reply;
-use mizuya_wire::settings::{Environment, Environments};
 
 use super::{
     failures::hosts_of,

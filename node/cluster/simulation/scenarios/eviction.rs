@@ -1,8 +1,8 @@
 //! Eviction guarantees of a full cache (rule W4, expiry and eviction; rule W13, usage follows the primary).
 
 use bytes::Bytes;
+use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
 use mizuya_store::{entries::mix, partition::partition_of, resp::Reply};
-use mizuya_wire::settings::{KeyRule, MapSettings, RuleEviction};
 
 use super::{failures::hosts_of, planned_changes::restart};
 use crate::{cluster::Cluster, spec::ClusterSpec};

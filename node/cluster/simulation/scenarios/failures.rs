@@ -1,9 +1,9 @@
 //! Nodes crash, and replicas that missed writes must not be promoted.
 
 use bytes::Bytes;
-use mizuya_cluster::{message::TopologyChange, topology::LiveSettings};
+use mizuya_cluster::{protocol::message::TopologyChange, topology::LiveSettings};
+use mizuya_settings::{Environment, Environments};
 use mizuya_store::{partition::partition_of, resp::Reply};
-use mizuya_wire::settings::{Environment, Environments};
 
 use crate::{
     cluster::Cluster,

@@ -2,7 +2,7 @@
 //! after a start.
 
 use mizuya_cluster::membership::member::Intent;
-use mizuya_wire::settings::Restore;
+use mizuya_settings::Restore;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::volumes::spec_for;

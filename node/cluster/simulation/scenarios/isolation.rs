@@ -1,11 +1,11 @@
 //! Commands with keys in several partitions (rules X1 to X10, isolation).
 
 use mizuya_cluster::{
-    executor::report::{Ending, Kind},
     membership::member::Intent,
+    task_resources::report::{Ending, Kind},
 };
+use mizuya_settings::Isolation;
 use mizuya_store::{partition::partition_of, resp::Reply};
-use mizuya_wire::settings::Isolation;
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{failures::hosts_of, transactions::words};
@@ -36,7 +36,7 @@ pub(super) fn with_keys(mut cluster: Cluster) -> (Cluster, [String; 3]) {
 
 impl Cluster {
     fn expired_leases(&self) -> u64 {
-        self.nodes.processes().map(|process| process.node.executor().report.expired_leases()).sum()
+        self.nodes.processes().map(|process| process.node.task_resources().report.expired_leases()).sum()
     }
 
     pub(super) fn run_until_answers(&mut self, count: usize) -> Vec<Reply> {
@@ -88,7 +88,8 @@ fn scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon() {
         }
         assert_eq!(cluster.run_until_answers(30), vec![Reply::Integer(1); 30], "seed {seed}");
         assert_eq!([a, b, c].map(|key| cluster.ask(0, &format!("GET {key}"))), [(); 3].map(|()| Reply::text("30")));
-        let retries: u64 = cluster.nodes.processes().map(|process| process.node.executor().report.retries()).sum();
+        let retries: u64 =
+            cluster.nodes.processes().map(|process| process.node.task_resources().report.retries()).sum();
         assert!(retries <= 30 * 6 && cluster.expired_leases() == 0, "seed {seed}: {retries} retries");
     }
 }
@@ -295,7 +296,8 @@ fn a_script_whose_primary_dies_has_written_all_or_nothing_or_says_that_it_does_n
         cluster.run_for(5000);
         let counts = [b, c].map(|key| cluster.ask(0, &format!("INCRBY {key} 0")));
         if reply.starts_with("OUTCOMEUNKNOWN") {
-            unknown += cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::OutcomeUnknown);
+            unknown +=
+                cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::OutcomeUnknown);
             assert!(!counts.contains(&Reply::Integer(2)), "seed {seed}: {counts:?}");
         } else {
             assert_eq!(counts, [(); 2].map(|()| Reply::Integer((!reply.is_error()).into())), "seed {seed}: {reply:?}");
@@ -310,7 +312,7 @@ fn a_script_sees_its_own_deletions_and_sends_them_together() {
     cluster.ask(1, &format!("SET {b} 1"));
     let deletions = format!("for\ti=1,2500\tdo\tredis.call('DEL','{c}'..i)end\tredis.call('DEL','{b}')");
     assert_eq!(cluster.ask(0, &format!("EVAL {deletions}return\tredis.call('EXISTS','{b}') 0")), Reply::Integer(0));
-    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+    assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::Isolated), 1);
 }
 
 /// The round trips to the owner's own partitions take no simulated time.
@@ -320,7 +322,7 @@ fn a_script_with_many_round_trips_is_isolated_as_long_as_they_are_quick() {
     cluster.world.network.extra_delay[0][1] = 2;
     for (tag, ending) in [(a, Ending::Isolated), (b, Ending::TooLarge)] {
         cluster.ask(0, &format!("EVAL for\ti=1,500\tdo\tlocal\tn=redis.call('INCR','{{{tag}}}'..i)end 0"));
-        assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, ending), 1);
+        assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, ending), 1);
     }
 }
 
@@ -334,7 +336,7 @@ fn a_script_that_reads_1000_keys_over_slow_links_is_isolated() {
     let fills =
         format!("if(i<10)then\tredis.call('SET',{key},1)n=n+1000*redis.call('EXISTS',{key})end\tend\treturn\tn");
     assert_eq!(cluster.ask(0, &format!("EVAL {counts}{fills} 0")), Reply::Integer(9500));
-    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::TooLarge), 0);
+    assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::TooLarge), 0);
 }
 
 /// With the longer delay, an attempt outlasts its first lease before it has taken 200 round trips.
@@ -346,7 +348,7 @@ fn a_script_that_copies_1000_keys_is_isolated_however_slow_the_link_is() {
         let copy = format!("local\tv=redis.call('EXISTS','{{{b}}}'..i)redis.call('SET','{{{b}}}to'..i,v)");
         cluster.begin(0, &words(&format!("EVAL redis.call('GET','{a}')for\ti=1,1000\tdo\t{copy}end 0")));
         assert_eq!(cluster.run_until_answers(1), [Reply::Nil]);
-        assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+        assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::Isolated), 1);
     }
 }
 
@@ -356,7 +358,7 @@ fn a_script_with_many_round_trips_stays_isolated_when_a_primary_pauses() {
     cluster.pause(1, 850);
     let reads = format!("redis.call('GET','{a}')redis.call('GET','{b}')for\ti=1,250\tdo\tredis.call('GET','{a}')end");
     cluster.ask(0, &format!("EVAL {reads} 0"));
-    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+    assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::Isolated), 1);
 }
 
 /// Magento cleans a tag like this if it keeps a set of all pages.
@@ -365,7 +367,7 @@ fn a_script_that_alternates_two_writes_on_3000_keys_is_isolated() {
     let (mut cluster, [_, b, c]) = cluster_with_keys(1062);
     let writes = format!("for\ti=1,3000\tdo\tredis.call('DEL','{c}'..i)redis.call('SADD','{b}',i)end");
     assert_eq!(cluster.ask(0, &format!("EVAL {writes}\treturn\tredis.call('SCARD','{b}') 0")), Reply::Integer(3000));
-    assert_eq!(cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::Isolated), 1);
+    assert_eq!(cluster.nodes.node(0).unwrap().task_resources().report.count_of(Kind::Script, Ending::Isolated), 1);
 }
 
 #[test]

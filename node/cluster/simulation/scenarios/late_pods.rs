@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mizuya_cluster::{
     membership::member::{Intent, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     topology::{LiveSettings, Purpose},
 };
 use mizuya_store::resp::Reply;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Intent, message::TopologyChange};
+use mizuya_cluster::{membership::member::Intent, protocol::message::TopologyChange};
+use mizuya_settings::{Restore, quorum::MemberQuorum};
 use mizuya_store::{partition::Partition, resp::Reply};
-use mizuya_wire::{quorum::MemberQuorum, settings::Restore};
 
 use super::failures::write;
 use crate::{

@@ -26,8 +26,7 @@ use bytes::Bytes;
 use mizuya_cluster::{
     effects::Effects,
     membership::member::{Intent, MemberState},
-    message::TopologyChange,
-    origin::RequestId,
+    protocol::{message::TopologyChange, origin::RequestId},
 };
 use mizuya_store::{
     partition::{Partition, partition_of},

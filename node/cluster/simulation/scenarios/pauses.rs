@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use mizuya_wire::settings::Environment;
+use mizuya_settings::Environment;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use mizuya_cluster::{LeaveLimits, membership::member::Intent};
+use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
 use mizuya_store::{partition::partition_of, resp::Reply, rules::Rules};
-use mizuya_wire::{
-    admin::Totals,
-    settings::{KeyRule, MapSettings, RuleEviction},
-};
+use mizuya_wire::admin::Totals;
 
 use super::failures::hosts_of;
 use crate::{

@@ -5,11 +5,11 @@ use std::time::Duration;
 use mizuya_cluster::{
     LeaveLimits,
     membership::member::{Intent, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     topology::LiveSettings,
 };
+use mizuya_settings::{Environment, Environments};
 use mizuya_store::resp::Reply;
-use mizuya_wire::settings::{Environment, Environments};
 
 use super::{isolation::cluster_with_keys, transactions::words};
 use crate::{

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
+use mizuya_settings::{KeyRule, MapSettings};
 use mizuya_store::{partition::partition_of, resp::Reply, rules::Rules};
-use mizuya_wire::settings::{KeyRule, MapSettings};
 
 use super::failures::hosts_of;
 use crate::{

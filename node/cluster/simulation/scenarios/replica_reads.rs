@@ -2,12 +2,14 @@
 
 use mizuya_cluster::{
     effects::Effects,
-    event::{Interest, InterestKind},
-    message::TopologyChange,
+    protocol::{
+        event::{Interest, InterestKind},
+        message::TopologyChange,
+    },
     topology::LiveSettings,
 };
+use mizuya_settings::{Environment, Environments, ReadFrom};
 use mizuya_store::{entries::Op, partition::partition_of, resp::Reply};
-use mizuya_wire::settings::{Environment, Environments, ReadFrom};
 use rand::RngExt;
 
 use super::{isolation::with_keys, transactions::words};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mizuya_cluster::{
     effects::Effects,
-    event::{Interest, InterestKind},
     membership::member::{Generation, Intent},
+    protocol::event::{Interest, InterestKind},
     tracking::{CHECK_INTERVAL, Invalidation, Invalidations, Listener, Tracking},
 };
 use mizuya_store::resp::Reply;

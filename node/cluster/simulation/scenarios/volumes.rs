@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mizuya_cluster::membership::member::Intent;
+use mizuya_settings::Restore;
 use mizuya_store::resp::Reply;
-use mizuya_wire::{admin::Totals, settings::Restore};
+use mizuya_wire::admin::Totals;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::transactions::words;

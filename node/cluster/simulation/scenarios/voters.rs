@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use mizuya_cluster::topology::{ClusterId, Topology};
+use mizuya_settings::quorum::MemberQuorum;
 use mizuya_store::resp::Reply;
-use mizuya_wire::quorum::MemberQuorum;
 
 use super::failures::write;
 use crate::{

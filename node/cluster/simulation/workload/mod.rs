@@ -9,7 +9,7 @@ mod registers;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Generation, origin::RequestId};
+use mizuya_cluster::{membership::member::Generation, protocol::origin::RequestId};
 use mizuya_store::{partition::Partition, resp::Reply};
 use rand::RngExt;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_cluster::{event::InterestTicket, membership::member::Generation};
+use mizuya_cluster::{membership::member::Generation, protocol::event::InterestTicket};
 use mizuya_store::{
     partition::{Partition, partition_of},
     version::PartitionEpoch,

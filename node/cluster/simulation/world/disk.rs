@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use mizuya_cluster::{Persist, snapshot::Cursor, topology::Topology};
-use mizuya_wire::settings::Restore;
+use mizuya_cluster::{Persist, replica::SnapshotCursor, topology::Topology};
+use mizuya_settings::Restore;
 
 use super::network::HOSTS;
 
@@ -50,7 +50,7 @@ pub(crate) enum PendingWrite {
 /// A snapshot that is being written, one page of a partition at a time.
 pub(crate) struct SnapshotWrite {
     pub(crate) bytes: BytesMut,
-    pub(crate) cursor: Cursor,
+    pub(crate) cursor: SnapshotCursor,
     /// The process ends when the snapshot is written.
     pub(crate) then_exit: bool,
 }

@@ -4,7 +4,10 @@
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Generation, message::Message, origin::RequestId};
+use mizuya_cluster::{
+    membership::member::Generation,
+    protocol::{message::Message, origin::RequestId},
+};
 use mizuya_store::partition::Partition;
 
 use super::{disk::PendingWrite, keys::EntryKey, network::Ends};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mizuya_cluster::{
     membership::member::Generation,
-    message::{Lane, Message},
+    protocol::message::{Lane, Message},
 };
 use mizuya_store::{clock::Millis, entries::Op};
 use rand::{RngExt, rngs::StdRng};

@@ -1,6 +1,6 @@
 //! The trace of a history, for people to read. Lines are recorded only when a seed is replayed; the digest always is.
 
-use mizuya_cluster::{membership::member::Member, message::Message, topology::Topology};
+use mizuya_cluster::{membership::member::Member, protocol::message::Message, topology::Topology};
 
 use super::keys::EntryKey;
 

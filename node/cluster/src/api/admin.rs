@@ -1,7 +1,7 @@
 //! Requests of administrators and the operator.
 
+use mizuya_settings::Sizing;
 use mizuya_store::clock::Clock;
-use mizuya_wire::settings::Sizing;
 
 use crate::{
     Node,
@@ -9,7 +9,7 @@ use crate::{
     control::{change_requests::is_committed_in, departure::LeaveProgress},
     effects::Effects,
     membership::member::{Generation, Intent, MemberName},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
 };
 
 /// A view of a [`Node`], returned by [`Node::admin`].

@@ -6,16 +6,15 @@ use mizuya_store::{clock::Clock, commands::request::Request};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use super::{receiving, sending};
 use crate::{
     Node,
     call::CallContext,
     control::{Sender, reachability::Verdict},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName},
-    message::{Forward, Lane, Message, Path, Relayed},
-    receiving,
+    protocol::message::{Forward, Lane, Message, Path, Relayed},
     requests::MIN_PREFETCH_BATCH,
-    sending,
     topology::{Copy, SyncState},
 };
 
@@ -238,7 +237,7 @@ impl PeersApi<'_> {
                 self.node.control.lock().receive(sender, control, path, cx);
                 // A request that waited for a topology need not wait for the next tick too.
                 if cx.effects.topology_changed {
-                    let _interrupt = self.node.shared.executor.interrupt.request();
+                    let _interrupt = self.node.shared.task_resources.interrupt.request();
                     self.node.requests.serve_all_queues(cx);
                 }
             }

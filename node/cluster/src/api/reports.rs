@@ -11,8 +11,11 @@ use mizuya_store::{
 use mizuya_wire::admin;
 
 use crate::{
-    Node, problems,
-    status::{self, Backlog, ClientConnections, ProcessUsage},
+    Node,
+    reports::{
+        problems,
+        status::{self, Backlog, ClientConnections, ProcessUsage},
+    },
 };
 
 /// A view of a [`Node`], returned by [`Node::reports`].

@@ -12,9 +12,9 @@ use crate::{
     Node,
     effects::Effects,
     multi::{Task, TaskContext, TaskProgress},
-    origin::RequestId,
+    protocol::origin::RequestId,
     replica::ServingState,
-    requests::{BatchContext, ListPart, RoutedCommand, scripts::LocalScript},
+    requests::{BatchContext, ListPart, RoutedCommand, execute::scripts::LocalScript},
 };
 
 /// A view of a [`Node`], returned by [`Node::requests`].
@@ -104,12 +104,12 @@ impl RequestsApi<'_> {
     /// Returns the context for a new [`Task`]. The task's requests differ from `id` only in their part number.
     pub fn task_context(self, id: RequestId, random: u64) -> TaskContext {
         TaskContext {
-            executor: self.node.shared.executor.clone(),
+            task_resources: self.node.shared.task_resources.clone(),
             rules: self.node.protection().shared_rules(),
             id,
             random,
             permissions: None,
-            isolation: self.node.shared.executor.isolation(),
+            isolation: self.node.shared.task_resources.isolation(),
             has_keyspace_events: self.node.events().keyspace_flags() != 0,
         }
     }

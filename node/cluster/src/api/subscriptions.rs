@@ -9,8 +9,8 @@ use mizuya_store::{
 use crate::{
     Node,
     effects::Effects,
-    event::{Delivery, Event, Interest, InterestTicket},
     events::PACED_BACKLOG,
+    protocol::event::{Delivery, Event, Interest, InterestTicket},
 };
 
 /// A view of a [`Node`], returned by [`Node::subscriptions`].

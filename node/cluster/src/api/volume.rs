@@ -8,7 +8,8 @@ use crate::{
     Node,
     control::recovery::Recovery,
     effects::Effects,
-    snapshot::{Cursor, Header, Section},
+    protocol::snapshot::{Header, Section},
+    replica::SnapshotCursor,
 };
 
 /// A view of a [`Node`], returned by [`Node::volume`].
@@ -91,7 +92,7 @@ impl<'a> VolumeApi<'a> {
     }
 
     /// Returns the next sections of a snapshot, with about `max_bytes` of entries. Panics if the cursor is at its end.
-    pub fn snapshot_page(self, cursor: &mut Cursor, max_bytes: usize) -> Vec<Section> {
+    pub fn snapshot_page(self, cursor: &mut SnapshotCursor, max_bytes: usize) -> Vec<Section> {
         cursor.read(&self.node.shared.partitions.lock(cursor.partition()), max_bytes)
     }
 

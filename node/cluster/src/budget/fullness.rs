@@ -1,6 +1,6 @@
 //! How much of a memory limit pinned entries take (rule W15, pinned entries).
 
-use mizuya_wire::memory::PINNED_PERCENT;
+use mizuya_settings::memory::PINNED_PERCENT;
 
 use crate::topology::memory_map::RESERVE_END_PERCENT;
 

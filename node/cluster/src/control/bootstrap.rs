@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use mizuya_settings::Environments;
 use mizuya_store::{clock::Millis, version::Version};
-use mizuya_wire::{Reason, settings::Environments};
+use mizuya_wire::Reason;
 
 use crate::{
     config::SILENCE_LIMIT,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    message::{Hello, Refusal},
+    protocol::message::{Hello, Refusal},
     topology::{
         Assignment, ClusterId, Copy, Epoch, LiveSettings, Topology,
         electorate::MaxVoters,

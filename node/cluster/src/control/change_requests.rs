@@ -9,7 +9,7 @@ use mizuya_store::clock::Millis;
 
 use crate::{
     membership::member::{Intent, MemberId, MemberName, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     replica::CopyReports,
     topology::{
         LiveSettings, Topology,

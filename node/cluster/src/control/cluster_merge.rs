@@ -17,7 +17,7 @@ use crate::{
     call::CallContext,
     effects::{Level, Restart},
     membership::member::MemberName,
-    message::Hello,
+    protocol::message::Hello,
     topology::Topology,
 };
 

@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::Restore;
 use mizuya_store::{clock::Millis, partition::Partition};
-use mizuya_wire::settings::Restore;
 
 use super::{
     Sender, absent::Absences, bootstrap::Bootstrap, change_requests::ReceivedRequests, handshake::Handshakes,
@@ -28,7 +28,7 @@ use crate::{
     config::Config,
     effects::{Level, Restart},
     membership::member::{Member, MemberId, MemberName, MemberState},
-    message::{Hello, Message},
+    protocol::message::{Hello, Message},
     topology::{
         ClusterId, Epoch, Topology,
         difference::Difference,

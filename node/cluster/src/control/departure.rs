@@ -10,7 +10,7 @@ use crate::{
     config::SILENCE_LIMIT,
     effects::{Level, Restart},
     membership::member::{Intent, Member, MemberId, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     topology::{Routing, Topology, next_topology::drained},
 };
 

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::Environments;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Environments;
 
 use super::{
     bootstrap::{ReceivedHello, joiner},
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName},
-    message::{Hello, Refusal},
+    protocol::message::{Hello, Refusal},
     topology::{Topology, next_topology::Joiner, saved_state::SnapshotIndex},
 };
 

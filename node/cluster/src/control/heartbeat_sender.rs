@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use mizuya_settings::Timing;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Timing;
 
 use super::{heartbeats::stamp, reachability::Reachability};
 use crate::{
     call::CallContext,
     membership::member::Member,
-    message::Message,
+    protocol::message::Message,
     topology::{Epoch, voter::Voter},
 };
 

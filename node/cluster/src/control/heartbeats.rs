@@ -11,7 +11,7 @@ use mizuya_store::clock::Millis;
 
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    message::{MemberReport, Path},
+    protocol::message::{MemberReport, Path},
     topology::{Epoch, Topology},
 };
 

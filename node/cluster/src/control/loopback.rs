@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{call::CallContext, membership::member::MemberName, message::Message};
+use crate::{call::CallContext, membership::member::MemberName, protocol::message::Message};
 
 /// Queues the messages that this member addresses to itself. They are handled after the current message or tick.
 #[derive(Default)]

@@ -78,10 +78,12 @@ use crate::{
     config::Config,
     effects::{Level, Restart},
     membership::member::{Generation, Intent, Member, MemberName, MemberState},
-    message::{Hello, Message, Path, Refusal, TopologyChange},
     peers::relays::{Links, Question},
+    protocol::{
+        message::{Hello, Message, Path, Refusal, TopologyChange},
+        snapshot::Header,
+    },
     replica::{CopyReports, ReadyReply},
-    snapshot::Header,
     topology::{Epoch, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
 };
 

@@ -44,7 +44,7 @@ pub(super) fn prepare_partitions(
     cx: &CallContext<'_>,
 ) -> Vec<(Partition, Option<MemberId>)> {
     let me = cx.shared.config.identity.in_topology(topology).map(|member| member.id);
-    let _interrupt = cx.shared.executor.interrupt.request();
+    let _interrupt = cx.shared.task_resources.interrupt.request();
     let mut handing_over = Vec::new();
     for (number, assignment) in topology.partitions.iter().enumerate() {
         let partition = Partition(number as u16);

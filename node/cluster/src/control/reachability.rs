@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::Timing;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Timing;
 
 use super::{
     handshake::Handshakes,
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    message::Path,
+    protocol::message::Path,
     topology::{Epoch, Topology, view::View},
 };
 

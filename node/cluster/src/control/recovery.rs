@@ -3,12 +3,12 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
+use mizuya_settings::Restore;
 use mizuya_store::{
     clock::Millis,
     entries::{Cause, Database, Groups, Op, Record, mix},
     partition::Partition,
 };
-use mizuya_wire::settings::Restore;
 use parking_lot::Mutex;
 
 use super::Control;
@@ -16,8 +16,8 @@ use crate::{
     budget::load_plan::{Candidate, LoadPlan},
     call::Shared,
     effects::{Effects, Level},
+    protocol::snapshot::{Coverage, Header, LONG_AGO, Section},
     replica::Recovered,
-    snapshot::{Coverage, Header, LONG_AGO, Section},
     topology::{Topology, saved_state::SnapshotIndex},
 };
 

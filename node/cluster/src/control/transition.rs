@@ -43,7 +43,7 @@ impl Transition<'_> {
     /// Applies this member's new role to every partition.
     pub(super) fn assign_roles(&self, cx: &mut CallContext<'_>) {
         let Self { before, topology, me, .. } = *self;
-        let _interrupt = cx.shared.executor.interrupt.request();
+        let _interrupt = cx.shared.task_resources.interrupt.request();
         let versions: BTreeMap<Partition, Version> = self.handed_over.iter().copied().collect();
         let names = |id: MemberId| topology.member(id).map(|member| member.name.clone());
         let mut due = Vec::new();

@@ -12,8 +12,8 @@ use crate::{
     call::{CallContext, Shared},
     effects::{Effects, Level, Persist},
     membership::member::{Intent, Member, MemberId, MemberState},
+    protocol::snapshot::Header,
     replica::{ReadyReply, Recovered, Replica},
-    snapshot::Header,
     topology::{
         Assignment, Topology,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
@@ -145,7 +145,7 @@ impl Volume {
             let went_on_without = |member: &Member| before.named(&member.name).is_some_and(|it| !it.state.is_live());
             !(before.needs_majority() && topology.needs_majority()) && topology.live().any(went_on_without)
         });
-        let _interrupt = cx.shared.executor.interrupt.request();
+        let _interrupt = cx.shared.task_resources.interrupt.request();
         let mut due = Vec::new();
         let mut partitions = Vec::new();
         for (replica, assignment) in cx.shared.partitions.iter().zip(&topology.partitions) {

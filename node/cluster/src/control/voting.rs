@@ -17,7 +17,7 @@ use crate::{
     call::CallContext,
     effects::{Level, Restart},
     membership::member::MemberName,
-    message::Message,
+    protocol::message::Message,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Acceptance},
 };
 
@@ -112,7 +112,7 @@ impl Control {
         if self.read_leases.are_held_before(pending.epoch, cx.now()) && !mutant!("topology_ignores_read_leases") {
             return;
         }
-        let _interrupt = cx.shared.executor.interrupt.request();
+        let _interrupt = cx.shared.task_resources.interrupt.request();
         let Some(handed_over) = pending.freeze_partitions(cx) else { return };
         if let Some(PendingAccept { coordinator, epoch, .. }) = self.pending_accept.take() {
             tracing::debug!(epoch = epoch.counter, %coordinator, ?handed_over, "confirmed a topology");

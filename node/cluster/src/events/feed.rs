@@ -16,7 +16,7 @@ use mizuya_store::partition::Partition;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::{effects::Effects, event::Event, membership::member::MemberName};
+use crate::{effects::Effects, membership::member::MemberName, protocol::event::Event};
 
 /// With more undelivered bytes than this, events are dropped, and the member has a gap.
 const MAX_UNDELIVERED: u64 = 8 << 20;
@@ -271,7 +271,7 @@ mod tests {
     use mizuya_store::commands::Database;
 
     use super::*;
-    use crate::event::{KeyChange, Publication};
+    use crate::protocol::event::{KeyChange, Publication};
 
     const KEY: Bytes = Bytes::from_static(&[b'k'; 200]);
 

@@ -35,10 +35,12 @@ use self::{
 };
 use crate::{
     effects::Effects,
-    event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestTicket, InterestUpdate, KeyspaceSetting},
     membership::member::{Generation, MemberName},
-    message::{Message, Path},
-    origin::Origin,
+    protocol::{
+        event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestTicket, InterestUpdate, KeyspaceSetting},
+        message::{Message, Path},
+        origin::Origin,
+    },
     topology::{Routing, view::View},
 };
 

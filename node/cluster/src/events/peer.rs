@@ -6,9 +6,11 @@ use mizuya_store::clock::Millis;
 
 use super::{feed::Feed, table::InterestTable};
 use crate::{
-    event::{Event, EventBatch, InterestKind, InterestUpdate},
     membership::member::{Generation, MemberName, MemberState},
-    message::Path,
+    protocol::{
+        event::{Event, EventBatch, InterestKind, InterestUpdate},
+        message::Path,
+    },
 };
 
 /// Delivery is reported to the peer after this many bytes, or else at the next tick.

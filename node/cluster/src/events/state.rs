@@ -15,9 +15,11 @@ use super::{
 };
 use crate::{
     effects::Effects,
-    event::{Interest, InterestUpdate, KeyspaceSetting},
     membership::member::{self, Generation, MemberName},
-    message::{Message, Path},
+    protocol::{
+        event::{Interest, InterestUpdate, KeyspaceSetting},
+        message::{Message, Path},
+    },
     topology::{Routing, Topology},
 };
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_store::commands::pubsub::{PatternMatch, match_pattern};
+use mizuya_store::commands::redis::pubsub::{PatternMatch, match_pattern};
 
-use crate::event::{Event, Interest, InterestKind};
+use crate::protocol::event::{Event, Interest, InterestKind};
 
 /// Accounted bytes of an interest in addition to its name.
 const OVERHEAD: usize = 64;

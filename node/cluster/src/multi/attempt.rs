@@ -21,11 +21,11 @@ use mizuya_store::{
 
 use super::mailbox::Outgoing;
 use crate::{
-    executor::{
-        Executor,
+    membership::member::MemberId,
+    task_resources::{
+        TaskResources,
         attempts::{CommitPart, Stage},
     },
-    membership::member::MemberId,
 };
 
 /// Limits of an isolated command (rule X10, limits of isolation).
@@ -107,13 +107,13 @@ pub(super) struct Attempt {
     /// When the first and the latest round were sent.
     sent: Option<(Millis, Millis)>,
     slowest_round: Duration,
-    executor: Arc<Executor>,
+    task_resources: Arc<TaskResources>,
 }
 
 impl Attempt {
-    pub(super) fn new(executor: Arc<Executor>, owner: MemberId, max_keys: usize) -> Self {
+    pub(super) fn new(task_resources: Arc<TaskResources>, owner: MemberId, max_keys: usize) -> Self {
         Self {
-            id: executor.new_attempt(owner),
+            id: task_resources.new_attempt(owner),
             participants: BTreeMap::new(),
             failure: None,
             bytes: 0,
@@ -124,7 +124,7 @@ impl Attempt {
             round_trips: 0,
             sent: None,
             slowest_round: Duration::ZERO,
-            executor,
+            task_resources,
         }
     }
 
@@ -222,6 +222,6 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        self.executor.attempts.end(self.id);
+        self.task_resources.attempts.end(self.id);
     }
 }

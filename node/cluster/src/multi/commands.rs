@@ -24,7 +24,7 @@ use super::{
     router::{CommandResult, Part, Router},
     script::{self, Caller},
 };
-use crate::executor::known_scripts::{KnownScript, Locality};
+use crate::task_resources::known_scripts::{KnownScript, Locality};
 
 /// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
@@ -58,7 +58,7 @@ pub(super) async fn several_keys(
 ) -> CommandResult {
     let body = Body::Command(database, command, args.unwrap_or_default());
     let Some(args) = args else { return refuse(router, body, Limit::Keys) };
-    let partition = only_partition(command, &borrow_args(args), router.executor.partitions);
+    let partition = only_partition(command, &borrow_args(args), router.task_resources.partitions);
     let Some(partition) = partition.filter(|_| size_of_args(args) <= MAX_VALUE_BYTES) else {
         return isolate_if_possible(router, body, Fallback::Refuse).await;
     };
@@ -90,7 +90,7 @@ pub(super) async fn eval(
         None => script::find(router, command, args).await?,
     };
     let script = script::call_of(&known, command, args, caller)?;
-    if let Some(partition) = only_partition(command, args, router.executor.partitions) {
+    if let Some(partition) = only_partition(command, args, router.task_resources.partitions) {
         let reply = router.request(partition, caller.database, Request::Script(Box::new(script.clone()))).await;
         match reply {
             Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(Locality::SeveralPartitions),
@@ -105,13 +105,13 @@ pub(super) async fn eval(
 pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> CommandResult {
     /// Script SHAs that `SCRIPT EXISTS` looks up per batch.
     const AT_ONCE: usize = 256;
-    let executor = router.executor.clone();
-    let all = (0..executor.partitions).map(Partition);
+    let task_resources = router.task_resources.clone();
+    let all = (0..task_resources.partitions).map(Partition);
     match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"load", [source]) => {
             declared_access(source)?;
             mizuya_script::check(source)?;
-            let script = executor.known_scripts.remember(source);
+            let script = task_resources.known_scripts.remember(source);
             router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source]).await?;
             Ok(Reply::Bulk(script.sha.clone()))
         }
@@ -129,14 +129,14 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
             if options.len() > 1 || !options.iter().all(is_mode) {
                 return Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
-            executor.known_scripts.forget_all();
+            task_resources.known_scripts.forget_all();
             let flush =
                 |partition| Part { partition, database: Database::SCRIPTS, args: vec![Bytes::from_static(b"flushdb")] };
             Ok(ReplyMerge::AllOk.merge(router.scatter(all.map(flush).collect()).await))
         }
         (b"kill", _) => {
             // The script's client may be connected to any node.
-            let own = executor.running_scripts.kill();
+            let own = task_resources.running_scripts.kill();
             let kill = |partition| Outgoing { partition, database: Database::default(), request: Request::KillScripts };
             let mut replies = router.exchange(all.map(kill).collect()).await;
             replies.push(own);
@@ -184,7 +184,7 @@ pub(super) async fn watch(
 /// `length` keys.
 pub(super) async fn long_list(router: &mut Router, mut steps: CommandQueue, length: usize) -> CommandResult {
     for (_, args) in steps.iter() {
-        args[1..].iter().try_for_each(|key| partition(key, router.executor.partitions).map(drop))?;
+        args[1..].iter().try_for_each(|key| partition(key, router.task_resources.partitions).map(drop))?;
     }
     let mut length = Some(length);
     while let Some((_, args)) = steps.pop() {

@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use mizuya_settings::memory::MAX_VALUE_BYTES;
 use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, MultiSet, borrow_args,
@@ -30,13 +31,12 @@ use mizuya_store::{
     },
     resp::{Declined, Reply},
 };
-use mizuya_wire::memory::MAX_VALUE_BYTES;
 
 use super::{
     attempt::Limit,
     router::{CommandResult, Router},
 };
-use crate::executor::MAX_ATOMIC_SCRIPT_TIME;
+use crate::task_resources::MAX_ATOMIC_SCRIPT_TIME;
 
 /// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
 const COPIES: usize = 4;
@@ -253,7 +253,7 @@ impl Steps<'_> {
 
     /// Makes the attempt commit the source of a move only after the target (rule X4, commits).
     fn commit_last(&mut self, source: &[u8]) -> Result<(), Reply> {
-        let partition = partition(source, self.router.executor.partitions)?;
+        let partition = partition(source, self.router.task_resources.partitions)?;
         self.router.attempt.iter_mut().for_each(|attempt| _ = attempt.sources.insert(partition));
         Ok(())
     }
@@ -309,7 +309,7 @@ impl Steps<'_> {
     /// combine, or too large for the current attempt.
     async fn reserve_for(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
         let bytes = self.size_of(keys).await?;
-        let limit = self.router.executor.max_value();
+        let limit = self.router.task_resources.max_value();
         if bytes > limit && keys.len() > 1 {
             return Err(Reply::error(format!(
                 "ERR keys in different slots are too large to combine: the limit is {limit} bytes in total; give them \

@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         Database,
@@ -17,7 +18,6 @@ use mizuya_store::{
     partition::Partition,
     resp::{Declined, Reply},
 };
-use mizuya_wire::settings::Isolation;
 
 use super::{
     attempt::{Attempt, Failure, Limit, MAX_KEYS, MAX_KEYS_OF_SCRIPT},
@@ -28,12 +28,12 @@ use super::{
     steps::{self, TransactionCommand, Work},
 };
 use crate::{
-    executor::{
+    membership::member::MemberId,
+    replica::MAX_QUEUE_WAIT,
+    task_resources::{
         attempts::CommitOutcome,
         report::{Ending, Kind},
     },
-    membership::member::MemberId,
-    replica::MAX_QUEUE_WAIT,
 };
 
 /// Pause between attempts while a partition is being handed over (rule X9, handovers).
@@ -89,7 +89,7 @@ impl Body<'_> {
     /// Counts a command that is too large for isolation. Fails if it must not run without isolation (rule X10, limits
     /// of isolation).
     pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
-        let report = &router.executor.report;
+        let report = &router.task_resources.report;
         report.count(self.kind(), Ending::TooLarge);
         if fallback == Fallback::Refuse || router.isolation != Isolation::Auto {
             return Err(Reply::error(format!(
@@ -117,7 +117,7 @@ pub(super) enum Fallback {
 ///
 /// Returns the limit that the command exceeded. Nothing is written in that case.
 pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Reply, Limit> {
-    let executor = router.executor.clone();
+    let task_resources = router.task_resources.clone();
     let mut deadline = router.clock() + MAX_QUEUE_WAIT;
     let mut refused: BTreeMap<Partition, KeySet> = BTreeMap::new();
     let mut retried_since = None;
@@ -126,10 +126,10 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
         // Primaries decline the calls of an ID that no member has.
         let owner = router.mailbox.lock().member.unwrap_or(MemberId(0));
         let max_keys = if body.has_script() { MAX_KEYS_OF_SCRIPT } else { MAX_KEYS };
-        router.attempt = Some(Attempt::new(executor.clone(), owner, max_keys));
+        router.attempt = Some(Attempt::new(task_resources.clone(), owner, max_keys));
         lock_in_order(router, &refused).await;
         if let Some(since) = retried_since {
-            executor.report.count_retry(router.clock().now.since(since));
+            task_resources.report.count_retry(router.clock().now.since(since));
         }
         let reply = if router.has_failed() { Reply::Nil } else { body.run(router).await.unwrap_or_else(|error| error) };
         let result = finish(router, reply).await;
@@ -139,7 +139,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
         retried_since = Some(now);
         let contended = match result {
             Ok((reply, ending)) => {
-                executor.report.count(body.kind(), ending);
+                task_resources.report.count(body.kind(), ending);
                 return Ok(reply);
             }
             Err(Failure::Final(reply)) => return Ok(reply),
@@ -176,9 +176,9 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
             }
         };
         if router.clock().now >= deadline {
-            executor.report.count(body.kind(), Ending::TimedOut);
+            task_resources.report.count(body.kind(), Ending::TimedOut);
             if let Some(partition) = contended {
-                executor.report.lock_contention(&body.name(), partition, now);
+                task_resources.report.lock_contention(&body.name(), partition, now);
             }
             return Ok(Reply::error(
                 "UNAVAILABLE not executed: timed out after 2 s waiting for locks or for a primary; try again",

@@ -4,7 +4,8 @@
 
 use mizuya_store::{
     commands::{
-        Args, Database, command_table::Command, olric::KeyExpression, readable_keys::ReadableKeys, scan::ClusterScan,
+        Args, Database, command_table::Command, olric::KeyExpression, readable_keys::ReadableKeys,
+        redis::scan::ClusterScan,
     },
     resp::Reply,
 };
@@ -26,7 +27,7 @@ pub(super) async fn scan(
     }
     let expression = expression?;
     let readable = router.readable_keys();
-    let named_map = command.map_in(args).filter(|map| *map != router.executor.default_map);
+    let named_map = command.map_in(args).filter(|map| *map != router.task_resources.default_map);
     let is_visible = |key: &[u8]| {
         readable.as_ref().is_none_or(|readable| readable.contains(named_map, key))
             && expression.as_ref().is_none_or(|expression| expression.matches(key))
@@ -37,7 +38,7 @@ pub(super) async fn scan(
 /// Runs `RANDOMKEY` for a user who may not read all keys: picks one of the first readable keys after a random cursor
 /// position.
 pub(super) async fn random_key(router: &mut Router, database: Database, readable: &ReadableKeys) -> CommandResult {
-    for scan in ClusterScan::from_random_place(router.random(), router.executor.partitions) {
+    for scan in ClusterScan::from_random_place(router.random(), router.task_resources.partitions) {
         match run(router, database, scan, |key| readable.contains(None, key)).await {
             Reply::Array(keys) if keys.is_empty() => {}
             Reply::Array(mut keys) => return Ok(keys.swap_remove(router.random() as usize % keys.len())),

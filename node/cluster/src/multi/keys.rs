@@ -61,7 +61,7 @@ pub(super) async fn execute(
     args: &[Bytes],
 ) -> CommandResult {
     let borrowed: &Args<'_> = &borrow_args(args);
-    let partitions = router.executor.partitions;
+    let partitions = router.task_resources.partitions;
     match route(command, borrowed, partitions)? {
         Route::CrossSlot(kind) => cross_slot::execute(router, database, command, kind, borrowed).await,
         Route::AllPartitions(merge) => {

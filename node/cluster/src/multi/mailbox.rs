@@ -16,7 +16,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::{effects::LongReply, executor::attempts::Commit, membership::member::MemberId};
+use crate::{effects::LongReply, membership::member::MemberId, task_resources::attempts::Commit};
 
 /// A reserved part number. A reply to it only wakes the task.
 pub(super) const WAKE_UP: u32 = u32::MAX;

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use mizuya_settings::Isolation;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
@@ -22,7 +23,6 @@ use mizuya_store::{
     resp::{Declined, Reply, count_replies},
     rules::Rules,
 };
-use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
 use super::{
@@ -30,12 +30,12 @@ use super::{
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
 };
 use crate::{
-    executor::{
-        Executor,
+    protocol::origin::RequestId,
+    task_resources::{
+        TaskResources,
         attempts::{Commit, CommitOutcome},
         memory::{MemoryWait, Reservation},
     },
-    origin::RequestId,
 };
 
 /// Poll interval of a task that waits for memory held by other tasks.
@@ -52,7 +52,7 @@ pub(super) type CommandResult = Result<Reply, Reply>;
 
 /// The node's state that a task needs. Created by [`RequestsApi::task_context`](crate::api::RequestsApi::task_context).
 pub struct TaskContext {
-    pub(crate) executor: Arc<Executor>,
+    pub(crate) task_resources: Arc<TaskResources>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) id: RequestId,
     pub(crate) random: u64,
@@ -71,7 +71,7 @@ pub(super) struct Part {
 
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Router {
-    pub(super) executor: Arc<Executor>,
+    pub(super) task_resources: Arc<TaskResources>,
     pub(super) mailbox: Arc<Mutex<Mailbox>>,
     pub(super) attempt: Option<Attempt>,
     /// The level when the task was created. A change in the middle could refuse a command that has written.
@@ -94,10 +94,10 @@ pub(super) struct Router {
 
 impl Router {
     pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
-        let TaskContext { executor, rules, random, permissions, isolation, has_keyspace_events, id } = context;
-        let memory = Reservation::new(executor.memory.clone());
+        let TaskContext { task_resources, rules, random, permissions, isolation, has_keyspace_events, id } = context;
+        let memory = Reservation::new(task_resources.memory.clone());
         Self {
-            executor,
+            task_resources,
             mailbox,
             attempt: None,
             isolation,
@@ -134,8 +134,8 @@ impl Router {
             clock: self.clock(),
             random: self.random(),
             database,
-            default_map: self.executor.default_map.clone(),
-            max_value: self.executor.max_value(),
+            default_map: self.task_resources.default_map.clone(),
+            max_value: self.task_resources.max_value(),
             rules: self.rules.clone(),
             store: Store::new(self.random()),
             misses: 0,
@@ -147,7 +147,7 @@ impl Router {
     /// Builds the `Part` that sends a single-key command to its key's partition.
     pub(super) fn part(&self, database: Database, args: &Args<'_>) -> Result<Part, Reply> {
         let key = command_table::lookup(args)?.keys_in(args).next().ok_or_else(unexpected_reply)?;
-        Ok(Part { partition: partition(key, self.executor.partitions)?, database, args: copy_args(args) })
+        Ok(Part { partition: partition(key, self.task_resources.partitions)?, database, args: copy_args(args) })
     }
 
     /// Executes a single-key command. An error reply becomes `Err`.
@@ -247,7 +247,7 @@ impl Router {
         let parts = attempt.commit_parts();
         let writes = !parts.is_empty();
         let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, parts, self.clock().now));
-        if !self.executor.attempts.decide(&commit) {
+        if !self.task_resources.attempts.decide(&commit) {
             return CommitOutcome::NotApplied;
         }
         {
@@ -298,7 +298,7 @@ impl Router {
     fn answer_without_store(&mut self, outgoing: &Outgoing) -> Reply {
         let mut scratch = self.scratch(outgoing.database);
         let reply = scratch.answer(&outgoing.request);
-        self.executor.count_misses_without_store(scratch.misses);
+        self.task_resources.count_misses_without_store(scratch.misses);
         reply
     }
 
@@ -310,7 +310,7 @@ impl Router {
     /// Sends requests, and returns a reply for each. A read whose reply doesn't fit in memory is
     /// [`Declined::TooLarge`].
     pub(super) async fn exchange(&mut self, requests: Vec<Outgoing>) -> Vec<Reply> {
-        if self.executor.is_disabled {
+        if self.task_resources.is_disabled {
             return requests.iter().map(|outgoing| self.answer_without_store(outgoing)).collect();
         }
         if requests.is_empty() {
@@ -320,7 +320,7 @@ impl Router {
         // Storing a script is no effect of the command that calls it.
         let has_effects = requests.iter().any(|outgoing| outgoing.database != Database::SCRIPTS);
         self.mailbox.lock().send(requests);
-        let max_bytes = 2 * self.executor.max_value() + MAX_ROUND_BYTES;
+        let max_bytes = 2 * self.task_resources.max_value() + MAX_ROUND_BYTES;
         loop {
             poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
             let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
@@ -385,7 +385,7 @@ impl Router {
                 return Err(ABORTED);
             }
             let now = self.clock().now;
-            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.executor.memory, now) {
+            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.task_resources.memory, now) {
                 return Err(Reply::error(
                     "OVERLOADED not executed: timed out waiting for memory that other commands use for large values; \
                      try again later",

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
-    executor::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
+    task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
 /// CPU time limit of a script that is too large for isolation.
@@ -57,17 +57,17 @@ pub struct Caller {
 /// Finds the script of `EVAL`, `EVALSHA` or their `_RO` variants, on this node or in the hidden map. A new script is
 /// stored there, so that `EVALSHA` works through every node.
 pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
-    if let Some(script) = router.executor.known_scripts.called_by(command, args) {
+    if let Some(script) = router.task_resources.known_scripts.called_by(command, args) {
         return Ok(script);
     }
     if command.names_script() {
         return match router.call(Database::SCRIPTS, &[b"get", &args[1].to_ascii_lowercase()]).await? {
-            Reply::Bulk(source) => Ok(router.executor.known_scripts.remember(&source)),
+            Reply::Bulk(source) => Ok(router.task_resources.known_scripts.remember(&source)),
             _ => Err(no_script()),
         };
     }
     declared_access(args[1])?;
-    let script = router.executor.known_scripts.remember(args[1]);
+    let script = router.task_resources.known_scripts.remember(args[1]);
     // If storing fails, a later `EVALSHA` may get `NOSCRIPT`, and the client sends the source again.
     let _ = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
     Ok(script)
@@ -93,8 +93,8 @@ pub(super) fn call_of(
 /// Runs a script, in the router's attempt if there is one. A cluster error in one of its commands aborts the script,
 /// which can't catch that error.
 pub(super) async fn run(router: &mut Router, database: Database, script: &Script) -> CommandResult {
-    let executor = router.executor.clone();
-    let scripts = &executor.running_scripts;
+    let task_resources = router.task_resources.clone();
+    let scripts = &task_resources.running_scripts;
     let is_isolated = router.attempt.is_some();
     let started = router.clock();
     let (slots, max_wait, max_time) = if is_isolated {
@@ -107,10 +107,11 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         return Err(Reply::error("OVERLOADED not executed: too many long-running scripts; try again later"));
     };
     let slow = (!is_isolated).then(|| scripts.add_slow());
-    let mut calls = Calls::new(script.into(), database, executor.authorize(), &executor.default_map, || {
-        executor.time_in_micros(started)
-    });
-    let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value()), router.random())?;
+    let mut calls =
+        Calls::new(script.into(), database, task_resources.authorize(), &task_resources.default_map, || {
+            task_resources.time_in_micros(started)
+        });
+    let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, task_resources.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut pending = PendingWrites::default();
     router.uses_reserve = allows_oom(&script.source);
@@ -128,7 +129,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                 // As in a single partition, an aborted script leaves no writes behind.
                 let reply = ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())))?;
                 pending.send(router).await?;
-                executor.report.count_caught_refusals(calls.caught_refusals(&reply));
+                task_resources.report.count_caught_refusals(calls.caught_refusals(&reply));
                 return Ok(reply);
             }
             ScriptProgress::Paused => None,
@@ -214,7 +215,7 @@ impl ScriptCommand {
             return None;
         }
         let (Some(key), None) = (keys.next(), keys.next()) else { return None };
-        let Ok(Route::Partition(partition)) = route(self.command, &args, router.executor.partitions) else {
+        let Ok(Route::Partition(partition)) = route(self.command, &args, router.task_resources.partitions) else {
             return None;
         };
         let read =
@@ -231,7 +232,7 @@ impl ScriptCommand {
         let is_write = self.command.access == Access::Write && !self.command.is_publish();
         (self.is_deletion() || is_write && is_long && !router.awaits_each_write)
             && matches!(
-                route(self.command, &borrow_args(&self.args), router.executor.partitions),
+                route(self.command, &borrow_args(&self.args), router.task_resources.partitions),
                 Ok(Route::Partition(_) | Route::Split(..))
             )
     }
@@ -293,7 +294,7 @@ impl PendingWrites {
         let mut parts = Vec::new();
         for ScriptCommand { database, command, args } in std::mem::take(self).writes {
             let borrowed = borrow_args(&args);
-            let route = route(command, &borrowed, router.executor.partitions)?;
+            let route = route(command, &borrowed, router.task_resources.partitions)?;
             parts.extend(Scatter::of(route, database, &args).into_iter().flat_map(|scatter| scatter.parts));
         }
         if parts.is_empty() {

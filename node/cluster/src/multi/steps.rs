@@ -51,7 +51,7 @@ pub(super) async fn plan(
     mut queue: CommandQueue,
     caller: &Caller,
 ) -> Result<Vec<TransactionCommand>, Reply> {
-    let partitions = router.executor.partitions;
+    let partitions = router.task_resources.partitions;
     let mut database = caller.database;
     let mut steps = Vec::with_capacity(queue.len());
     while let Some((command, owned)) = queue.pop() {
@@ -61,7 +61,7 @@ pub(super) async fn plan(
             Ok(Route::Connection) => {
                 // `SCRIPT LOAD` runs last, but a later `EVALSHA` of the transaction needs the script.
                 if command.name == "script" && args[1].eq_ignore_ascii_case(b"load") {
-                    router.executor.known_scripts.remember(args[2]);
+                    router.task_resources.known_scripts.remember(args[2]);
                 }
                 Work::Connection
             }
@@ -105,7 +105,7 @@ impl Round {
 
 /// Runs the steps that use keys in the router's attempt, and returns an array of their replies.
 pub(super) async fn run(router: &mut Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> CommandResult {
-    let partitions = router.executor.partitions;
+    let partitions = router.task_resources.partitions;
     let watched = watched.iter().map(|key| (partition_of(&key.key, partitions), key.clone())).collect();
     let mut round = Round { watched, ..Round::default() };
     let mut replies = Vec::new();

@@ -6,6 +6,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
+use mizuya_settings::Isolation;
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -20,7 +21,6 @@ use mizuya_store::{
     partition::Partition,
     resp::Reply,
 };
-use mizuya_wire::settings::Isolation;
 use parking_lot::Mutex;
 
 use super::{
@@ -33,7 +33,10 @@ use super::{
     script::Caller,
     transaction::{self, Watched},
 };
-use crate::{call::CallContext, effects::LongReply, executor::Executor, origin::RequestId, requests::Requests};
+use crate::{
+    call::CallContext, effects::LongReply, protocol::origin::RequestId, requests::Requests,
+    task_resources::TaskResources,
+};
 
 /// Estimated CPU time in nanoseconds per request, and per argument.
 const REQUEST_WORK: usize = 2000;
@@ -73,7 +76,7 @@ pub struct Task {
 }
 
 /// Wakes a task through a dummy reply, which is delivered when any task is next advanced or abandoned.
-struct WakeByReply(Arc<Executor>, RequestId);
+struct WakeByReply(Arc<TaskResources>, RequestId);
 
 impl Wake for WakeByReply {
     fn wake(self: Arc<Self>) {
@@ -87,7 +90,7 @@ impl Task {
         F: Future<Output = FinalReply> + Send + 'static,
     {
         let TaskContext { id, random, .. } = context;
-        let waker = Arc::new(WakeByReply(context.executor.clone(), RequestId { part: WAKE_UP, ..id })).into();
+        let waker = Arc::new(WakeByReply(context.task_resources.clone(), RequestId { part: WAKE_UP, ..id })).into();
         let mailbox = Arc::new(Mutex::new(Mailbox::default()));
         let future = Box::pin(command(Router::new(context, mailbox.clone())));
         Self {
@@ -132,11 +135,11 @@ impl Task {
         }
         match route {
             Route::Script => {
-                let known = context.executor.known_scripts.called_by(command, args);
+                let known = context.task_resources.known_scripts.called_by(command, args);
                 // Any script may need another partition after all, and later commands would then overtake it.
                 let stays = context.isolation != Isolation::Strict
                     && known.as_ref().is_some_and(|known| known.stays_in_its_partition());
-                let pipelined_to = only_partition(command, args, context.executor.partitions).filter(|_| stays);
+                let pipelined_to = only_partition(command, args, context.task_resources.partitions).filter(|_| stays);
                 let eval = async move |mut router| {
                     FinalReply::new(
                         commands::eval(&mut router, &caller, command, &borrow_args(&owned), known).await,
@@ -318,5 +321,5 @@ impl Task {
 }
 
 fn wake_others(cx: &mut CallContext<'_>) {
-    cx.effects.replies.extend(cx.shared.executor.woken.lock().drain(..).map(|id| (id, Reply::OK)));
+    cx.effects.replies.extend(cx.shared.task_resources.woken.lock().drain(..).map(|id| (id, Reply::OK)));
 }

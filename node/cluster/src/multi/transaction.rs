@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         Access, Database,
@@ -19,7 +20,6 @@ use mizuya_store::{
     partition::{Partition, partition_of},
     resp::{Declined, Reply},
 };
-use mizuya_wire::settings::Isolation;
 
 use super::{
     attempt::Limit,
@@ -85,7 +85,7 @@ async fn atomically(router: &mut Router, steps: &[TransactionCommand], watched: 
     if is_batch && keyed().all(|step| step.partition.is_some()) && !may_be_refused_in_part(router, steps) {
         return Ok(batches(router, steps).await);
     }
-    let of_watched = watched.iter().map(|watched| Some(partition_of(&watched.key, router.executor.partitions)));
+    let of_watched = watched.iter().map(|watched| Some(partition_of(&watched.key, router.task_resources.partitions)));
     let mut partitions = keyed().map(|step| step.partition).chain(of_watched);
     if let Some(partition) = partitions.next().flatten().filter(|first| partitions.all(|other| other == Some(*first))) {
         let steps = keyed().map(for_partition).collect();
@@ -102,7 +102,8 @@ async fn atomically(router: &mut Router, steps: &[TransactionCommand], watched: 
 /// Whether one batch could take effect, while another gets `OOM` for a pinned key (rule W15, pinned entries).
 fn may_be_refused_in_part(router: &Router, steps: &[TransactionCommand]) -> bool {
     let stores_pinned = |step: &TransactionCommand| {
-        let map = step.command.map_in(&step.args).unwrap_or_else(|| step.database.map(&router.executor.default_map));
+        let map =
+            step.command.map_in(&step.args).unwrap_or_else(|| step.database.map(&router.task_resources.default_map));
         (step.command.needs_memory() || step.command.moves_data())
             && step.command.keys_in(&step.args).any(|key| router.rules.is_pinned(map, key))
     };
@@ -133,7 +134,7 @@ async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
     keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
     let partitions: Vec<_> = batches.keys().copied().collect();
     if writes_to_several_partitions(steps) {
-        router.executor.report.count_split_transaction();
+        router.task_resources.report.count_split_transaction();
     }
     let request = |(partition, steps)| {
         let transaction = Transaction { steps, at_limit: AtLimit::Stop, ..Transaction::default() };

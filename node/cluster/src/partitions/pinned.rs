@@ -23,7 +23,7 @@ use super::Partitions;
 use crate::{
     budget::fullness::{Credit, Fullness},
     membership::member::MemberId,
-    message::Chunk,
+    protocol::message::Chunk,
     replica::Replica,
 };
 

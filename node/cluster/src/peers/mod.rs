@@ -30,10 +30,12 @@ use self::{outbox::Outbox, pacing::Floor, relays::Relays};
 use crate::{
     budget::headroom::Shedding,
     effects::Effects,
-    forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     membership::member::MemberName,
-    message::{Forwarded, Message, Path, Relayed},
-    origin::{Origin, WHOLE_REPLY},
+    protocol::{
+        forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
+        message::{Forwarded, Message, Path, Relayed},
+        origin::{Origin, WHOLE_REPLY},
+    },
     replica::{ReadyReply, Replica},
 };
 

@@ -12,9 +12,11 @@ use parking_lot::Mutex;
 use super::pacing::{Floor, Frame, Pace};
 use crate::{
     budget::headroom::Shedding,
-    forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
-    message::{Forwarded, Lane, Message, Path, Relayed},
-    send_queue::SendQueue,
+    protocol::{
+        forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
+        message::{Forwarded, Lane, Message, Path, Relayed},
+    },
+    replica::send_queue::SendQueue,
 };
 
 /// Maximum number of queued messages. Changes don't count, because they wait in the partitions' logs.

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use mizuya_settings::Drill;
 use mizuya_store::clock::{Clock, Millis};
-use mizuya_wire::settings::Drill;
 
 /// The drills of the rules, by the prefix of their keys.
 pub(super) type Running = BTreeMap<String, Drill>;

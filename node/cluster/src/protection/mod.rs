@@ -8,7 +8,7 @@
 //! | before a command runs | [`Protection::rules`] | passes the rules to the command: TTLs, stale values, hidden keys |
 //! | after a command | [`Protection::count`] | counts the reads whose result a rule changed |
 //!
-//! The commands themselves apply the rules: see `commands/refill.rs` in the store. The rest happens outside of
+//! The commands themselves apply the rules: see `commands/fill/mod.rs` in the store. The rest happens outside of
 //! commands:
 //!
 //! - [`quotas`]: every change of entries is charged to the memory quota of their keys, if they have one.
@@ -30,12 +30,12 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
+use mizuya_settings::{Drill, Eviction};
 use mizuya_store::{
     clock::Clock,
     commands::{Args, CommandOutcome, FillBudget, Samples, command_table::Command},
     rules::{self, Rules},
 };
-use mizuya_wire::settings::{Drill, Eviction};
 use parking_lot::Mutex;
 
 use self::{

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use crate::{
     budget::{account::Account, fullness::Fullness},
-    message::MatchedRules,
+    protocol::message::MatchedRules,
     replica::Replica,
 };
 

@@ -21,7 +21,7 @@ use super::{
     primary::{PendingRead, PendingWrite},
 };
 use crate::{
-    origin::Origin,
+    protocol::origin::Origin,
     replica::errors::{outcome_unknown, read_quorum_missed, unconfirmed_value},
 };
 

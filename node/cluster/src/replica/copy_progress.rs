@@ -7,12 +7,12 @@ use mizuya_store::clock::Millis;
 use super::{
     CONFIRM_TIMEOUT, Victims,
     copy_state::{Build, BuildStep, CatchUp, ChunkState, CopyState},
+    send_queue::SendQueue,
 };
 use crate::{
     budget::fullness::Fullness,
-    flat::{Confirm, ReadGrant},
     membership::member::{MemberId, MemberName},
-    send_queue::SendQueue,
+    protocol::flat::{Confirm, ReadGrant},
     topology::{
         Copy,
         copy_report::{CopyId, Demotion},

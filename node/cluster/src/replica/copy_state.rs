@@ -17,7 +17,7 @@ use mizuya_store::clock::Millis;
 
 use super::RANGES;
 use crate::{
-    flat::Confirm,
+    protocol::flat::Confirm,
     topology::{SyncState, copy_report::Demotion},
 };
 

@@ -14,9 +14,11 @@ use mizuya_store::{
 
 use super::{MAX_LOG_BYTES, Replica, Role, Victims, hits::Hits};
 use crate::{
-    flat::{Append, Confirm, ReadGrant, VersionedChange},
     membership::member::MemberName,
-    message::{Chunk, Digests, Message},
+    protocol::{
+        flat::{Append, Confirm, ReadGrant, VersionedChange},
+        message::{Chunk, Digests, Message},
+    },
     topology::SyncState,
 };
 

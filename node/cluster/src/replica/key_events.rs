@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use mizuya_settings::keyspace_flags::KeyspaceFlags;
 use mizuya_store::{
     commands::{
         Args, Changes, Context, Database,
@@ -11,10 +12,9 @@ use mizuya_store::{
     },
     entries::{Cause, Change, is_hidden, is_refills},
 };
-use mizuya_wire::keyspace_flags::KeyspaceFlags;
 
 use super::Replica;
-use crate::event::{Event, KeyChange, Publication};
+use crate::protocol::event::{Event, KeyChange, Publication};
 
 impl Replica {
     /// Queues the events that follow from the change alone: client-side cache invalidations and `evicted` events.

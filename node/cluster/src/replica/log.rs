@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mizuya_store::{entries::Change, version::Version};
 
-use crate::flat::{Append, AppendsWriter, LONG_DATA, write_record};
+use crate::protocol::flat::{Append, AppendsWriter, LONG_DATA, write_record};
 
 /// Accounted bytes of a record in addition to its encoded bytes and its long data.
 pub(super) const RECORD_OVERHEAD: usize = 64;
@@ -232,7 +232,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::flat::VersionedChange;
+    use crate::protocol::flat::VersionedChange;
 
     fn put(value: &[u8]) -> Change<'_> {
         Change::Put {

@@ -15,7 +15,7 @@
 //! | [`copy_state`] | the states of a copy: building, eligible, in sync |
 //! | [`primary`], [`copy_progress`] | the primary's state: waiting requests, and each replica's progress |
 //! | [`acknowledge`] | executes changes on the primary, and decides when a write or read is answered |
-//! | [`log`], [`outgoing`] | the encoded changes, and the messages that they are copied into |
+//! | [`log`], [`send_queue`], [`outgoing`] | the encoded changes, the partitions that have some, and their messages |
 //! | [`stream`] | the primary's side of replication: sends changes, and handles confirmations |
 //! | [`following`] | the replica's side: applies changes, chunks and digests |
 //! | [`readers`], [`hits`] | which replicas may answer reads, which entries they may return, and their reports |
@@ -23,7 +23,7 @@
 //! | [`observe`], [`key_events`], [`near_cache_grants`] | changes become events, and invalidate near caches |
 //! | [`undo`] | rolls back a script's changes |
 //! | [`locks`] | locks and private copies of isolated commands |
-//! | [`recovered`] | entries from a snapshot, until they get a role |
+//! | [`snapshot_cursor`], [`recovered`] | entries on their way into a snapshot, and from one until they get a role |
 
 mod acknowledge;
 mod copy_progress;
@@ -41,6 +41,8 @@ mod primary;
 pub(crate) mod readers;
 mod recovered;
 mod role_change;
+pub(crate) mod send_queue;
+mod snapshot_cursor;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -65,17 +67,18 @@ pub use self::{
     outgoing::Outgoing,
     recovered::{PartitionSnapshot, Recovered},
     role_change::RoleChange,
+    snapshot_cursor::SnapshotCursor,
     stream::{CopyReports, FrameLimit, Unsent},
+};
+pub use self::{
+    errors::{not_a_member, not_begun, outcome_unknown},
+    primary::ServeFrom,
 };
 use self::{
     following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PendingEvents,
     primary::Primary, undo::Undo,
 };
-pub use crate::replica::{
-    errors::{not_a_member, not_begun, outcome_unknown},
-    primary::ServeFrom,
-};
-use crate::{budget::fullness::Fullness, events::Events, origin::Origin};
+use crate::{budget::fullness::Fullness, events::Events, protocol::origin::Origin};
 
 /// Maximum bytes of unconfirmed changes in a partition's log. Beyond that, writes wait.
 pub const MAX_LOG_BYTES: usize = 8 << 20;
@@ -136,7 +139,7 @@ pub struct Replica {
     pub(crate) events: Arc<Events>,
     /// The map of database 0.
     default_map: Bytes,
-    /// The connection whose command is running, as [`KeyChange::writer`](crate::event::KeyChange::writer). Set only
+    /// The connection whose command is running, as [`KeyChange::writer`](crate::protocol::event::KeyChange::writer). Set only
     /// while changes are watched.
     pub(crate) writer: u64,
     pending_events: PendingEvents,

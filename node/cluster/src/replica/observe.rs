@@ -8,8 +8,8 @@ use mizuya_store::entries::Change;
 use super::{Replica, Role};
 use crate::{
     effects::Effects,
-    event::{Event, Publication},
     events::AddressedEvent,
+    protocol::event::{Event, Publication},
 };
 
 /// Events that wait until the changes before them are acknowledged.

@@ -3,7 +3,7 @@
 use mizuya_store::clock::Millis;
 
 use super::log::{Log, Span};
-use crate::{
+use crate::protocol::{
     flat::{Append, AppendsWriter, Confirm, ConfirmsWriter},
     message::Message,
 };

@@ -9,7 +9,7 @@ use mizuya_store::{
 };
 
 use super::{copy_progress::CopyProgress, copy_state::CopyState, locks::Locks};
-use crate::origin::Origin;
+use crate::protocol::origin::Origin;
 
 pub(super) struct Primary {
     pub(super) epoch: PartitionEpoch,
@@ -111,7 +111,7 @@ impl Primary {
             && (self.promotable_copies_have(sequence) || mutant!("read_returns_a_value_that_may_be_lost"))
     }
 
-    /// Returns [`Append::high_watermark`](crate::flat::Append::high_watermark). A sole replica needs no log, and all
+    /// Returns [`Append::high_watermark`](crate::protocol::flat::Append::high_watermark). A sole replica needs no log, and all
     /// of its changes are clean.
     pub(super) fn high_watermark_to_send(&self, last: u64) -> u64 {
         if self.copies.len() == 1 { last } else { self.high_watermark(last) }

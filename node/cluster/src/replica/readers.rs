@@ -20,7 +20,10 @@ use super::{
     copy_state::CopyState,
     following::{FollowerState, Following},
 };
-use crate::{flat::ReadGrant, membership::member::MemberName, message::Message};
+use crate::{
+    membership::member::MemberName,
+    protocol::{flat::ReadGrant, message::Message},
+};
 
 /// How long replicas stay suspended after an isolated write, so that the next one needs no round trip for that.
 const SUSPENSION: Duration = Duration::from_millis(100);

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     config::SILENCE_LIMIT,
     membership::member::{MemberId, MemberName},
-    origin::Origin,
+    protocol::origin::Origin,
     replica::{errors::outcome_unknown, primary::ServeFrom},
     topology::{Assignment, Copy, copy_report::CopyId},
 };

@@ -17,14 +17,16 @@ use super::{
     copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
     outgoing::Outgoing,
+    send_queue::SendQueue,
 };
 use crate::{
     budget::fullness::Fullness,
     effects::Effects,
-    flat::{Append, Confirm},
     membership::member::{MemberId, MemberName},
-    message::{Chunk, Digests, Message},
-    send_queue::SendQueue,
+    protocol::{
+        flat::{Append, Confirm},
+        message::{Chunk, Digests, Message},
+    },
     topology::copy_report::{CopyId, Demotion},
 };
 

@@ -19,10 +19,12 @@ use super::{
     *,
 };
 use crate::{
-    flat::{Append, Confirm, ReadGrant, VersionedChange},
     membership::member::{MemberId, MemberName},
-    message::{Chunk, Digests, Message},
-    origin::{Origin, RequestId},
+    protocol::{
+        flat::{Append, Confirm, ReadGrant, VersionedChange},
+        message::{Chunk, Digests, Message},
+        origin::{Origin, RequestId},
+    },
     topology::{Assignment, Copy, SyncState, copy_report::Demotion},
 };
 

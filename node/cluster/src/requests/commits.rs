@@ -11,11 +11,13 @@ use mizuya_store::{
 use super::{Requests, queue::Queued};
 use crate::{
     call::CallContext,
-    executor::attempts::{Commit, DueCall},
     membership::member::{MemberId, MemberName},
-    message::Message,
-    origin::{Origin, ReplySlot},
+    protocol::{
+        message::Message,
+        origin::{Origin, ReplySlot},
+    },
     replica::MAX_QUEUE_WAIT,
+    task_resources::attempts::{Commit, DueCall},
 };
 
 impl Requests {
@@ -44,7 +46,7 @@ impl Requests {
     pub(crate) fn receive_inquiry(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
         if owner_of(attempt, cx).as_ref() == Some(cx.own_name())
             && cx.shared.partitions.get(partition).is_some()
-            && cx.shared.executor.attempts.end(attempt)
+            && cx.shared.task_resources.attempts.end(attempt)
         {
             let call = Call { attempt, action: CallAction::Release };
             self.submit_call(DueCall { partition, call, reply: Arc::new(ReplySlot::default()) }, cx);

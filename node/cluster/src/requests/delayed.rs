@@ -16,7 +16,7 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{Envelope, RoutedCommand};
-use crate::{call::CallContext, origin::Origin};
+use crate::{call::CallContext, protocol::origin::Origin};
 
 /// Maximum number of waiting requests. Further ones are answered immediately.
 const MOST: usize = 65_536;

@@ -5,14 +5,16 @@ use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply
 use smallvec::SmallVec;
 
 use super::{
-    Envelope, Requests, command_in, execute_batch::BatchRun, forward_outcomes::unreadable_reply, queue::Queued,
+    Envelope, Requests, command_in, execute::batch::BatchRun, forward::outcomes::unreadable_reply, queue::Queued,
 };
 use crate::{
     call::CallContext,
-    forward_batch::{ForwardBatch, ReplyBatch},
     membership::member::MemberName,
-    message::{Forward, Forwarded, Message},
-    origin::{Origin, RequestId},
+    protocol::{
+        forward_batch::{ForwardBatch, ReplyBatch},
+        message::{Forward, Forwarded, Message},
+        origin::{Origin, RequestId},
+    },
     replica::MAX_QUEUE_WAIT,
 };
 

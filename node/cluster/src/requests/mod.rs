@@ -18,34 +18,20 @@
 //!
 //! | work | modules |
 //! |---|---|
-//! | executing one command | `admission`, `execute`, `local_reads`, `publish`; `execute_batch` for a peer's batch |
-//! | executing several commands atomically | `atomic`, `transactions`, [`scripts`], `calls` |
-//! | forwarding | `forward`, `send_batch`, `forward_outcomes`; their state is in `forward_table` |
+//! | executing commands, transactions and scripts on this member | [`execute`] |
+//! | sending them to another member, and handling the outcome | `forward`; [`near_cache`] answers hot keys instead |
 //! | waiting | `queue`, `delayed` |
 
-mod admission;
-mod atomic;
 pub mod awaited;
-mod calls;
 mod commits;
 mod delayed;
-mod execute;
-mod execute_batch;
+pub mod execute;
 mod forward;
-mod forward_outcomes;
-mod forward_table;
 mod from_peers;
-mod later_commands;
-mod local_reads;
-mod long_replies;
 pub mod near_cache;
 mod no_touch;
-mod publish;
 mod queue;
-pub mod scripts;
-mod send_batch;
 mod serve;
-mod transactions;
 
 use std::sync::{
     Arc,
@@ -69,23 +55,27 @@ use parking_lot::Mutex;
 
 use self::{
     delayed::{Delayed, FetchDeadline},
-    execute::{CommandRunner, known_command},
-    forward::Forwarder,
-    forward_outcomes::OutcomeHandler,
-    forward_table::Forwards,
-    local_reads::try_local_get,
+    execute::{
+        CommandRunner, known_command,
+        local_reads::try_local_get,
+        scripts::{LocalScript, run_local_script},
+    },
+    forward::{
+        Forwarder,
+        batch::{Collected, UnsentBatch, UnsentBatches},
+        outcomes::OutcomeHandler,
+        table::Forwards,
+    },
     near_cache::{NearCache, NearCacheLookup},
     no_touch::NoTouch,
     queue::{Queued, Queues},
-    scripts::{LocalScript, run_local_script},
-    send_batch::{Collected, UnsentBatch, UnsentBatches},
 };
 use crate::{
     budget::headroom::Shedding,
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
-    origin::{Origin, RequestId},
+    protocol::origin::{Origin, RequestId},
     replica::MAX_QUEUE_WAIT,
     topology::Routing,
 };
@@ -438,7 +428,7 @@ impl Requests {
         writer: ReplyWriter<'_>,
         shared: &Shared,
     ) -> bool {
-        local_reads::try_local_mget(&self.queues, batch, keys, part, writer, shared)
+        execute::local_reads::try_local_mget(&self.queues, batch, keys, part, writer, shared)
     }
 
     /// Runs `EVAL` or a variant if this member is the primary of its keys, and the script has never needed another
@@ -452,7 +442,7 @@ impl Requests {
         shared: &Shared,
         effects: &mut Effects,
     ) -> LocalScript {
-        if shared.executor.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
+        if shared.task_resources.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
             return LocalScript::NeedsTask;
         }
         run_local_script(self.runner(&Origin::Client(request_id)), batch, routed, permissions, shared, effects)
@@ -519,7 +509,7 @@ impl Requests {
 
     pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
         self.outcomes().give_up_forwards_to_down_members(cx);
-        for commit in cx.shared.executor.attempts.commits() {
+        for commit in cx.shared.task_resources.attempts.commits() {
             self.send_commit(&commit, cx);
         }
         self.serve_all_queues(cx);

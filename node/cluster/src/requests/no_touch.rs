@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::origin::Origin;
+use crate::protocol::origin::Origin;
 
 #[derive(Default)]
 pub(crate) struct NoTouch {

@@ -21,7 +21,7 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{Envelope, NOT_NOW, overloaded};
-use crate::{call::CallContext, membership::member::MemberName, origin::Origin, topology::Routing};
+use crate::{call::CallContext, membership::member::MemberName, protocol::origin::Origin, topology::Routing};
 
 /// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
@@ -283,7 +283,7 @@ mod tests {
     use mizuya_store::commands::request::Request;
 
     use super::*;
-    use crate::origin::RequestId;
+    use crate::protocol::origin::RequestId;
 
     fn queued(order: u64, from_peer: bool) -> Queued {
         let peer = Origin::Peer {

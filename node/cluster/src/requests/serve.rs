@@ -9,17 +9,16 @@ use mizuya_store::{
 
 use super::{
     Execution, Requests, SMALL_REPLY,
-    calls::RoutedCall,
+    execute::{calls::RoutedCall, transactions::execute_together},
     forward::Owner,
     overloaded,
     queue::{Lanes, Queued, Waiters},
-    transactions::execute_together,
 };
 use crate::{
     call::CallContext,
-    origin::Origin,
-    problems,
+    protocol::origin::Origin,
     replica::errors::{awaits_holder, copies_behind, not_a_member, not_begun, still_locked},
+    reports::problems,
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -123,7 +122,7 @@ impl Requests {
             Request::Script(_) | Request::Transaction(_) => execute_together(runner, &queued, cx),
             Request::Call(call) => RoutedCall { runner, partition, call, wanted: waiters.keys() }.execute(cx),
             Request::KillScripts => {
-                Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 }
+                Execution::Answered { reply: cx.shared.task_resources.running_scripts.kill(), near_cache_ms: 0 }
             }
         };
         match execution {

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     ReadSource, RoutedCommand,
     effects::LongReply,
-    forward_batch::{BatchedCommand, MAX_ITEM_BYTES},
+    protocol::forward_batch::{BatchedCommand, MAX_ITEM_BYTES},
 };
 
 impl Net {

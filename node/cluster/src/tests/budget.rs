@@ -1,7 +1,7 @@
 //! Entries are evicted when their budget is lowered.
 
+use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
 use mizuya_store::{entries::mix, rules::Rules};
-use mizuya_wire::settings::{KeyRule, MapSettings, RuleEviction};
 
 use super::*;
 

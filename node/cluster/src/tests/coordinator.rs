@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     membership::member::{Intent, MemberState},
-    message::Hello,
+    protocol::message::Hello,
     topology::Epoch,
 };
 

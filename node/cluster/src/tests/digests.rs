@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use mizuya_store::entries::{Cause, Op};
 
 use super::*;
-use crate::{effects::Level, origin::RequestId, replica::COMPARE_EVERY, topology::LiveSettings};
+use crate::{effects::Level, protocol::origin::RequestId, replica::COMPARE_EVERY, topology::LiveSettings};
 
 impl Net {
     /// Removes an entry from one node's memory, bypassing replication.

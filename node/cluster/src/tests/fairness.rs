@@ -1,7 +1,7 @@
 //! Everything that is queued for a peer is sent soon, regardless of other traffic to that peer.
 
 use super::*;
-use crate::message::Message;
+use crate::protocol::message::Message;
 
 const FRAME: usize = 4 << 10;
 

@@ -10,10 +10,12 @@ use mizuya_store::{
 use super::*;
 use crate::{
     effects::LongReply,
-    flat::{Append, Appends, AppendsWriter, Confirms, write_record},
     membership::member::Intent,
-    message::{Forward, Forwarded, Message},
-    origin::RequestId,
+    protocol::{
+        flat::{Append, Appends, AppendsWriter, Confirms, write_record},
+        message::{Forward, Forwarded, Message},
+        origin::RequestId,
+    },
     requests::MIN_PREFETCH_BATCH,
 };
 

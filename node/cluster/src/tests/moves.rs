@@ -1,7 +1,7 @@
 //! Building replicas doesn't delay clients' commands or live replication.
 
 use super::*;
-use crate::{
+use crate::protocol::{
     message::{Chunk, Message},
     origin::RequestId,
 };

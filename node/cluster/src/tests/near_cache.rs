@@ -6,7 +6,7 @@ use mizuya_store::commands::Database;
 
 use super::*;
 use crate::{
-    origin::RequestId,
+    protocol::origin::RequestId,
     requests::{ReadSource, RoutedCommand},
     topology::LiveSettings,
 };

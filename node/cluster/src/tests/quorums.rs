@@ -6,7 +6,7 @@ use mizuya_store::resp::{Protocol, ReplyWriter};
 use super::*;
 use crate::{
     ListPart,
-    origin::RequestId,
+    protocol::origin::RequestId,
     replica::{MAX_LOG_BYTES, MAX_QUEUE_WAIT, WRITE_TIMEOUT},
     topology::LiveSettings,
 };

@@ -1,7 +1,7 @@
 //! A read lease is for one topology (rule H1, read leases).
 
 use super::*;
-use crate::message::TopologyChange;
+use crate::protocol::message::TopologyChange;
 
 fn with_read_leases() -> Net {
     let mut net = Net::with(3, LiveSettings { read_from: ReadFrom::Nearest, ..LiveSettings::default() });

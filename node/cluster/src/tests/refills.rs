@@ -1,7 +1,7 @@
 //! Single-flight fills of expired values (rule R1, refills).
 
+use mizuya_settings::{KeyRule, MapSettings};
 use mizuya_store::rules::Rules;
-use mizuya_wire::settings::{KeyRule, MapSettings};
 
 use super::*;
 

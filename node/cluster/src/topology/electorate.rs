@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use mizuya_wire::quorum::{MAX_VOTERS, MemberQuorum};
+use mizuya_settings::quorum::{MAX_VOTERS, MemberQuorum};
 
 use super::Topology;
 use crate::membership::member::{Intent, Member, MemberId, MemberName, MemberState};

@@ -27,8 +27,8 @@ pub mod voter;
 
 use std::collections::BTreeSet;
 
+use mizuya_settings::{ReadFrom, quorum::MemberQuorum};
 use mizuya_store::{commands::request::AttemptId, partition::Partition, version::PartitionEpoch};
-use mizuya_wire::{quorum::MemberQuorum, settings::ReadFrom};
 
 use self::electorate::MaxVoters;
 pub use self::view::Routing;

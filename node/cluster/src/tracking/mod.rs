@@ -20,8 +20,10 @@ use mizuya_store::{
 use self::table::TrackingTable;
 use crate::{
     Node,
-    event::{Event, InterestTicket, KeyChange},
-    origin::{Origin, RequestId},
+    protocol::{
+        event::{Event, InterestTicket, KeyChange},
+        origin::{Origin, RequestId},
+    },
     topology::ClusterId,
 };
 

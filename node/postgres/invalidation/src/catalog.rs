@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use crc::{CRC_32_ISO_HDLC, Crc};
+use mizuya_settings::invalidation::{KeyTemplate, LoadedTable, Settings, Table};
 use mizuya_wire::{
     Reason,
     admin::{CoveredRows, Problem},
-    invalidation::{KeyTemplate, LoadedTable, Settings, Table},
 };
 use pgwire_replication::ReplicationClient;
 

@@ -16,10 +16,10 @@ use futures::{
     StreamExt,
     stream::{self, FuturesUnordered},
 };
+use mizuya_settings::invalidation::Settings;
 use mizuya_wire::{
     Reason,
     admin::{ClockReading, ConfirmChangesRequest, CoveredRows, InvalidateRequest, Problem},
-    invalidation::Settings,
 };
 use tokio::{
     sync::watch,

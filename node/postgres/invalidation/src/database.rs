@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use mizuya_postgres::{Database, Login};
-use mizuya_wire::invalidation::Settings;
+use mizuya_settings::invalidation::Settings;
 use pgwire_replication::{Lsn, PgWireError, ReplicationClient, ReplicationConfig, TlsConfig};
 use tokio::{io::copy_bidirectional, net::TcpListener};
 

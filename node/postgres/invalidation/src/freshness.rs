@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use mizuya_wire::{Reason, admin::Problem, invalidation::Settings};
+use mizuya_settings::invalidation::Settings;
+use mizuya_wire::{Reason, admin::Problem};
 use tokio::time::Instant;
 
 use super::visibility::CountsAsStandby;

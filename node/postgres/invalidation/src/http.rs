@@ -12,7 +12,7 @@ use axum::{
     http::{StatusCode, header},
     routing::get,
 };
-use mizuya_wire::settings::both_families;
+use mizuya_settings::both_families;
 use prometheus_client::{
     encoding::text::encode,
     metrics::{counter::Counter, gauge::Gauge},

@@ -37,7 +37,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use mizuya_postgres::Database;
-use mizuya_wire::invalidation::{FORMAT_VERSION, Settings};
+use mizuya_settings::invalidation::{FORMAT_VERSION, Settings};
 use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::{
     signal::unix::{SignalKind, signal},

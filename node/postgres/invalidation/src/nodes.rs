@@ -6,10 +6,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
-use mizuya_wire::{
-    admin::{InvalidateRequest, StatusReply, StatusRequest, StreamPosition, admin_client::AdminClient},
-    invalidation::{EVERY_TAG, Settings},
-};
+use mizuya_settings::invalidation::{EVERY_TAG, Settings};
+use mizuya_wire::admin::{InvalidateRequest, StatusReply, StatusRequest, StreamPosition, admin_client::AdminClient};
 use tokio::{
     net::lookup_host,
     sync::Mutex,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use mizuya_wire::invalidation::Settings;
+use mizuya_settings::invalidation::Settings;
 use pgwire_replication::ReplicationClient;
 
 use super::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::FutureExt;
-use mizuya_wire::invalidation::Settings;
+use mizuya_settings::invalidation::Settings;
 use pgwire_replication::{Lsn, ReplicationClient, client::ReplicationEvent};
 use tokio::{
     task::yield_now,

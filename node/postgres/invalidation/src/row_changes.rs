@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use mizuya_wire::invalidation::{EVERY_TAG, KeyTemplate, MAX_PREFIX, Table};
+use mizuya_settings::invalidation::{EVERY_TAG, KeyTemplate, MAX_PREFIX, Table};
 use pg_walstream::protocol::{ColumnData, LogicalReplicationMessage as Message, LogicalReplicationParser, TupleData};
 
 /// Version of the `pgoutput` protocol. Version 1 sends whole transactions after their commit.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mizuya_wire::invalidation::{Settings, slots_of_publication};
+use mizuya_settings::invalidation::{Settings, slots_of_publication};
 use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::time::{Instant, sleep};
 

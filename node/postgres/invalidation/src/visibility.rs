@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, str::FromStr, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use mizuya_postgres::{DATABASE_IDENTITY, Database};
-use mizuya_wire::invalidation::Settings;
+use mizuya_settings::invalidation::Settings;
 use pgwire_replication::{Lsn, ReplicationClient};
 use tokio::time::{Instant, sleep, timeout};
 

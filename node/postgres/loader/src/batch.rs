@@ -5,11 +5,11 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use mizuya_settings::loads::Rows;
 use mizuya_store::{
     commands::loaded::{LoaderReply, LoaderStep},
     resp::Reply,
 };
-use mizuya_wire::settings::loads::Rows;
 use tokio::time::{Instant, timeout};
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{error::Error as _, pin::pin, time::Duration};
 
 use futures::{TryStreamExt, future::join3};
 use mizuya_postgres::{Database, Login};
-use mizuya_wire::{invalidation::quoted_table, settings::loads::Rows};
+use mizuya_settings::{invalidation::quoted_table, loads::Rows};
 use tokio::{task::AbortHandle, time::Instant};
 use tokio_postgres::{
     Client, Config, NoTls, Row,

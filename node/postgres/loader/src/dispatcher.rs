@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_wire::settings::{Loads, loads::Rows};
+use mizuya_settings::{Loads, loads::Rows};
 use tokio::{
     task::{JoinError, JoinSet},
     time::{Instant, sleep_until},

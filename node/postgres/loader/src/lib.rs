@@ -27,11 +27,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{join_all, join3};
+use mizuya_settings::Loads;
 use mizuya_store::{
     commands::loaded::{LoaderReply, MAX_SMALL_ROW},
     resp::Reply,
 };
-use mizuya_wire::settings::Loads;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout_at},

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mizuya_wire::settings::Loads;
+use mizuya_settings::Loads;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 

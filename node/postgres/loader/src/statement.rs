@@ -1,7 +1,7 @@
 //! Builds the query for a table from the catalog's description of it (rule G4, no SQL; rule G5, one key for a row).
 
 use mizuya_postgres::DATABASE_IDENTITY;
-use mizuya_wire::{invalidation::quoted_name, settings::loads::Rows};
+use mizuya_settings::{invalidation::quoted_name, loads::Rows};
 
 /// Returns a [`Description`] for the table `$1` and its key column `$2`, or no row.
 pub(crate) const DESCRIBE: &str = "

@@ -18,8 +18,8 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use mizuya_cluster::{ClientConnections, MemberConnections};
+use mizuya_settings::TrafficDistribution;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::TrafficDistribution;
 use tokio::time::sleep;
 
 use super::port::{ClientPort, PortContext};

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    event::{Delivery, Event, Interest, InterestKind, Publication},
+    protocol::event::{Delivery, Event, Interest, InterestKind, Publication},
     tracking::Tracking,
 };
 use mizuya_store::{
-    commands::pubsub::{PatternMatch, match_pattern},
+    commands::redis::pubsub::{PatternMatch, match_pattern},
     resp::Reply,
 };
 use tokio::task::yield_now;

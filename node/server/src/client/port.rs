@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use mizuya_cluster::{Shedding, executor::ScriptHost};
+use mizuya_cluster::{Shedding, task_resources::ScriptHost};
 use mizuya_wire::admin::{ActivityRequest, CacheActivity, ClientTraffic, NodeActivity};
 use nix::sys::{
     resource::{UsageWho, getrusage},
@@ -78,7 +78,7 @@ impl PortContext {
     }
 
     fn traffic(&self) -> ClientTraffic {
-        let report = &self.engine.node().executor().report;
+        let report = &self.engine.node().task_resources().report;
         ClientTraffic {
             commands: self.command_stats.commands(),
             errors: self.command_stats.errors().collect(),
@@ -155,7 +155,10 @@ impl ClientPort {
         access: Arc<Access>,
         security: Arc<Security>,
     ) -> Self {
-        engine.node().executor().set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
+        engine
+            .node()
+            .task_resources()
+            .set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
         // Each generation of a node has its own range of ids, below 2⁵³ so that JavaScript and Lua can represent them.
         let first_id = (engine.identity().generation.0 % (1 << 20) + 1) << 32;
         let context = PortContext {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use mizuya_cluster::{effects, origin::RequestId, requests::awaited::AwaitedPartitions};
+use mizuya_cluster::{effects, protocol::origin::RequestId, requests::awaited::AwaitedPartitions};
 use mizuya_store::{
     commands::ReplyMerge,
     partition::Partition,

@@ -31,7 +31,7 @@ mod waits;
 use std::{io, sync::Arc};
 
 use bytes::Buf;
-use mizuya_cluster::{multi::Task, origin::RequestId};
+use mizuya_cluster::{multi::Task, protocol::origin::RequestId};
 use mizuya_store::{
     commands::{Args, Database, command_table::Command},
     resp::{OutputBuffer, Reply, RequestParser},

@@ -15,9 +15,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::MemberName, message::Lane};
+use mizuya_cluster::{membership::member::MemberName, protocol::message::Lane};
+use mizuya_settings::Timing;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Timing;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{StreamExt, channel::mpsc, future::join_all};
-use mizuya_cluster::{ReadSource, RoutedCommand, origin::RequestId};
+use mizuya_cluster::{ReadSource, RoutedCommand, protocol::origin::RequestId};
 use mizuya_store::{
     commands::{Database, command_table},
     partition::{Partition, partition_of},

@@ -24,9 +24,9 @@ use mizuya_cluster::{
     BatchContext, ListPart, Node, RoutedCommand, Shedding,
     config::{Config, Identity},
     effects::{Effects, Level, Notice, Restart},
-    message::Lane,
-    origin::RequestId,
+    protocol::{message::Lane, origin::RequestId},
 };
+use mizuya_settings::{Mode, Origin, Settings, Timing};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{self, scratch::Scratch},
@@ -36,10 +36,7 @@ use mizuya_store::{
     resp::{Reply, ReplyWriter},
     rules::Rules,
 };
-use mizuya_wire::{
-    admin,
-    settings::{Mode, Origin, Settings, Timing},
-};
+use mizuya_wire::admin;
 use nix::time::{ClockId, clock_gettime};
 use tokio::{
     sync::{Notify, watch},
@@ -288,7 +285,7 @@ impl Engine {
             misses: 0,
         };
         let reply = scratch.answer_command(args);
-        self.node.executor().count_misses_without_store(scratch.misses);
+        self.node.task_resources().count_misses_without_store(scratch.misses);
         reply
     }
 

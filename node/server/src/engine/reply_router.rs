@@ -7,7 +7,7 @@ use futures::channel::mpsc::UnboundedSender;
 use hashbrown::HashMap;
 use mizuya_cluster::{
     effects::{Effects, LongReply},
-    origin::RequestId,
+    protocol::origin::RequestId,
 };
 use mizuya_store::resp::Reply;
 use parking_lot::RwLock;

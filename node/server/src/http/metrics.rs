@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::atomic::AtomicU64, time::Duration};
 
-use mizuya_cluster::{executor::report::Report, protection};
+use mizuya_cluster::{protection, task_resources::report::Report};
 use mizuya_wire::{
     admin::{ClientTraffic, Histogram, StatusReply},
     histogram::BUCKETS,
@@ -126,7 +126,7 @@ impl Values {
             volume: Volume::read(engine),
             loads: clients.loads().loader.statistics().unwrap_or_default(),
             are_rows_too_old: !clients.loads().too_old().is_empty(),
-            cross_slot: CrossSlot::read(&engine.node().executor().report),
+            cross_slot: CrossSlot::read(&engine.node().task_resources().report),
             http: origins.requests(),
             http_connections: origins.connections.counts(engine.node().memory().max_bytes()),
             certificates: expiries.into_iter().filter_map(known).collect(),

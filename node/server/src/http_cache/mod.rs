@@ -6,10 +6,8 @@ mod storage;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
-use mizuya_wire::{
-    settings::{DataPort, Origin},
-    stats::OriginTraffic,
-};
+use mizuya_settings::{DataPort, Origin};
+use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{

@@ -11,11 +11,12 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use mizuya_http_cache::{Cluster, Comparison, Storage, StorageResult, Unavailable};
+use mizuya_settings::Mode;
 use mizuya_store::{
     commands::{command_table::position, decode_fetch_reply},
     resp::Reply,
 };
-use mizuya_wire::{fill::Fetched, settings::Mode};
+use mizuya_wire::fill::Fetched;
 
 use crate::engine::{Engine, local_client::LocalClient};
 

@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use mizuya_wire::memory::{ENTRIES_PERCENT, entries_budget};
+use mizuya_settings::memory::{ENTRIES_PERCENT, entries_budget};
 
 /// Minimum allowance for memory other than entries when there is no container limit. An idle node uses 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::{Headroom, Shedding};
+use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Settings;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -166,7 +166,7 @@ impl Watch {
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
-        self.engine.node().executor().set_short_of_memory(is_near_limit);
+        self.engine.node().task_resources().set_short_of_memory(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(

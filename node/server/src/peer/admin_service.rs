@@ -8,23 +8,20 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use mizuya_cluster::{
     membership::member::{Generation, Intent, MemberName, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     topology::{LiveSettings, Topology},
 };
+use mizuya_settings::{ReadFrom, quorum::MemberQuorum};
 use mizuya_store::{
     commands::{borrow_args, command_table::position},
     partition::{Partition, partition_of},
     resp::Reply,
 };
-use mizuya_wire::{
-    admin::{
-        ActivityRequest, ApplySettingsRequest, ChangeReply, ClockReading, CloseRequest, ConfirmChangesRequest,
-        CordonRequest, DrainRequest, ForgetRequest, Intent as WireIntent, InvalidateReply, InvalidateRequest,
-        NodeActivity, ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply, TopologyRequest,
-        UncordonRequest, admin_server::Admin,
-    },
-    quorum::MemberQuorum,
-    settings::ReadFrom,
+use mizuya_wire::admin::{
+    ActivityRequest, ApplySettingsRequest, ChangeReply, ClockReading, CloseRequest, ConfirmChangesRequest,
+    CordonRequest, DrainRequest, ForgetRequest, Intent as WireIntent, InvalidateReply, InvalidateRequest, NodeActivity,
+    ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest, TopologyReply, TopologyRequest, UncordonRequest,
+    admin_server::Admin,
 };
 use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status};

@@ -8,8 +8,9 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 
 use futures::{StreamExt, stream};
 use mizuya_cluster::membership::member::{MemberName, MemberState};
+use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
-use mizuya_wire::{Reason, admin::Problem, settings::Settings};
+use mizuya_wire::{Reason, admin::Problem};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, lookup_host},

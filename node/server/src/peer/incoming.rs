@@ -11,11 +11,9 @@ use std::{
 
 use futures::{SinkExt, StreamExt};
 use mizuya_cluster::{
-    codec,
     effects::Effects,
-    flat::Appends,
     membership::member::{Generation, MemberName},
-    message::Message,
+    protocol::{codec, flat::Appends, message::Message},
 };
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{self as wire, Frame, Opening};

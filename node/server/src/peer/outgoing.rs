@@ -10,9 +10,12 @@ use futures::{
     stream::{SplitSink, SplitStream},
 };
 use mizuya_cluster::{
-    POLL_INTERVAL, codec,
+    POLL_INTERVAL,
     membership::member::MemberName,
-    message::{Lane, Message},
+    protocol::{
+        codec,
+        message::{Lane, Message},
+    },
 };
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{Frame, Opening};
@@ -403,7 +406,7 @@ async fn until_closed(mut receiver: SplitStream<Frames>) -> StreamError {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_cluster::message::Forwarded;
+    use mizuya_cluster::protocol::message::Forwarded;
     use prost::Message as _;
 
     use super::*;

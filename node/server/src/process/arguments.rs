@@ -10,9 +10,8 @@ use std::{
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand, builder::BoolishValueParser};
-use mizuya_wire::{
-    quorum::MemberQuorum,
-    settings::{Environment, Eviction, Host, Loaded, Mode, ReadFrom, Settings, parse_bytes, parse_duration},
+use mizuya_settings::{
+    Environment, Eviction, Host, Loaded, Mode, ReadFrom, Settings, parse_bytes, parse_duration, quorum::MemberQuorum,
 };
 
 use crate::log::Format;

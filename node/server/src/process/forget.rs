@@ -9,9 +9,9 @@ use std::{
 
 use anyhow::{Result, anyhow, bail};
 use mizuya_pki::{NODE_FILES, tls};
-use mizuya_wire::{
-    admin::{ForgetRequest, MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient},
-    settings::Settings,
+use mizuya_settings::Settings;
+use mizuya_wire::admin::{
+    ForgetRequest, MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient,
 };
 use tokio::time::sleep;
 use tonic::{

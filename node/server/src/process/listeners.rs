@@ -5,7 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use mizuya_wire::settings::{DataPort, Mode, Settings};
+use mizuya_settings::{DataPort, Mode, Settings};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{

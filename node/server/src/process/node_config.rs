@@ -8,10 +8,7 @@ use mizuya_cluster::{
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
-use mizuya_wire::{
-    quorum::MemberQuorum,
-    settings::{Mode, Settings},
-};
+use mizuya_settings::{Mode, Settings, quorum::MemberQuorum};
 
 use crate::{engine::total_reply_credit, memory::limit::MemoryLimits, threads::usable_cores};
 

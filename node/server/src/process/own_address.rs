@@ -5,7 +5,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 use nix::ifaddrs::getifaddrs;
 use tokio::{net::lookup_host, time::timeout};
 

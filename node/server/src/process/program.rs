@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroUsize, path::Path, process::ExitCode};
 
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 
 use super::{
     arguments::{self, Arguments, CheckedSettings, Command, Forget, Run},

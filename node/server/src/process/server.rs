@@ -3,7 +3,7 @@
 use std::{fmt::Display, io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
-use mizuya_wire::settings::{Mode, Settings, SettingsError};
+use mizuya_settings::{Mode, Settings, SettingsError};
 use nix::time::ClockId;
 use tokio::{
     runtime::Handle,
@@ -242,7 +242,7 @@ impl Server {
                 if let Some(settings) = reloader.as_mut().and_then(Reloader::poll) {
                     port.loads().configure(settings);
                     engine.set_rules(settings);
-                    engine.node().executor().set_isolation(settings.isolation);
+                    engine.node().task_resources().set_isolation(settings.isolation);
                     engine.node().admin().set_sizing(settings.sizing);
                     engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
                     if let Some(log_filter) = &log_filter {

@@ -6,7 +6,8 @@
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, ensure};
-use mizuya_wire::{Reason, admin::Problem, settings::Settings};
+use mizuya_settings::Settings;
+use mizuya_wire::{Reason, admin::Problem};
 use tracing_subscriber::EnvFilter;
 
 use super::arguments::Run;

@@ -11,7 +11,7 @@
 use std::{env, time::Duration};
 
 use mizuya_cluster::{LeaveLimits, membership::member::Intent};
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Instant, sleep, sleep_until, timeout},

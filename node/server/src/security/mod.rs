@@ -20,7 +20,7 @@ use mizuya_pki::{
     CA_CERTIFICATE, CERTIFICATE, Certificate, Files, GOSSIP_KEY, NODE_FILES, file, gossip,
     tls::{self, ClientCertificates},
 };
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 use rustls::{ClientConfig, ServerConfig};
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;

@@ -17,8 +17,8 @@ use std::{
 };
 
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce};
-use mizuya_cluster::snapshot::MAX_BODY_BYTES;
-use mizuya_wire::credentials::{SHORTEST_KEY, snapshot_keys};
+use mizuya_cluster::protocol::snapshot::MAX_BODY_BYTES;
+use mizuya_settings::credentials::{SHORTEST_KEY, snapshot_keys};
 use sha2::{Digest, Sha256};
 
 use super::{atomic_file, fingerprint};

@@ -30,11 +30,12 @@ use std::{
 use mizuya_cluster::{
     Node, Persist,
     effects::{Effects, Restart},
-    snapshot::{Cursor, Section},
+    protocol::snapshot::Section,
+    replica::SnapshotCursor,
     topology::Topology,
 };
+use mizuya_settings::{Restore, domain_of};
 use mizuya_store::clock::Clock;
-use mizuya_wire::settings::{Restore, domain_of};
 use sha2::{Digest, Sha256};
 
 use self::{
@@ -445,7 +446,7 @@ fn fingerprint(content: &[u8]) -> String {
 /// Returns the sections of a snapshot of this node, or `None` if none should be written now.
 fn sections(node: &Node, clock: Clock) -> Option<impl Iterator<Item = Section> + '_> {
     let header = node.volume().snapshot_header(clock)?;
-    let mut cursor = Cursor::new(&header);
+    let mut cursor = SnapshotCursor::new(&header);
     let pages = std::iter::from_fn(move || {
         // A thread that has just slept is unlikely to be preempted while it holds the partition's lock.
         thread::sleep(PAUSE);

@@ -1,5 +1,5 @@
 //! The file with a snapshot of this member's partitions (rules S1 and S2, volumes). Its format is in
-//! `mizuya_cluster::snapshot`.
+//! `mizuya_cluster::protocol::snapshot`.
 //!
 //! A corrupt file, or another member's, is renamed and reported, and never served. Only a file whose key is missing
 //! stays in place. These calls block.
@@ -7,7 +7,7 @@
 use std::{fs, io, path::Path};
 
 use bytes::BytesMut;
-use mizuya_cluster::snapshot::{self, Header, Reader, Section, Unreadable};
+use mizuya_cluster::protocol::snapshot::{self, Header, Reader, Section, Unreadable};
 use mizuya_store::clock::Clock;
 use nix::sys::statvfs::statvfs;
 
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use mizuya_cluster::{
         membership::member::{Generation, MemberName},
-        snapshot::Header,
+        protocol::snapshot::Header,
         topology::ClusterId,
     };
     use mizuya_store::clock::Millis;

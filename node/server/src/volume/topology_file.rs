@@ -11,7 +11,7 @@ use std::{fs, io, path::Path};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use crc::{CRC_32_ISCSI, Crc};
-use mizuya_cluster::{codec, topology::Topology};
+use mizuya_cluster::{protocol::codec, topology::Topology};
 use mizuya_wire::peer as wire;
 use prost::Message;
 

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{Environment, Isolation, ReadFrom, Settings};
 use mizuya_testkit::{Cluster, Redis, wait_until};
-use mizuya_wire::settings::{Environment, Isolation, ReadFrom, Settings};
 
 use crate::round::{self, History, Server};
 

@@ -14,7 +14,7 @@ mod model;
 mod request;
 mod round;
 
-use mizuya_wire::settings::{Isolation, ReadFrom};
+use mizuya_settings::{Isolation, ReadFrom};
 
 #[test]
 fn redis_passes_the_model_of_one_redis() {

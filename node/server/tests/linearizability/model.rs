@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use mizuya_wire::settings::Isolation;
+use mizuya_settings::Isolation;
 use serde_json::{Value, json};
 
 use crate::{

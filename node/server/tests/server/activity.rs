@@ -2,11 +2,9 @@
 
 use std::{process::Command, time::Instant};
 
+use mizuya_settings::{Environment, Settings};
 use mizuya_testkit::{Answer, Client, Cluster, Network, workload::Keys};
-use mizuya_wire::{
-    admin::{CacheActivity, PrefixStatistics},
-    settings::{Environment, Settings},
-};
+use mizuya_wire::admin::{CacheActivity, PrefixStatistics};
 
 use crate::embedded::Embedded;
 

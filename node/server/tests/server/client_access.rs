@@ -11,8 +11,8 @@ use std::{
 };
 
 use mizuya_node::security::init_secrets;
+use mizuya_settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Settings, Tls};
 use mizuya_testkit::frame;
-use mizuya_wire::settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Settings, Tls};
 
 use crate::embedded::{Embedded, single};
 

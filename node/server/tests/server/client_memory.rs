@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
+use mizuya_settings::{Isolation, KeyRule, MapSettings, RuleEviction, Settings};
 use mizuya_testkit::{Answer, Client, Cluster, Network, Process, frame, root::Cgroup};
-use mizuya_wire::settings::{Isolation, KeyRule, MapSettings, RuleEviction, Settings};
 
 const MIB: usize = 1 << 20;
 

@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{Auth, MAX_NEAR_CACHE_TTL, Settings};
 use mizuya_testkit::{Client, Cluster, Reply, parse, wait_until};
-use mizuya_wire::settings::{Auth, MAX_NEAR_CACHE_TTL, Settings};
 
 use crate::embedded::{Embedded, single};
 

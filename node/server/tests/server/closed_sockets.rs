@@ -2,8 +2,8 @@
 
 use std::{fs, thread, time::Duration};
 
+use mizuya_settings::{Auth, Isolation, Mode, Settings};
 use mizuya_testkit::{Answer, Client, Cluster, Redis, Words, parse, wait_until};
-use mizuya_wire::settings::{Auth, Isolation, Mode, Settings};
 use socket2::SockRef;
 
 /// Too many for an atomic transaction, so the commands run one by one.

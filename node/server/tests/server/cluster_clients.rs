@@ -1,7 +1,7 @@
 //! With `redis_cluster`, clients see a Redis Cluster, and are told addresses that they can reach.
 
+use mizuya_settings::{ClientLimits, Settings};
 use mizuya_testkit::{Client, Cluster};
-use mizuya_wire::settings::{ClientLimits, Settings};
 
 use crate::embedded::{Embedded, single};
 

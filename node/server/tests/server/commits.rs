@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{Environment, Settings};
 use mizuya_testkit::{Client, Cluster, Redis, Words};
-use mizuya_wire::settings::{Environment, Settings};
 
 /// Reads a set of keys, and deletes each of them and the set, as Magento's cache does for a tag.
 const CLEAR_TAG: &str = "local keys = redis.call('SMEMBERS', KEYS[1]) \

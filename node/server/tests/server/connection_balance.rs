@@ -9,8 +9,8 @@ use std::{
 };
 
 use mizuya_node::security::init_secrets;
+use mizuya_settings::{ClientLimits, Settings, Tls, TrafficDistribution};
 use mizuya_testkit::{Client, Cluster, TIMEOUT, root::Split, wait_until, wait_within, workload::fill};
-use mizuya_wire::settings::{ClientLimits, Settings, Tls, TrafficDistribution};
 use rustls::{ClientConnection, StreamOwned, pki_types::ServerName};
 
 use crate::embedded::{Embedded, single};

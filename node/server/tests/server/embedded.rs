@@ -10,8 +10,8 @@ use mizuya_node::{
         shutdown,
     },
 };
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{Client, HASH_SEED, Network, block_on, wait_until_async};
-use mizuya_wire::settings::{Mode, Settings};
 use tokio::{
     net::{TcpListener, UdpSocket},
     runtime::{Builder, Runtime},

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use mizuya_settings::{Eviction, Settings, Sizing};
 use mizuya_testkit::{
     Cluster, block_on,
     workload::{Keys, zipf},
 };
-use mizuya_wire::{
-    admin::{DrainRequest, Intent, StatusReply},
-    settings::{Eviction, Settings, Sizing},
-};
+use mizuya_wire::admin::{DrainRequest, Intent, StatusReply};
 
 const SESSIONS: Keys = Keys::new("session:", 200);
 const PAGES: Keys = Keys::new("page:", 1000);

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{Isolation, Settings};
 use mizuya_testkit::{Client, Cluster, Redis, Reply, parse};
-use mizuya_wire::settings::{Isolation, Settings};
 
 /// Opens the connection of the client with this number.
 type Connect<'a> = &'a (dyn Fn(usize) -> Client + Sync);

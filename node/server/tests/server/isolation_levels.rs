@@ -2,12 +2,12 @@
 
 use std::thread;
 
-use mizuya_testkit::{Client, Cluster, Reply, parse};
-use mizuya_wire::settings::{
+use mizuya_settings::{
     Environment,
     Isolation::{self, Auto, Strict, Transactions},
     Mode, Settings,
 };
+use mizuya_testkit::{Client, Cluster, Reply, parse};
 
 use crate::embedded::{Embedded, single};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use mizuya_settings::{ClientLimits, Settings};
 use mizuya_testkit::{Client, Cluster, Redis, parse};
-use mizuya_wire::settings::{ClientLimits, Settings};
 
 use crate::{
     differential::compare,

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use mizuya_settings::{Isolation, Mode, Settings};
 use mizuya_testkit::{Client, Cluster, workload::Keys};
-use mizuya_wire::settings::{Isolation, Mode, Settings};
 
 const MIB: u64 = 1 << 20;
 /// Allows collections of 80 MiB.

@@ -2,14 +2,12 @@
 
 use std::{fs, time::Duration};
 
+use mizuya_settings::{KeyRule, MapSettings, Restore, RuleEviction, Settings};
 use mizuya_testkit::{
     Cluster, block_on, wait_until,
     workload::{Keys, count, count_after_recovery, fill},
 };
-use mizuya_wire::{
-    admin::{CloseRequest, MemberState},
-    settings::{KeyRule, MapSettings, Restore, RuleEviction, Settings},
-};
+use mizuya_wire::admin::{CloseRequest, MemberState};
 
 const PAGES: Keys = Keys::new("page:", 1000);
 const SESSIONS: Keys = Keys::new("session:", 1000);

@@ -2,8 +2,8 @@
 
 use std::{ops::Range, thread};
 
+use mizuya_settings::{KeyRule, MapSettings, RuleEviction, Settings};
 use mizuya_testkit::{Answer, Client, Cluster, Network, Process, TIMEOUT, root::Cgroup, wait_until, wait_within};
-use mizuya_wire::settings::{KeyRule, MapSettings, RuleEviction, Settings};
 
 const MIB: u64 = 1 << 20;
 const PIPELINE_BYTES: usize = 256 << 10;

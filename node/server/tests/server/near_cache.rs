@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mizuya_settings::{MAX_NEAR_CACHE_TTL, Settings};
 use mizuya_testkit::{Client, Cluster, wait_until};
-use mizuya_wire::settings::{MAX_NEAR_CACHE_TTL, Settings};
 
 fn with_near_cache() -> Cluster {
     Cluster::new(3).with(|settings| Settings { near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings }).started()

@@ -1,7 +1,7 @@
 //! An error that says "not executed" holds for the whole request (rule C8, not executed).
 
+use mizuya_settings::{Environment, Settings};
 use mizuya_testkit::{Client, Cluster, Reply, parse};
-use mizuya_wire::settings::{Environment, Settings};
 
 fn last(client: &mut Client, lines: &str) -> Reply {
     client.pipeline(&parse(lines)).pop().unwrap()

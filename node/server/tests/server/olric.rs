@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, thread};
 
+use mizuya_settings::{ClientLimits, Settings};
 use mizuya_testkit::{Client, Cluster, workload::Keys};
-use mizuya_wire::settings::{ClientLimits, Settings};
 use serde_json::Value;
 
 use crate::embedded::{Embedded, single};

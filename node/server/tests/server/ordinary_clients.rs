@@ -9,9 +9,9 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use mizuya_settings::Settings;
 use mizuya_store::resp::{Protocol, Reply};
 use mizuya_testkit::{Client, Cluster, Network, Process, frame, node_after};
-use mizuya_wire::settings::Settings;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::embedded::{Embedded, single};

@@ -1,7 +1,7 @@
 //! Entries with `eviction: never` (rule W15, pinned entries).
 
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{Client, Cluster, Redis, wait_until, workload::Keys};
-use mizuya_wire::settings::{Mode, Settings};
 
 const MIB: u64 = 1 << 20;
 const QUEUES: usize = 200;

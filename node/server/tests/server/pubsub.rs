@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mizuya_settings::{Auth, ClientLimits, Environment, Settings};
 use mizuya_testkit::{Client, Cluster, Redis, Reply, TIMEOUT, parse, wait_until};
-use mizuya_wire::settings::{Auth, ClientLimits, Environment, Settings};
 
 use crate::embedded::{Embedded, single};
 

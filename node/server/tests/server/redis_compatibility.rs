@@ -4,15 +4,15 @@
 use std::{collections::BTreeSet, io::Write, net::Shutdown, process::Command, thread, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use mizuya_cluster::{ReadSource, RoutedCommand, origin::RequestId};
+use mizuya_cluster::{ReadSource, RoutedCommand, protocol::origin::RequestId};
 use mizuya_node::{client::MAX_IN_FLIGHT, engine::Engine, memory::client_memory::MAX_UNREAD};
+use mizuya_settings::{Eviction, Mode, Settings};
 use mizuya_store::{
     commands::{Database, borrow_args, command_table},
     partition::Partition,
     resp::{Protocol, Reply},
 };
 use mizuya_testkit::{Client, Cluster, frame, split, wait_until, workload::fill};
-use mizuya_wire::settings::{Eviction, Mode, Settings};
 use socket2::{Domain, Socket, Type};
 
 use crate::embedded::{Embedded, single};

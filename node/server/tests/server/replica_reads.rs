@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{ReadFrom, Settings, Sizing};
 use mizuya_testkit::{
     Client, Cluster, frame, parse, wait_until,
     workload::{Keys, zipf},
 };
-use mizuya_wire::settings::{ReadFrom, Settings, Sizing};
 
 const REPLICA_HITS: &str = "mizuya_replica_hits_total";
 

@@ -2,11 +2,11 @@
 
 use std::{fs, thread, time::Duration};
 
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{
     Cluster,
     workload::{count, fill},
 };
-use mizuya_wire::settings::{Mode, Settings};
 
 use crate::embedded::Embedded;
 

@@ -7,9 +7,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use mizuya_settings::Settings;
 use mizuya_store::commands::command_table;
 use mizuya_testkit::{Client, Cluster, Redis, parse};
-use mizuya_wire::settings::Settings;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::differential::{Generator, Suite, compare};

@@ -1,7 +1,7 @@
 //! When members cannot reach each other, the node reports which port or setting is wrong and how to fix it.
 
+use mizuya_settings::{Environment, Mode, Settings};
 use mizuya_testkit::{Client, Cluster, Network, Process, wait_until};
-use mizuya_wire::settings::{Environment, Mode, Settings};
 use serde_json::Value;
 
 type Change = fn(&mut Settings);

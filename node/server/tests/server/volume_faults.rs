@@ -3,14 +3,12 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{
     Answer, Network, Process, block_on, node_after,
     root::{Access, Volume},
 };
-use mizuya_wire::{
-    admin::{ApplySettingsRequest, LiveSettings, StatusReply},
-    settings::{Mode, Settings},
-};
+use mizuya_wire::admin::{ApplySettingsRequest, LiveSettings, StatusReply};
 
 const KEYS: usize = 5000;
 

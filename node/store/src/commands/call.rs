@@ -154,7 +154,7 @@ struct Admitted {
 }
 
 /// One call of a command on one partition.
-pub(super) struct CommandCall<'a, 's> {
+pub(crate) struct CommandCall<'a, 's> {
     /// The command's name in lower case, for errors.
     pub(super) name: &'static str,
     pub(super) args: &'a Args<'a>,

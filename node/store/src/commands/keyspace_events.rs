@@ -3,7 +3,7 @@
 //! Events are derived from a command and the changes that it returned, so commands know nothing of them. `LPOP` that
 //! removes the last item returns one change, the removal of the key, which is the events `lpop` and `del`.
 
-use mizuya_wire::keyspace_flags::KeyspaceFlags as Class;
+use mizuya_settings::keyspace_flags::KeyspaceFlags as Class;
 use smallvec::{SmallVec, smallvec};
 
 pub use super::call::STEP_OF;

@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 
-pub use super::refill::loader_steps::{LoaderReply, LoaderStep, MAX_SMALL_ROW};
+pub use super::fill::loader_steps::{LoaderReply, LoaderStep, MAX_SMALL_ROW};
 use super::{
     Args,
     call::{CommandCall, CommandResult, Handler},
     command_table::Command,
-    errors, olric,
-    refill::loader_steps::{LOADER, check_prefetch, served_fetch_reply},
+    errors,
+    fill::loader_steps::{LOADER, check_prefetch, served_fetch_reply},
+    olric,
 };
 use crate::{
     clock::Millis,

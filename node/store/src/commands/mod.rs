@@ -12,54 +12,32 @@
 //! 4, returns the reply 5 and the change "put `n` = 5". The caller gives each change a version, applies it and
 //! replicates it, so replicas store results and never run a command themselves.
 //!
-//! To add a command, write a function in the file of its kind (`strings`, `hashes`, `keys` ...)
-//! and add a row to the command table.
+//! The implementations are in [`redis`], in `fill` for single-flight and invalidation, and in [`olric`]. To add a
+//! command, write a function there and add a row to the command table.
 
 // All commands have one signature, including those that can't fail.
 #![allow(clippy::unnecessary_wraps)]
 
-mod advice;
-mod bit_fields;
-mod bits;
 mod call;
-mod combined_scores;
 pub mod command_table;
-mod dump;
-mod elements;
 mod errors;
-mod expiry;
-mod field_expiry;
-mod fill_budget;
+mod fill;
 pub mod glob;
-mod hashes;
 pub mod http_keys;
-mod hyperloglog;
-mod keys;
 pub mod keyspace_events;
-mod lists;
 pub mod loaded;
-mod long_double;
 mod merge;
-mod name_index;
-mod numbers;
 pub mod olric;
-pub mod pubsub;
 pub mod readable_keys;
-mod refill;
+pub mod redis;
 pub mod request;
 pub mod route;
-mod samples;
-pub mod scan;
 pub mod scratch;
 pub mod script;
-mod set_options;
-mod sets;
-mod sorted_sets;
-mod strings;
 pub mod transaction;
 
 use bytes::Bytes;
-pub use mizuya_wire::memory::{MAX_VALUE_BYTES, max_collection_bytes, max_value_bytes};
+pub use mizuya_settings::memory::{MAX_VALUE_BYTES, max_collection_bytes, max_value_bytes};
 use smallvec::SmallVec;
 
 use self::{
@@ -67,15 +45,21 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
-    dump::dumped_elements,
     errors::{cluster_disabled, is_size_error, pinned_memory_full, refusals_in, refused_command, undoes_request},
-    fill_budget::{Fill, FillBudget},
-    keys::{CopyOptions, parse_database},
+    fill::{
+        asks_for_long_lease,
+        budget::{Fill, FillBudget},
+        decode_fetch_reply, fetch_wait_time, is_wait_reply,
+        samples::Samples,
+        wait_reply,
+    },
     merge::ReplyMerge,
-    refill::{asks_for_long_lease, decode_fetch_reply, fetch_wait_time, is_wait_reply, wait_reply},
+    redis::{
+        dump::dumped_elements,
+        keys::{CopyOptions, parse_database},
+        strings::MultiSet,
+    },
     route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
-    samples::Samples,
-    strings::MultiSet,
 };
 pub use crate::entries::Database;
 use crate::{
@@ -109,7 +93,7 @@ pub struct Context<'a> {
     pub rules: &'a Rules,
     /// Cluster-wide id of the client's request, for writes too. Unchanged when the command is retried.
     pub reader: u64,
-    /// `None`: reads must not return changes, so no fill lease is granted. See `refill`.
+    /// `None`: reads must not return changes, so no fill lease is granted. See `fill`.
     pub fills: Option<&'a FillBudget>,
     /// Staleness statistics: comparisons of sampled cached values with the database (rule R5, samples).
     pub samples: &'a Samples,
@@ -118,7 +102,7 @@ pub struct Context<'a> {
 /// Whether a command can change the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Returns no changes, unless the reader is granted a fill lease: see `refill`.
+    /// Returns no changes, unless the reader is granted a fill lease: see `fill`.
     Read,
     /// May return changes.
     Write,
@@ -191,7 +175,7 @@ pub fn execute<'a>(
         | EachKey(handler, _)
         | AllPartitions(handler, _)
         | Scan(handler) => handler,
-        Channel => pubsub::publish,
+        Channel => redis::pubsub::publish,
         Connection | Script => return errors::not_for_a_partition(command.name),
     };
     let map = context.database.map(context.default_map);

@@ -1,7 +1,7 @@
 //! Decides which keys `SCAN`, `KEYS`, `RANDOMKEY` and `DM.SCAN` may show to a user. Redis shows all keys to every user
 //! who may run these commands, which leaks key names between tenants.
 
-use mizuya_wire::permissions::{self, Rule};
+use mizuya_settings::permissions::{self, Rule};
 
 use super::glob;
 

@@ -9,9 +9,9 @@ use super::{
     command_table::{Command, CrossSlot, RequestPolicy},
     errors,
     merge::{ReplyMerge, ResponsePolicy},
-    olric, pubsub,
+    olric,
+    redis::{pubsub, scan::ClusterScan},
     request::size_of_args,
-    scan::ClusterScan,
 };
 use crate::{
     partition::{Partition, partition_of},

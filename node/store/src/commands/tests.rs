@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mizuya_wire::settings::{KeyRule, MapSettings};
+use mizuya_settings::{KeyRule, MapSettings};
 
 use super::*;
 use crate::{
@@ -1192,7 +1192,7 @@ fn a_scan_that_matches_little_takes_few_requests() {
     for key in 0..16_000 {
         world.line(&format!("SET key:{key} x"));
     }
-    let mut scan = scan::ClusterScan::begin(&[b"SCAN", b"0", b"MATCH", b"group:*"], 16).unwrap();
+    let mut scan = redis::scan::ClusterScan::begin(&[b"SCAN", b"0", b"MATCH", b"group:*"], 16).unwrap();
     let mut sent = 0;
     loop {
         let requests = scan.next_requests();

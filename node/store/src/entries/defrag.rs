@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Store, entry::EntryBox, page_usage::PageUsage};
+use super::{Store, allocation::page_usage::PageUsage, entry::EntryBox};
 
 /// Where a pass continues. If the store changes meanwhile, some blocks are missed or visited twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

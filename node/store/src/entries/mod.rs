@@ -7,14 +7,11 @@
 //!   seed only, so a position in this order means the same on every node. `SCAN` cursors (rule C2, cursors) and the
 //!   synchronisation of replicas are such positions;
 //! - one block of memory for each entry (`entry`), and the maps' names (`maps`);
-//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`),
-//!   and what eviction remembers (`eviction`, `window`);
-//! - a sample of its accesses (`sampler`), from which a node estimates the miss-ratio curve (`miniatures`);
-//! - a sample of its keys' events (`key_events`) and its largest entries (`largest`), for statistics (`activity`);
-//! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are
-//!   compared (`digest`).
+//! - the deadlines in order (`deadlines`), and the prefixes and tags whose keys were invalidated (`invalidations`);
+//! - the accounted bytes, and what eviction remembers (`eviction`);
+//! - samples of its accesses, from which a node finds hot keys and estimates the miss-ratio curve ([`statistics`]);
+//! - a digest by which two stores are compared (`digest`).
 
-pub mod activity;
 mod allocation;
 mod change;
 pub mod collection;
@@ -23,73 +20,65 @@ mod defrag;
 mod digest;
 mod entry;
 mod eviction;
-mod field_deadlines;
-mod free_memory;
-mod groups;
 mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
-mod key_events;
-mod largest;
-mod loading;
 mod map_names;
 mod maps;
-pub mod miniatures;
-mod page_usage;
 mod pieces;
-mod retired_tags;
-mod sampler;
+pub mod statistics;
 mod tags;
 mod usage;
-mod uses;
-mod window;
 
 use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
-use mizuya_wire::{admin::DatabaseSize, memory::MAX_VALUE_BYTES};
+use mizuya_settings::memory::MAX_VALUE_BYTES;
+use mizuya_wire::admin::DatabaseSize;
 
-pub(crate) use self::{change::overwritten, invalidations::invalidation, key_events::KeyUse};
 pub use self::{
+    allocation::page_usage::PageUsage,
     change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
     defrag::DefragCursor,
     digest::RangeDigest,
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
-    eviction::{Policy, Victims},
-    free_memory::Evicted,
-    groups::{GroupRule, Groups},
+    eviction::{
+        Policy, Victims,
+        free_memory::Evicted,
+        groups::{GroupRule, Groups},
+        loading::LoadPriority,
+        window::{WINDOW_GENERATIONS, WINDOW_SHARE},
+    },
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
-    key_events::GOLDEN_STEP,
-    loading::LoadPriority,
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_hidden,
         is_invalidation, is_refills,
     },
     maps::MAP_OVERHEAD,
-    page_usage::PageUsage,
     pieces::{LargeEntry, Piece},
+    statistics::key_events::GOLDEN_STEP,
     tags::{MAX_TAG_BYTES, MAX_TAGS, Tags},
     usage::BucketUsage,
-    window::{WINDOW_GENERATIONS, WINDOW_SHARE},
 };
+pub(crate) use self::{change::overwritten, invalidations::invalidation, statistics::key_events::KeyUse};
 use self::{
     collection::{Collection, DiscardedPages, Edit, Edited, Element, Kind, edit_packed, push},
-    deadlines::{Deadlines, TickAndHash},
-    entry::{EntryBox, EntryValue, NewEntry},
-    eviction::{Evictable, Evictions},
-    field_deadlines::FieldDeadlines,
-    groups::Class,
+    deadlines::{Deadlines, TickAndHash, fields::FieldDeadlines},
+    entry::{
+        EntryBox, EntryValue, NewEntry,
+        uses::{Protection, Uses},
+    },
+    eviction::{Evictable, Evictions, groups::Class, window::Window},
     hash_table::{HashTable, Location, Tagged},
-    invalidations::Invalidated,
-    key_events::{KeyEvents, LifeEvent},
-    largest::Largest,
+    invalidations::{Invalidated, retired_tags::RetiredTags},
     maps::{MapId, Maps},
-    retired_tags::RetiredTags,
-    sampler::{Access, Contents, Sampler},
-    uses::{Protection, Uses},
-    window::Window,
+    statistics::{
+        key_events::{KeyEvents, LifeEvent},
+        largest::Largest,
+        sampler::{Access, Contents, Sampler},
+    },
 };
 use crate::{clock::Millis, version::Version};
 

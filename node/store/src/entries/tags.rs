@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mizuya_wire::invalidation::EVERY_TAG;
+use mizuya_settings::invalidation::EVERY_TAG;
 
 /// Maximum number of tags per key, and maximum length of a tag.
 pub const MAX_TAGS: usize = 64;

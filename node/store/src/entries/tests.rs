@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use mizuya_wire::settings::Eviction;
+use mizuya_settings::Eviction;
 use proptest::prelude::*;
 
-use mizuya_wire::settings::RuleEviction;
+use mizuya_settings::RuleEviction;
 
-use super::{free_memory::MIN_EVICTION, *};
+use super::{eviction::free_memory::MIN_EVICTION, *};
 use crate::version::PartitionEpoch;
 
 type Model = BTreeMap<(Bytes, Bytes), (Bytes, Option<Millis>, Version)>;

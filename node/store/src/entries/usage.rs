@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::{HASH_BITS, KeyUse, Store, eviction::Ghosts, hash_table::Location, uses::Uses};
+use super::{HASH_BITS, KeyUse, Store, entry::uses::Uses, eviction::Ghosts, hash_table::Location};
 use crate::clock::Millis;
 
 /// Bytes of an entry in [`BucketUsage::entries`].

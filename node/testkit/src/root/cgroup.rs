@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use mizuya_wire::settings::Settings;
+use mizuya_settings::Settings;
 
 use crate::process::{Process, node_after};
 

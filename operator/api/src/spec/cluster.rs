@@ -1,6 +1,6 @@
 //! How the nodes work together: mode, replication and consistency.
 
-use mizuya_wire::{quorum::MemberQuorum, settings};
+use mizuya_settings::quorum::MemberQuorum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub enum Mode {
     Disabled,
 }
 
-impl From<Mode> for settings::Mode {
+impl From<Mode> for mizuya_settings::Mode {
     fn from(mode: Mode) -> Self {
         match mode {
             Mode::Single => Self::Single,
@@ -42,7 +42,7 @@ pub enum Environment {
     Wan,
 }
 
-impl From<Environment> for settings::Environment {
+impl From<Environment> for mizuya_settings::Environment {
     fn from(environment: Environment) -> Self {
         match environment {
             Environment::Local => Self::Local,
@@ -104,7 +104,7 @@ pub enum ReadFrom {
     Nearest,
 }
 
-impl From<ReadFrom> for settings::ReadFrom {
+impl From<ReadFrom> for mizuya_settings::ReadFrom {
     fn from(read_from: ReadFrom) -> Self {
         match read_from {
             ReadFrom::Primary => Self::Primary,
@@ -137,7 +137,7 @@ pub enum Isolation {
     Strict,
 }
 
-impl From<Isolation> for settings::Isolation {
+impl From<Isolation> for mizuya_settings::Isolation {
     fn from(isolation: Isolation) -> Self {
         match isolation {
             Isolation::Auto => Self::Auto,

@@ -1,6 +1,6 @@
 //! Read-through loading of rows from PostgreSQL.
 
-use mizuya_wire::settings::loads::DEFAULT_CONNECTIONS;
+use mizuya_settings::loads::DEFAULT_CONNECTIONS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,6 @@
 //! Memory limits and eviction.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +38,7 @@ pub enum Eviction {
     VolatileLru,
 }
 
-impl From<Eviction> for settings::Eviction {
+impl From<Eviction> for mizuya_settings::Eviction {
     fn from(eviction: Eviction) -> Self {
         match eviction {
             Eviction::Auto => Self::Auto,

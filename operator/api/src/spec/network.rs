@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::networking::v1::{NetworkPolicyEgressRule, NetworkPolicyPeer};
-use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +22,9 @@ pub struct Ports {
 impl Default for Ports {
     fn default() -> Self {
         Self {
-            client: i32::from(settings::DEFAULT_CLIENT_PORT),
+            client: i32::from(mizuya_settings::DEFAULT_CLIENT_PORT),
             gossip: None,
-            http: i32::from(settings::DEFAULT_HTTP_PORT),
+            http: i32::from(mizuya_settings::DEFAULT_HTTP_PORT),
         }
     }
 }
@@ -33,7 +32,7 @@ impl Default for Ports {
 impl Ports {
     /// Returns the port for gossip (UDP) and peer connections (TCP).
     pub fn gossip_port(self) -> i32 {
-        self.client + i32::from(settings::GOSSIP_PORT_OFFSET)
+        self.client + i32::from(mizuya_settings::GOSSIP_PORT_OFFSET)
     }
 }
 

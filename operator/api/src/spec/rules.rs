@@ -1,7 +1,6 @@
 //! Policies for keys, by prefix.
 
 use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time};
-use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +80,7 @@ pub enum RuleEviction {
     Never,
 }
 
-impl From<RuleEviction> for settings::RuleEviction {
+impl From<RuleEviction> for mizuya_settings::RuleEviction {
     fn from(eviction: RuleEviction) -> Self {
         match eviction {
             RuleEviction::Normal => Self::Normal,

@@ -1,7 +1,6 @@
 //! Volumes and snapshots.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +66,7 @@ pub enum Restore {
     Lossy,
 }
 
-impl From<Restore> for settings::Restore {
+impl From<Restore> for mizuya_settings::Restore {
     fn from(restore: Restore) -> Self {
         match restore {
             Restore::Strict => Self::Strict,

@@ -5,7 +5,7 @@ use mizuya_pki::{
     Authority, CA_CERTIFICATE, CA_KEY, CERTIFICATE, Certificate, Error, Files, GOSSIP_KEY, KEY, NODE_FILES, file,
     gossip,
 };
-use mizuya_wire::credentials::DEFAULT_USER;
+use mizuya_settings::credentials::DEFAULT_USER;
 use rand::distr::{Alphanumeric, SampleString};
 
 use crate::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use axum::{Router, extract::State, http::StatusCode, routing::get};
-use mizuya_wire::settings::both_families;
+use mizuya_settings::both_families;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

@@ -30,3 +30,4 @@ pub mod report;
 pub mod users;
 pub mod validation;
 pub mod volumes;
+pub mod wording;

@@ -13,14 +13,9 @@ mod risks;
 
 use std::collections::BTreeSet;
 
-use mizuya_wire::{
-    Reason,
-    credentials::DEFAULT_USER,
-    invalidation, memory,
-    settings::{Environments, Settings},
-    sizing::is_settled,
-    wording::counted,
-};
+use super::wording::counted;
+use mizuya_settings::{Environments, Settings, credentials::DEFAULT_USER, invalidation, memory};
+use mizuya_wire::{Reason, sizing::is_settled};
 use serde_json::Value;
 
 use self::risks::{Diff, Risks};

@@ -1,7 +1,7 @@
 //! Checks of a spec beyond the CRD's own rules ([`crate::crd::validation_rules`]): what those rules cannot express, and
 //! objects that were stored before a rule existed.
 
-use mizuya_wire::quorum::Quorums;
+use mizuya_settings::quorum::Quorums;
 
 use super::{
     children::{DesiredState, RenderError, bytes, config_map, services},

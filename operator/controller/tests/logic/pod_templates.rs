@@ -16,7 +16,7 @@ use mizuya_operator::{
         operator_facts::OperatorFacts,
     },
 };
-use mizuya_wire::settings::Environments;
+use mizuya_settings::Environments;
 use serde_json::{Value, json};
 
 /// Set this environment variable to record the newest version.
@@ -60,7 +60,8 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
 #[test]
 fn no_version_of_the_pod_template_ever_changes() {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/logic");
-    let samples = || fs::read_dir(tests.join("../../../../manifests/samples")).unwrap().map(|entry| entry.unwrap().path());
+    let samples =
+        || fs::read_dir(tests.join("../../../../manifests/samples")).unwrap().map(|entry| entry.unwrap().path());
     for version in 1..=NEWEST_VERSION {
         let name = |sample: &Path| sample.file_stem().unwrap().to_string_lossy().into_owned();
         let templates: BTreeMap<String, Value> =

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use mizuya_api::{CacheClusterSpec, Postgres};
 use mizuya_operator::logic::children::invalidation;
-use mizuya_wire::settings::{KeyRule, Origin};
+use mizuya_settings::{KeyRule, Origin};
 
 use super::{
     entry::{Content, Entry, Shortening},

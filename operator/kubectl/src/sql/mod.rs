@@ -8,9 +8,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mizuya_api::{LoadedRows, Postgres};
 use mizuya_operator::logic::children::invalidation::publication;
-use mizuya_wire::{
+use mizuya_settings::{
     invalidation::{quoted_name, quoted_table, slots_of_publication},
-    settings::loads::RowKey,
+    loads::RowKey,
 };
 use serde::Serialize;
 

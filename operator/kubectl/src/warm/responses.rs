@@ -14,7 +14,6 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use mizuya_api::Origin;
-use mizuya_wire::settings;
 use serde::Serialize;
 use tokio::{
     sync::Mutex,
@@ -61,7 +60,7 @@ impl fmt::Display for Requested {
 pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec<String>> {
     let mut paths = BTreeSet::new();
     let mut cursor = "0".to_owned();
-    let prefix = settings::Origin::key_prefix(origin);
+    let prefix = mizuya_settings::Origin::key_prefix(origin);
     loop {
         let (next, keys) = cache.scan(&cursor, &prefix).await?;
         let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
@@ -120,7 +119,7 @@ type Connected = Option<SendRequest<Empty<Bytes>>>;
 /// Requests `path`, and retries after a 503, a timeout or a connection error. The last attempt's result is returned,
 /// even if it is a 503.
 async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
-    let limit = origin.timeout.map_or(settings::Origin::DEFAULT_TIMEOUT, Into::into) + TIMEOUT_MARGIN;
+    let limit = origin.timeout.map_or(mizuya_settings::Origin::DEFAULT_TIMEOUT, Into::into) + TIMEOUT_MARGIN;
     let mut attempt = 1;
     loop {
         let response =

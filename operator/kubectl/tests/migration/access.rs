@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path};
 
+use mizuya_settings::{Auth, Settings, Tls};
 use mizuya_testkit::{Cluster, Redis};
-use mizuya_wire::settings::{Auth, Settings, Tls};
 
 use crate::{
     contents::{assert_equal, run},

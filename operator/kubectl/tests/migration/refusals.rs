@@ -1,7 +1,7 @@
 //! What can't be migrated is named, and fails the migration.
 
+use mizuya_settings::{KeyRule, MapSettings, Settings};
 use mizuya_testkit::{Cluster, Redis};
-use mizuya_wire::settings::{KeyRule, MapSettings, Settings};
 
 use crate::{
     contents::{assert_equal, repeat, run},

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use mizuya_settings::{MapSettings, Settings};
 use mizuya_testkit::{Cluster, Redis};
-use mizuya_wire::settings::{MapSettings, Settings};
 
 use crate::{
     contents::{assert_equal, repeat, run},

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use mizuya_cluster::{effects::Effects, message::Message};
+use mizuya_cluster::{effects::Effects, protocol::message::Message};
 use rand::RngExt;
 
 use super::{ActiveFault, Cluster};

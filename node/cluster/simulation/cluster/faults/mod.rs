@@ -10,7 +10,7 @@ mod planned;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mizuya_cluster::message::Message;
+use mizuya_cluster::protocol::message::Message;
 use rand::RngExt;
 
 use self::crashes::CrashPoint;

@@ -5,9 +5,9 @@ use std::ops::Range;
 use mizuya_cluster::{
     effects::Effects,
     membership::member::{Intent, MemberState},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
 };
-use mizuya_wire::quorum::MemberQuorum;
+use mizuya_settings::quorum::MemberQuorum;
 use rand::RngExt;
 
 use super::{ActiveFault, Cluster};

@@ -7,11 +7,11 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::{LeaveLimits, config::RepairPolicy, membership::member::Intent};
+use mizuya_settings::{KeyRule, MapSettings, Restore, RuleEviction};
 use mizuya_store::{
     partition::{Partition, partition_of},
     resp::Reply,
 };
-use mizuya_wire::settings::{KeyRule, MapSettings, Restore, RuleEviction};
 use rand::RngExt;
 
 use crate::{

@@ -11,7 +11,7 @@ use crate::{
     control::{Control, departure::Departure, missing::MissingMembers, volume::Volume},
     effects::Effects,
     membership::member::MemberState::{Active, Away, Down},
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     tests::config,
     topology::{Copy, Routing, proposer::HandedOver},
 };

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use mizuya_settings::quorum::MemberQuorum;
 use mizuya_store::clock::Clock;
-use mizuya_wire::{Reason, quorum::MemberQuorum};
+use mizuya_wire::Reason;
 
 use super::*;
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
         volume::Volume,
     },
     effects::Effects,
-    message::TopologyChange,
+    protocol::message::TopologyChange,
     tests::config,
 };
 

@@ -3,19 +3,19 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
+use mizuya_settings::{KeyRule, MapSettings};
 use mizuya_store::{
     clock::Clock,
     entries::{Op, Record, Tags},
     rules::Rules,
     version::Version,
 };
-use mizuya_wire::settings::{KeyRule, MapSettings};
 
 use super::*;
 use crate::{
     Node,
     effects::Effects,
-    snapshot::{Coverage, Header, LONG_AGO, Section},
+    protocol::snapshot::{Coverage, Header, LONG_AGO, Section},
     tests::config,
 };
 

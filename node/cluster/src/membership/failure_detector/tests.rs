@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use mizuya_wire::settings::Environment;
+use mizuya_settings::Environment;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;

@@ -1,8 +1,8 @@
 //! Decides about a partition without a running copy: it waits for its last holders, is restored from what they have
 //! kept, or starts empty (rule S1, restored snapshots; rules U2 to U4, late members).
 
+use mizuya_settings::Restore;
 use mizuya_store::{partition::Partition, version::PartitionEpoch};
-use mizuya_wire::settings::Restore;
 
 use super::{
     Next,

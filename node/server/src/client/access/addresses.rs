@@ -8,7 +8,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use mizuya_wire::settings::ClientLimits;
+use mizuya_settings::ClientLimits;
 
 /// Prefix lengths of the default pod network.
 const IPV4_PREFIX: u8 = 16;

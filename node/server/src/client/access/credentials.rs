@@ -1,6 +1,6 @@
 //! Stores passwords as hashes: the node never needs the plaintext.
 
-use mizuya_wire::credentials::hash_in_acl;
+use mizuya_settings::credentials::hash_in_acl;
 use sha2::{Digest, Sha256};
 
 type Hash = [u8; 32];

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{ClientLimits, TrafficDistribution};
 use mizuya_store::clock::Millis;
-use mizuya_wire::settings::{ClientLimits, TrafficDistribution};
 use parking_lot::Mutex;
 
 use super::addresses::Addresses;

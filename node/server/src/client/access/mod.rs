@@ -24,17 +24,16 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind};
+use mizuya_cluster::protocol::event::{Interest, InterestKind};
 use mizuya_store::{
-    commands::Database,
-    commands::{Args, command_table::Command},
+    commands::{Args, Database, command_table::Command},
     resp::Reply,
 };
 use mizuya_wire::{admin::StatusReply, stats::Stats};
 use tokio::net::TcpStream;
 
-pub(super) use mizuya_wire::credentials::DEFAULT_USER;
-use mizuya_wire::settings::DataPort;
+use mizuya_settings::DataPort;
+pub(super) use mizuya_settings::credentials::DEFAULT_USER;
 
 pub(crate) use self::protected_mode::{deny, is_denied};
 pub use self::reload::AccessError;
@@ -143,7 +142,7 @@ impl Access {
         self.users.load_full()
     }
 
-    /// Returns the fingerprint of the loaded password and TLS files, as defined in [`mizuya_wire::credentials`].
+    /// Returns the fingerprint of the loaded password and TLS files, as defined in [`mizuya_settings::credentials`].
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         self.fingerprint.load().as_ref().clone()
     }

@@ -1,7 +1,8 @@
-//! Evaluates one user's ACL rules, as parsed by [`mizuya_wire::permissions`].
+//! Evaluates one user's ACL rules, as parsed by [`mizuya_settings::permissions`].
 
 use std::cell::RefCell;
 
+use mizuya_settings::permissions::{self, Commands, Rule};
 use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, asks_for_long_lease,
@@ -11,7 +12,6 @@ use mizuya_store::{
     },
     resp::Reply,
 };
-use mizuya_wire::permissions::{self, Commands, Rule};
 
 const FILL: usize = command_table::position("fill");
 const FLUSHALL: usize = command_table::position("flushall");

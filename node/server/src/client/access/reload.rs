@@ -10,10 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use mizuya_wire::{
+use mizuya_settings::{
+    Auth, ClientLimits, Settings, Tls,
     credentials::{Files, fingerprint, logins},
     permissions::NOTHING,
-    settings::{Auth, ClientLimits, Settings, Tls},
 };
 
 use super::{

@@ -16,7 +16,6 @@ use mizuya_pki::{
     CERTIFICATE, Certificate, Files, file,
     tls::{self, ClientCertificates},
 };
-use mizuya_wire::settings;
 use rustls::{ServerConfig, server::Acceptor};
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Semaphore, task::yield_now, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
@@ -52,7 +51,7 @@ pub(in crate::client) struct Tls {
 
 impl Tls {
     /// The error names the file that is missing or wrong.
-    pub(super) fn load(files: &Files, settings: &settings::Tls) -> Result<Self, mizuya_pki::Error> {
+    pub(super) fn load(files: &Files, settings: &mizuya_settings::Tls) -> Result<Self, mizuya_pki::Error> {
         let clients =
             if settings.client_certificates { ClientCertificates::Required } else { ClientCertificates::Ignored };
         let config = tls::server(files, clients)?;

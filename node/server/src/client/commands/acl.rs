@@ -1,11 +1,11 @@
 //! `ACL`: shows users, permissions and denials. Users are changed only in the settings, so that all nodes agree.
 
 use bytes::Bytes;
+use mizuya_settings::permissions::CATEGORIES;
 use mizuya_store::{
     commands::{borrow_args, command_table},
     resp::{Reply, integer},
 };
-use mizuya_wire::permissions::CATEGORIES;
 
 use super::{CommandContext, help, subcommand};
 use crate::client::access::{Refusal, User};

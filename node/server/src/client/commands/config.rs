@@ -3,15 +3,12 @@
 
 use bytes::Bytes;
 use mizuya_cluster::events::Events;
+use mizuya_settings::{Eviction, keyspace_flags::KeyspaceFlags};
 use mizuya_store::{
     commands::{Args, Database, glob},
     resp::Reply,
 };
-use mizuya_wire::{
-    activity::{SLOW_LOG_LENGTH, printable},
-    keyspace_flags::KeyspaceFlags,
-    settings::Eviction,
-};
+use mizuya_wire::activity::{SLOW_LOG_LENGTH, printable};
 
 use super::{CommandContext, MAX_PATTERN_BYTES, help, patterns_too_long, subcommand};
 use crate::client::activity::slow_log::SLOWER_THAN;

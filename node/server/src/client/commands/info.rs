@@ -5,7 +5,7 @@
 use std::{fmt::Write, process};
 
 use bytes::Bytes;
-use mizuya_cluster::event::InterestKind;
+use mizuya_cluster::protocol::event::InterestKind;
 use mizuya_store::resp::Reply;
 use mizuya_wire::admin::{
     ActivityRequest, CacheActivity, ClientTraffic, CommandStatistics, DatabaseSize, NodeActivity, Totals,

@@ -172,7 +172,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         }
         "role" => Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
         "select" => select(args, context),
-        "time" => script::time(context.engine.node().executor().time_in_micros(context.engine.clock())),
+        "time" => script::time(context.engine.node().task_resources().time_in_micros(context.engine.clock())),
         "wait" => wait(args, context.engine),
         name => Reply::error(format!("ERR '{name}' is not supported by this server")),
     }

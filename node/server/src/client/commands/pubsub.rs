@@ -1,9 +1,9 @@
 //! `PUBSUB`, about the subscribers of all nodes (rule P3, counts).
 
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind};
+use mizuya_cluster::protocol::event::{Interest, InterestKind};
 use mizuya_store::{
-    commands::{glob::Matcher, pubsub::check_name},
+    commands::{glob::Matcher, redis::pubsub::check_name},
     resp::Reply,
 };
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use mizuya_cluster::event::Interest;
+use mizuya_cluster::protocol::event::Interest;
 use mizuya_store::{
     commands::Database,
     resp::{Protocol, Reply},

@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind, InterestTicket};
+use mizuya_cluster::protocol::event::{Interest, InterestKind, InterestTicket};
 use mizuya_store::resp::Reply;
 use parking_lot::Mutex;
 

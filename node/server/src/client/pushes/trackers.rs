@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    event::InterestTicket,
+    protocol::event::InterestTicket,
     tracking::{CHECK_INTERVAL, InvalidatedKey, Invalidation, Invalidations, Listener, Tracking},
 };
 use mizuya_store::resp::Reply;

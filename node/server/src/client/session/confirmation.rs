@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_cluster::event::InterestTicket;
+use mizuya_cluster::protocol::event::InterestTicket;
 use mizuya_store::{clock::Millis, resp::Reply};
 
 use crate::client::port::PortContext;

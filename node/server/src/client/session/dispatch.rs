@@ -7,6 +7,7 @@ use mizuya_cluster::{
     ListPart, LocalScript, ReadSource, RoutedCommand,
     multi::{Output, Task},
 };
+use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
@@ -20,7 +21,6 @@ use mizuya_store::{
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
-use mizuya_wire::settings::Isolation;
 use smallvec::{SmallVec, smallvec};
 
 use super::{
@@ -271,7 +271,7 @@ impl Session {
 
     #[inline]
     fn is_strict(&self) -> bool {
-        self.port.engine.node().executor().isolation() == Isolation::Strict
+        self.port.engine.node().task_resources().isolation() == Isolation::Strict
     }
 
     /// Whether `isolation: strict` has to isolate a command that other levels split into parts (rule X11, levels). Only
@@ -292,7 +292,7 @@ impl Session {
             && only_partition(command, args, self.port.engine.partitions()).is_some_and(|partition| {
                 !queue.awaited().has_only(partition)
                     && (queue.awaits_commands_outside(partition)
-                        || self.port.engine.node().executor().may_publish(command, args))
+                        || self.port.engine.node().task_resources().may_publish(command, args))
             })
     }
 

@@ -7,7 +7,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
-use mizuya_cluster::origin::RequestId;
+use mizuya_cluster::protocol::origin::RequestId;
 use mizuya_store::{
     commands::{
         Args, Database, borrow_args,

@@ -1,6 +1,6 @@
 //! `MONITOR`: every connection reports its commands while there is a monitor, and monitors write the reports.
 
-use mizuya_cluster::event::{Event, Interest, InterestKind};
+use mizuya_cluster::protocol::event::{Event, Interest, InterestKind};
 use mizuya_store::{
     commands::{
         Database, borrow_args,

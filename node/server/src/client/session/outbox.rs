@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Buf;
-use mizuya_cluster::origin::RequestId;
+use mizuya_cluster::protocol::origin::RequestId;
 use mizuya_store::resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Sink};
 use tokio::time::Instant;
 

@@ -6,9 +6,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind, InterestTicket};
+use mizuya_cluster::protocol::event::{Interest, InterestKind, InterestTicket};
 use mizuya_store::{
-    commands::{Args, command_table::Command, pubsub::check_name},
+    commands::{Args, command_table::Command, redis::pubsub::check_name},
     resp::{Protocol, Reply},
 };
 

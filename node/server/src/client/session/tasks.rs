@@ -8,7 +8,7 @@
 use mizuya_cluster::{
     ListPart,
     multi::{Caller, Output, Task, TaskContext, Watched},
-    origin::RequestId,
+    protocol::origin::RequestId,
 };
 use mizuya_store::{
     commands::{Access, Args, ReplyMerge, borrow_args, command_table, transaction::CommandQueue},

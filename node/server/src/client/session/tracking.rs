@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mizuya_cluster::event::InterestTicket;
+use mizuya_cluster::protocol::event::InterestTicket;
 use mizuya_store::{
     commands::{Access, Args, Database, MAX_KEY_BYTES, command_table::Command, transaction::CommandQueue},
     resp::Reply,

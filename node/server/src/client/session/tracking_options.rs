@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    event::{Interest, InterestKind},
+    protocol::event::{Interest, InterestKind},
     tracking::{Listener, MAX_PREFIX_BYTES},
 };
 use mizuya_store::{commands::Args, resp::Reply};

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::{
     multi::{Output, Task, TaskProgress},
-    origin::RequestId,
+    protocol::origin::RequestId,
 };
 use mizuya_store::{clock::Millis, commands::request::size_of_args, resp::Reply};
 use tokio::{

@@ -13,8 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{Client, Cluster, TIMEOUT, wait_until};
-use mizuya_wire::settings::{Mode, Settings};
 
 const CLIENTS: usize = 24;
 /// Commands that each client has had answered before the node leaves.

@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, thread, time::Duration};
 
+use mizuya_settings::Settings;
 use mizuya_testkit::{Answer, Client, Cluster, Network, wait_until};
-use mizuya_wire::settings::Settings;
 
 use crate::embedded::Embedded;
 

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use mizuya_settings::{Settings, quorum::MemberQuorum};
 use mizuya_testkit::{
     Network,
     workload::{count, fill},
 };
-use mizuya_wire::{admin::MemberState, quorum::MemberQuorum, settings::Settings};
+use mizuya_wire::admin::MemberState;
 
 use super::KEYS;
 use crate::embedded::Embedded;

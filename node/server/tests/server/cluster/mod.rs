@@ -14,6 +14,7 @@ use std::{
 };
 
 use mizuya_node::security::Security;
+use mizuya_settings::{Mode, Settings};
 use mizuya_testkit::{
     Answer, Cluster, Network, Process, TIMEOUT, block_on, channel, wait_until,
     workload::{count, fill},
@@ -24,7 +25,6 @@ use mizuya_wire::{
         StatusRequest, UncordonRequest, admin_client::AdminClient,
     },
     peer::{Frame, Opening},
-    settings::{Mode, Settings},
 };
 use prost::Message;
 use rustls::{ClientConnection, StreamOwned};

@@ -2,8 +2,8 @@
 
 use std::{env, fs, net::SocketAddr, process::Command};
 
+use mizuya_settings::Origin;
 use mizuya_testkit::{Network, Process, wait_until};
-use mizuya_wire::settings::Origin;
 use serde_json::{Value, json};
 
 use super::raw::{Message, Socket, ask, proxy_for};

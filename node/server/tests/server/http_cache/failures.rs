@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use mizuya_settings::{MapSettings, Origin, Settings};
 use mizuya_testkit::wait_until_async;
-use mizuya_wire::settings::{MapSettings, Origin, Settings};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{Setup, origin::Received};

@@ -8,8 +8,8 @@ mod raw;
 mod sharing;
 mod tls;
 
+use mizuya_settings::{Origin, Settings};
 use mizuya_testkit::{Client, Cluster, wait_until, wait_until_async};
-use mizuya_wire::settings::{Origin, Settings};
 use tokio::task::JoinSet;
 
 use self::origin::{CachePort, Received, Service};

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::{Origin, Settings};
 use mizuya_testkit::{Cluster, wait_until};
-use mizuya_wire::settings::{Origin, Settings};
 
 use super::raw::{Message, Socket, ask, proxy_for};
 

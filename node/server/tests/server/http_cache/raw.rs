@@ -5,8 +5,8 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
 };
 
+use mizuya_settings::{Origin, Settings};
 use mizuya_testkit::{Cluster, TIMEOUT, wait_until};
-use mizuya_wire::settings::{Origin, Settings};
 
 pub struct Socket(pub TcpStream);
 

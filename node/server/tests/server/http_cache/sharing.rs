@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use mizuya_settings::{Origin, RequestBodies, Settings};
 use mizuya_testkit::wait_until_async;
-use mizuya_wire::settings::{Origin, RequestBodies, Settings};
 
 use super::{
     Setup,

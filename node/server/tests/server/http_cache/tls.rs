@@ -3,11 +3,9 @@
 use std::{fs, net::SocketAddr, path::Path};
 
 use mizuya_node::security::init_secrets;
+use mizuya_settings::{Origin, Settings, Tls};
 use mizuya_testkit::{Cluster, wait_until, wait_until_async};
-use mizuya_wire::{
-    settings::{Origin, Settings, Tls},
-    stats::Stats,
-};
+use mizuya_wire::stats::Stats;
 use tempfile::TempDir;
 use tokio::process::Command;
 

@@ -9,7 +9,7 @@ use crate::{
         Args,
         call::{CommandCall, CommandResult, Served, StoredValue},
         errors,
-        strings::set_until,
+        redis::strings::set_until,
     },
     entries::NewValue,
     resp::Reply,

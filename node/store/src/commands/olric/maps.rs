@@ -16,8 +16,11 @@ use crate::{
     commands::{
         Args,
         call::{CommandCall, CommandResult},
-        errors, keys,
-        scan::{self, ClusterScan, DEFAULT_COUNT, MAX_PATTERN},
+        errors,
+        redis::{
+            keys,
+            scan::{self, ClusterScan, DEFAULT_COUNT, MAX_PATTERN},
+        },
     },
     resp::{Reply, integer},
 };

@@ -27,7 +27,7 @@ mod view;
 
 use std::{ops::Range, sync::Arc};
 
-use mizuya_wire::memory::MAX_VALUE_BYTES;
+use mizuya_settings::memory::MAX_VALUE_BYTES;
 
 pub(super) use self::pages::DiscardedPages;
 pub(crate) use self::pages::Measure;
@@ -42,7 +42,7 @@ pub use self::{
     excerpt::Excerpt,
     view::CollectionView,
 };
-use super::{HashOrder, page_usage::PageUsage};
+use super::{HashOrder, allocation::page_usage::PageUsage};
 
 /// A collection of more bytes gets pages.
 const MAX_PACKED: usize = 2 << 10;

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::elements::{Edit, Element, Elements, pack};
-use crate::entries::{allocation::allocated_size, page_usage::PageUsage};
+use crate::entries::allocation::{allocated_size, page_usage::PageUsage};
 
 /// A page with more bytes is split. Each lookup searches one, and each change copies one.
 pub(super) const MAX_PAGE: usize = 1 << 10;

@@ -9,11 +9,11 @@ pub mod curve;
 
 use std::time::Duration;
 
+use super::wording::counted;
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mizuya_wire::{
     admin::SizingWindow,
     sizing::{KEPT_WINDOWS, is_settled},
-    wording::counted,
 };
 
 use self::curve::{Curve, percent};

@@ -13,13 +13,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use mizuya_wire::{
-    permissions,
-    quorum::MemberQuorum,
-    settings::{
-        Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings,
-        Sizing, Tls, TrafficDistribution,
-    },
+use mizuya_settings::{
+    Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Sizing,
+    Tls, TrafficDistribution, permissions, quorum::MemberQuorum,
 };
 
 use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ServiceAccount;
-use mizuya_wire::{
+use mizuya_settings::{
+    KeyRule, MapSettings, TAG_PREFIX,
     invalidation::{FORMAT_VERSION, KeyTemplate, LoadedTable, Settings, Table},
-    settings::{KeyRule, MapSettings, TAG_PREFIX, loads::Rows},
+    loads::Rows,
 };
 use serde_json::{Value, json};
 

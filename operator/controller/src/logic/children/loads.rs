@@ -1,6 +1,6 @@
 //! Converts `spec.postgres.loads` to the settings that the nodes and the invalidation pod share.
 
-use mizuya_wire::settings::loads::{Loads, Rows};
+use mizuya_settings::loads::{Loads, Rows};
 
 use super::RenderError;
 use crate::crd::{self, CacheClusterSpec};

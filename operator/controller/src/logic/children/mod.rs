@@ -17,7 +17,7 @@ pub mod stateful_set;
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use mizuya_wire::settings::Environments;
+use mizuya_settings::Environments;
 use serde_json::Value;
 
 use self::disruption_budget::Budget;

@@ -7,7 +7,7 @@ use mizuya_pki::{
     Authority, CA_CERTIFICATE, CA_KEY, CERTIFICATE, Certificate, Files, file,
     tls::{self, ClientCertificates},
 };
-use mizuya_wire::credentials::{DEFAULT_USER, hash_in_acl, logins};
+use mizuya_settings::credentials::{DEFAULT_USER, hash_in_acl, logins};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{credentials::NamedSecret, secrets::HiddenFiles};

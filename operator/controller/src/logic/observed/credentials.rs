@@ -7,7 +7,7 @@ use mizuya_pki::{
     CA_CERTIFICATE, CERTIFICATE, Certificate, file,
     tls::{self, ClientCertificates},
 };
-use mizuya_wire::credentials::{DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys};
+use mizuya_settings::credentials::{DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys};
 
 use crate::{
     crd::{CacheCluster, CacheClusterSpec, Loads},

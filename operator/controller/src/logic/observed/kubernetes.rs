@@ -31,10 +31,7 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use mizuya_wire::{
-    memory::entries_budget,
-    settings::{Environments, parse_bytes},
-};
+use mizuya_settings::{Environments, memory::entries_budget, parse_bytes};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

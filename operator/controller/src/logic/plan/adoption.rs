@@ -5,10 +5,8 @@
 //! continues with them. The first reconcile only sets their owner reference; after that they are ordinary children.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use mizuya_wire::{
-    Reason,
-    settings::{self, Settings},
-};
+use mizuya_settings::Settings;
+use mizuya_wire::Reason;
 use serde_json::{Value, json};
 
 use super::{
@@ -84,7 +82,8 @@ fn difference(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> Option<S
     let files = kubernetes.children.get(&Child::Settings)?.get("data")?;
     let theirs = Settings::load(files.get(config_map::FILE)?.as_str()?).ok()?.settings;
     let default_map = spec.olric.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
-    let mode = if spec.is_clustered() && theirs.is_clustered() { theirs.mode } else { settings::Mode::from(spec.mode) };
+    let mode =
+        if spec.is_clustered() && theirs.is_clustered() { theirs.mode } else { mizuya_settings::Mode::from(spec.mode) };
     let fields = [
         ("mode", json!(theirs.mode), json!(mode)),
         ("partitions", json!(theirs.partitions), json!(spec.partitions)),

@@ -5,7 +5,9 @@
 
 use std::fmt;
 
-use mizuya_wire::{Reason, admin::Totals, memory::PINNED_PERCENT, wording::counted};
+use crate::logic::wording::counted;
+use mizuya_settings::memory::PINNED_PERCENT;
+use mizuya_wire::{Reason, admin::Totals};
 
 use super::{newest_files::are_loaded, progress::ClusterProgress};
 use crate::{

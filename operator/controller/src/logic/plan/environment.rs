@@ -3,7 +3,7 @@
 //! For `lan` → `wan`, the first gives every node the timeouts of `lan+wan`, which are compatible with both presets. The
 //! second gives it the timeouts of `wan`.
 
-use mizuya_wire::settings::{Environment, Environments};
+use mizuya_settings::{Environment, Environments};
 
 use crate::logic::observed::Observed;
 

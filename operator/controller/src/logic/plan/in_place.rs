@@ -9,7 +9,7 @@
 //!
 //! If a step is refused or takes too long, [`super::rolling_restart`] replaces the pod instead.
 
-use mizuya_wire::memory::is_same_budget;
+use mizuya_settings::memory::is_same_budget;
 
 use super::step::KubernetesWrite;
 use crate::logic::observed::{Observed, PodState};

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::jiff::Timestamp;
-use mizuya_wire::{admin::StatusReply, quorum::MemberQuorum};
+use mizuya_settings::quorum::MemberQuorum;
+use mizuya_wire::admin::StatusReply;
 
 use crate::logic::observed::Observed;
 

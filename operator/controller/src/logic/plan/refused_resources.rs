@@ -3,7 +3,8 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use mizuya_wire::{Reason, memory::entries_budget};
+use mizuya_settings::memory::entries_budget;
+use mizuya_wire::Reason;
 
 use super::{
     capacity::{self, ClusterSize},

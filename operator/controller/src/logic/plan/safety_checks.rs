@@ -9,11 +9,9 @@
 //! A lost pod is ignored if the others suffice for all copies and for the quorum. Otherwise one machine that never
 //! returns would block every change of a large cluster.
 
-use mizuya_wire::{
-    admin::{MemberState, StatusReply},
-    memory::is_same_budget,
-    wording::counted,
-};
+use crate::logic::wording::counted;
+use mizuya_settings::memory::is_same_budget;
+use mizuya_wire::admin::{MemberState, StatusReply};
 
 use super::capacity::{self, ClusterSize};
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};

@@ -5,7 +5,8 @@
 //! had. Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the
 //! third.
 
-use mizuya_wire::{Reason, wording::counted};
+use crate::logic::wording::counted;
+use mizuya_wire::Reason;
 
 use super::{
     capacity,

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use mizuya_wire::{
+use mizuya_settings::{
+    Auth, Settings, Tls,
     permissions::{self, Rule},
-    settings::{Auth, Settings, Tls},
 };
 use serde_json::Value;
 

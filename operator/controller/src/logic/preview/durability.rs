@@ -1,9 +1,9 @@
 //! Risks of changes to what survives a failure and what a read returns: copies, quorums, volumes and placement.
 
 use k8s_openapi::api::core::v1::{Affinity, PodSpec};
-use mizuya_wire::{
+use mizuya_settings::{
+    Eviction, Isolation, Mode, Restore, Settings,
     quorum::{Consistency, Quorums},
-    settings::{Eviction, Isolation, Mode, Restore, Settings},
 };
 
 use super::risks::{Diff, Risks, time_limit};

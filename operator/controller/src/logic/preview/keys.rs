@@ -1,9 +1,6 @@
 //! Risks of changes to what is cached and for how long: rules, TTLs, HTTP services and PostgreSQL.
 
-use mizuya_wire::{
-    invalidation,
-    settings::{KeyRule, MapSettings, Origin, RuleEviction, Settings, TAG_PREFIX},
-};
+use mizuya_settings::{KeyRule, MapSettings, Origin, RuleEviction, Settings, TAG_PREFIX, invalidation};
 
 use super::risks::{Diff, Risks, limit, time_limit};
 use crate::crd::ChangeKind::Live;

@@ -1,6 +1,7 @@
 //! Events for `kubectl describe` and `kubectl get events`: what the operator did, and what changed.
 
-use mizuya_wire::{Reason, wording::counted};
+use crate::logic::wording::counted;
+use mizuya_wire::Reason;
 
 use super::{Reconciled, text_limits};
 use crate::{

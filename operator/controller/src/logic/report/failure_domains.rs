@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_wire::{admin::MemberSummary, wording::counted};
+use crate::logic::wording::counted;
+use mizuya_wire::admin::MemberSummary;
 
 use crate::logic::observed::Observed;
 

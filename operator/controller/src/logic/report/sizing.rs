@@ -1,9 +1,7 @@
 //! Computes `status.sizing` and `status.unmatchedRules` from the nodes' statistics.
 
-use mizuya_wire::{
-    admin::{MemberState, MemberSummary, StatusReply, Totals},
-    settings::KeyRule,
-};
+use mizuya_settings::KeyRule;
+use mizuya_wire::admin::{MemberState, MemberSummary, StatusReply, Totals};
 
 use super::Reconciled;
 use crate::{

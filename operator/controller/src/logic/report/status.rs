@@ -1,8 +1,7 @@
 //! The fields of the status, except for its conditions.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
-use mizuya_wire::quorum::Consistency;
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use mizuya_settings::quorum::Consistency;
 
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{

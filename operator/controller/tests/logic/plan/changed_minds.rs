@@ -10,7 +10,7 @@ use mizuya_operator::{
         report::{ApplyOutcome, report},
     },
 };
-use mizuya_wire::settings::Environments;
+use mizuya_settings::Environments;
 
 use super::world::World;
 

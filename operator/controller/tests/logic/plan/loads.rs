@@ -13,7 +13,8 @@ use mizuya_operator::{
         report::{ApplyOutcome, report},
     },
 };
-use mizuya_wire::{Reason, admin::Problem, invalidation, settings::Settings};
+use mizuya_settings::{Settings, invalidation};
+use mizuya_wire::{Reason, admin::Problem};
 use serde_json::{Value, json};
 
 use super::{condition, message, world::World};

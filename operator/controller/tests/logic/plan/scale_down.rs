@@ -14,7 +14,8 @@ use mizuya_operator::{
         },
     },
 };
-use mizuya_wire::{admin::MemberState, quorum::MemberQuorum};
+use mizuya_settings::quorum::MemberQuorum;
+use mizuya_wire::admin::MemberState;
 use serde_json::Value;
 
 use super::{

@@ -21,7 +21,7 @@ use mizuya_operator::logic::{
     quantity,
     volumes::Claim,
 };
-use mizuya_wire::settings::Environments;
+use mizuya_settings::Environments;
 use serde_json::{Value, json};
 
 use super::{
@@ -371,7 +371,7 @@ impl Kubernetes {
         for (ordinal, pod) in self.pods.iter().filter(|(_, pod)| pod.phase == Phase::Running) {
             let limit = memory_limit(&pod.resources).min(self.setting("memory_limit").unwrap_or(u64::MAX));
             if let Some(member) = nodes.members.get_mut(ordinal) {
-                member.max_bytes = mizuya_wire::memory::entries_budget(limit, pod.max_memory);
+                member.max_bytes = mizuya_settings::memory::entries_budget(limit, pod.max_memory);
             }
         }
     }
@@ -564,7 +564,10 @@ impl Kubernetes {
                     pod.phase = Phase::Running;
                     pod.since = now;
                     pod.max_memory = max_memory;
-                    nodes.start(ordinal, mizuya_wire::memory::entries_budget(memory_limit(&pod.resources), max_memory));
+                    nodes.start(
+                        ordinal,
+                        mizuya_settings::memory::entries_budget(memory_limit(&pod.resources), max_memory),
+                    );
                 }
                 Phase::Terminating => {
                     nodes.stop(ordinal);

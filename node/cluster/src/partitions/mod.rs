@@ -1,0 +1,539 @@
+//! This member's copies of all partitions, and their shared memory accounting.
+//!
+//! Each partition has its own lock. The bytes that a change adds or frees are charged to the [`Account`]. A primary
+//! that would exceed the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Replicas never evict by
+//! themselves: they ask their primary.
+
+pub(crate) mod eviction;
+pub(crate) mod pinned;
+mod shedding;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::{Clock, Millis},
+    commands::{Args, Database, command_table::Command, keyspace_events, max_collection_bytes, max_value_bytes},
+    entries::{
+        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op, Victims,
+        statistics::{
+            activity::{KeyStatistics, ReportScope},
+            miniatures::{Capacity, Counts, Miniatures, Scale},
+        },
+    },
+    partition::Partition,
+};
+use mizuya_wire::admin::{DatabaseSize, Histogram, KeyActivity};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::{
+    budget::{account::Account, plan::EvictionState},
+    config::Config,
+    effects::Effects,
+    events::Events,
+    peers::Outboxes,
+    protection::Protection,
+    protocol::message::Chunk,
+    replica::{MAX_LOG_BYTES, Replica, ServingState},
+    topology::{
+        Topology,
+        memory_map::{DECLINE_PERCENT, Size, percent_of},
+    },
+};
+
+/// The number of partitions that one tick searches for expired entries, and the maximum number of entries per batch.
+const SWEPT_PARTITIONS: usize = 16;
+const EXPIRED_BATCH: usize = 64;
+/// Batch size for entries that were invalidated by prefix. It is larger, because one command may invalidate many.
+const INVALIDATED_BATCH: usize = 256;
+/// Limits a batch of expired fields by the bytes of their names: a few hundred fields.
+const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
+/// Batches per tick for the one partition that has a backlog of expired entries.
+const BATCHES_IF_BEHIND: usize = 16;
+/// A large partition gets one more batch for this many entries, so that the rate of expiry grows with its size.
+const ENTRIES_PER_EXTRA_BATCH: usize = 1 << 15;
+/// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
+const LOGS_SHARE: u64 = 16;
+const MIN_LOGS_BYTES: usize = 4 << 20;
+/// The limit of each partition's log while the logs together exceed their share.
+const MIN_LOG_BYTES: usize = 64 << 10;
+/// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
+const MIN_GROWTH: usize = 16 << 10;
+/// A member may exceed its budget by 1/64 before it evicts protected entries, or declines chunks.
+const TOLERANCE: u64 = 64;
+/// After this many entries, a tick stops counting partitions for new quotas, and stops searching for entries to evict.
+pub(crate) const MAX_ENTRIES_PER_TICK: usize = 20_000;
+
+pub(crate) struct Partitions {
+    replicas: Box<[Mutex<Replica>]>,
+    /// The map for commands that don't name a map, such as `GET`.
+    pub(crate) default_map: Bytes,
+    pub(crate) protection: Protection,
+    pub(crate) events: Arc<Events>,
+    /// Computes the position of the default map's keys in the hash order.
+    order: HashOrder,
+    account: Account,
+    /// `max_memory`; the budget may be less for a while.
+    max_bytes: AtomicU64,
+    /// `max_memory` was lowered, and the entries may not fit yet.
+    is_shrinking: AtomicBool,
+    pub(crate) eviction: EvictionState,
+    expendable: shedding::Expendable,
+    pinned: pinned::PinnedMemory,
+    /// The part of the account for collections whose pieces are still arriving.
+    incoming: AtomicU64,
+    /// Locked before a partition, never after one.
+    miniatures: Mutex<Miniatures>,
+    /// Locked after `miniatures` and before a partition.
+    key_statistics: Mutex<KeyStatistics>,
+    expiry: ExpiryState,
+    /// Entries that were dropped in bulk. The server frees them in small steps.
+    discarded: Mutex<Vec<Discarded>>,
+    /// Bytes that the logs of all partitions took at the last tick.
+    log_bytes: AtomicUsize,
+    /// Bytes that costly commands have stored since memory was last within its limits (rule M4, growth).
+    growth: AtomicUsize,
+    /// Bytes of large changes that wait for their commit (rule X2, private copies).
+    pub(crate) uncommitted: Arc<AtomicUsize>,
+}
+
+/// Sums the bytes of several changes, and charges them once on drop, because all threads contend for the account.
+pub(crate) struct DeferredCharge<'a> {
+    partitions: &'a Partitions,
+    bytes: i64,
+}
+
+impl DeferredCharge<'_> {
+    /// Runs `change` on a locked partition, and adds the bytes that it stored or freed to the pending charge.
+    #[inline]
+    pub(crate) fn change<T>(&mut self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+        let before = replica.store.bytes();
+        let result = self.partitions.charge_rules(replica, change);
+        self.partitions.collect_discarded(replica);
+        self.bytes += replica.store.bytes() as i64 - before as i64;
+        result
+    }
+}
+
+impl Drop for DeferredCharge<'_> {
+    fn drop(&mut self) {
+        self.partitions.account.charge(self.bytes);
+    }
+}
+
+/// The entries of the partitions of which this member is primary.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PrimaryLoad {
+    pub(crate) entries: usize,
+    pub(crate) bytes: u64,
+}
+
+#[derive(Default)]
+struct ExpiryState {
+    /// The partition at which the next search for expired entries starts.
+    next: AtomicU64,
+    /// A partition that had more expired entries than its batches could remove.
+    behind: Mutex<Option<usize>>,
+    /// Entries that expired since the start.
+    expired: AtomicU64,
+}
+
+impl Partitions {
+    pub(crate) fn new(config: &Config) -> Self {
+        let seed = config.hash_seed;
+        let default_map = Bytes::copy_from_slice(config.identity.default_map.as_bytes());
+        let events = Arc::<Events>::default();
+        let replica =
+            |number| Mutex::new(Replica::new(Partition(number), seed).with_events(events.clone(), default_map.clone()));
+        Self {
+            replicas: (0..config.partitions).map(replica).collect(),
+            events,
+            order: HashOrder::new(seed, &default_map),
+            protection: Protection::new(&default_map, config.eviction),
+            default_map,
+            account: Account::new(config.max_bytes),
+            max_bytes: AtomicU64::new(config.max_bytes),
+            is_shrinking: AtomicBool::new(false),
+            eviction: EvictionState::new(config),
+            expendable: shedding::Expendable::default(),
+            pinned: pinned::PinnedMemory::default(),
+            incoming: AtomicU64::new(0),
+            miniatures: Mutex::new(Miniatures::new(config.eviction)),
+            key_statistics: Mutex::default(),
+            expiry: ExpiryState::default(),
+            discarded: Mutex::default(),
+            log_bytes: AtomicUsize::new(0),
+            growth: AtomicUsize::new(0),
+            uncommitted: Arc::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn lock(&self, partition: Partition) -> MutexGuard<'_, Replica> {
+        self.replicas[partition.index()].lock()
+    }
+
+    /// Returns `None` if the partition doesn't exist. Use this for partition numbers from other members.
+    pub(crate) fn get(&self, partition: Partition) -> Option<&Mutex<Replica>> {
+        self.replicas.get(partition.index())
+    }
+
+    /// All partitions in their order, to be locked one after the other.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Mutex<Replica>> {
+        self.replicas.iter()
+    }
+
+    // ---- lookups
+
+    /// Returns the lookup hint for the command's first argument, if that is a key of the default map.
+    pub(crate) fn hint_for(&self, command: &Command, database: Database, args: &Args<'_>) -> Option<LookupHint> {
+        let key = command.key_of_default_map(args).filter(|_| database.is_default());
+        key.map(|key| self.hint(key))
+    }
+
+    /// Returns the position of a key of the default map in the hash order.
+    #[inline]
+    pub(crate) fn hint(&self, key: &[u8]) -> LookupHint {
+        LookupHint::new(self.order.position(key))
+    }
+
+    /// Prefetches into the CPU cache what the lookups of these keys will read. The first pass loads the hash buckets
+    /// and the second the entries, so that the CPU cache misses of many lookups overlap.
+    ///
+    /// `key_of` returns an item's partition and hint. The hint is updated with the entry's position.
+    pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
+        for (partition, hint) in items.iter_mut().filter_map(&key_of) {
+            if let Some(replica) = self.get(partition) {
+                replica.lock().store.prefetch_bucket(*hint);
+            }
+        }
+        for (partition, hint) in items.iter_mut().filter_map(&key_of) {
+            if let Some(replica) = self.get(partition) {
+                *hint = replica.lock().store.prefetch_entry(*hint);
+            }
+        }
+    }
+
+    // ---- memory
+
+    /// Accounted bytes of all entries.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.account.bytes()
+    }
+
+    pub(crate) fn budget(&self) -> u64 {
+        self.account.budget()
+    }
+
+    pub(crate) fn set_budget(&self, bytes: u64) {
+        self.account.set_budget(bytes.min(self.max_bytes()));
+    }
+
+    #[inline]
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.max_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes `max_memory`. A lower value cuts the budget immediately. The budget rises only through
+    /// [`Partitions::set_budget`].
+    pub(crate) fn set_max_bytes(&self, bytes: u64) {
+        let former = self.max_bytes.swap(bytes, Ordering::Relaxed);
+        self.set_budget(self.budget());
+        self.is_shrinking.fetch_or(bytes < former, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn max_value(&self) -> usize {
+        max_value_bytes(self.max_bytes())
+    }
+
+    #[inline]
+    pub(crate) fn max_collection(&self) -> usize {
+        max_collection_bytes(self.max_bytes())
+    }
+
+    /// Whether the budget is exceeded by so much that protected entries are evicted if there are no others. If entries
+    /// that can't be evicted exceed the budget, only the rest counts.
+    pub(crate) fn far_over_budget(&self) -> bool {
+        self.bytes() > self.tolerated(self.unevictable_bytes())
+    }
+
+    /// Returns the most bytes that count as within the budget, if `unevictable` of them have to stay.
+    fn tolerated(&self, unevictable: u64) -> u64 {
+        self.budget().max(unevictable).saturating_add(self.budget() / TOLERANCE)
+    }
+
+    fn unevictable_bytes(&self) -> u64 {
+        self.pinned_bytes() + self.incoming.load(Ordering::Relaxed)
+    }
+
+    /// Applies a chunk, or declines it while eviction has to catch up (rule U7, transfers). Returns whether the primary
+    /// needs a confirmation.
+    pub(crate) fn receive_chunk(&self, chunk: &Chunk) -> bool {
+        let is_pinned = self.has_pinned_entries(chunk);
+        let most_unevictable = match chunk.piece {
+            _ if is_pinned => percent_of(self.budget(), DECLINE_PERCENT),
+            // A collection can't be evicted before its last piece has arrived.
+            Some(_) => self.tolerated(self.pinned_bytes()),
+            None => u64::MAX,
+        };
+        let is_over_budget = self.far_over_budget()
+            || mutant!("chunks_wait_for_the_eviction_of_pinned_entries") && self.bytes() > self.tolerated(0);
+        let is_full =
+            (is_over_budget || self.unevictable_bytes() > most_unevictable) && !mutant!("full_member_takes_chunks");
+        self.change(chunk.partition, |replica| {
+            if is_full && !is_pinned && chunk.piece.is_some() && self.unevictable_bytes() > self.budget() {
+                // This member can't complete the collection, so its primary has to evict it.
+                replica.request_eviction(Victims::Any);
+            }
+            let needs_confirm = is_full && replica.decline_chunk(chunk) || replica.apply_chunk(chunk);
+            self.charge_incoming(replica);
+            needs_confirm
+        })
+    }
+
+    /// Charges the pieces of a collection that is not in the store yet, or takes that charge back. Call it in each
+    /// tick too, because a new role drops the pieces.
+    pub(crate) fn charge_incoming(&self, replica: &mut Replica) {
+        let delta = replica.take_incoming_delta();
+        if delta != 0 {
+            self.incoming.fetch_add(delta as u64, Ordering::Relaxed);
+            self.account.charge(delta);
+        }
+    }
+
+    /// Runs `change`, and charges the bytes that it adds or frees to the quotas and to the pinned memory.
+    #[inline]
+    fn charge_rules<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+        self.count_pinned(replica, |replica| self.protection.charged(replica, change))
+    }
+
+    /// Classifies a partition's entries by the current rules, unless that is done. Returns the entries visited.
+    pub(crate) fn apply_rules(&self, replica: &mut Replica) -> usize {
+        self.count_pinned(replica, |replica| self.protection.quotas().enter(&mut replica.store))
+    }
+
+    /// Records the bytes of all logs, and resets the growth counter if memory is within its limits. Call it in each
+    /// tick.
+    pub(crate) fn set_log_bytes(&self, bytes: usize) {
+        self.log_bytes.store(bytes, Ordering::Relaxed);
+        if bytes <= self.max_log_bytes() && !self.far_over_budget() {
+            self.growth.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that a command has stored this many bytes without evicting for them in advance.
+    pub(crate) fn count_growth(&self, bytes: usize) {
+        if bytes > MIN_GROWTH {
+            self.growth.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).
+    pub(crate) fn is_growing_too_fast(&self) -> bool {
+        self.growth.load(Ordering::Relaxed) > self.max_value() / 2
+            && !mutant!("large_values_are_written_without_waiting")
+    }
+
+    fn max_log_bytes(&self) -> usize {
+        usize::try_from(self.max_bytes() / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES)
+    }
+
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.log_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the current limit of one partition's log, in bytes. It is much lower while the logs together exceed
+    /// their share.
+    pub(crate) fn log_limit(&self) -> usize {
+        let most = self.max_log_bytes();
+        if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
+    }
+
+    /// Locks a partition, changes it, and charges the bytes that this added or freed.
+    pub(crate) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Replica) -> T) -> T {
+        self.accounted(&mut self.lock(partition), change)
+    }
+
+    /// As [`Partitions::change`], for a partition that is locked already.
+    pub(crate) fn accounted<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+        self.deferred_charge().change(replica, change)
+    }
+
+    pub(crate) fn deferred_charge(&self) -> DeferredCharge<'_> {
+        DeferredCharge { partitions: self, bytes: 0 }
+    }
+
+    fn collect_discarded(&self, replica: &mut Replica) {
+        let discarded = replica.store.take_discarded();
+        if !discarded.is_empty() {
+            self.discarded.lock().extend(discarded);
+        }
+    }
+
+    /// Moves the entries that were dropped in bulk to `effects`, for the server to free.
+    pub(crate) fn take_discarded(&self, effects: &mut Effects) {
+        effects.discarded.append(&mut self.discarded.lock());
+    }
+
+    /// Removes expired and invalidated entries (rule W4, expiry and eviction): one batch from each of a few partitions,
+    /// and several batches from a partition with a backlog. Otherwise the keys of one hash tag would expire faster than
+    /// they are removed.
+    pub(crate) fn remove_expired(&self, clock: Clock, outboxes: &Outboxes, effects: &mut Effects) {
+        let first = self.expiry.next.fetch_add(SWEPT_PARTITIONS as u64, Ordering::Relaxed) as usize;
+        let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, false));
+        let behind = self.expiry.behind.lock().take().map(|number| (number, true));
+        for (number, is_behind) in behind.into_iter().chain(in_turn) {
+            let mut replica = self.replicas[number % self.replicas.len()].lock();
+            let is_served = replica.is_primary() && replica.begin_serving(clock.now) == ServingState::Serving;
+            if !is_served {
+                continue;
+            }
+            let batches = if is_behind { BATCHES_IF_BEHIND + replica.store.len() / ENTRIES_PER_EXTRA_BATCH } else { 1 };
+            let mut removed = 0;
+            let mut limit = 0;
+            while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&replica) {
+                limit += EXPIRED_BATCH;
+                removed += self.remove_batch(&mut replica, clock) + self.remove_expired_fields(&mut replica, clock);
+            }
+            if removed > 0 {
+                outboxes.schedule_replication(&mut replica, clock.now, effects);
+            }
+            drop(replica);
+            if removed > 0 && removed >= limit {
+                *self.expiry.behind.lock() = Some(number);
+            }
+        }
+    }
+
+    /// Removes one batch of expired and invalidated entries, and returns their number.
+    fn remove_batch(&self, replica: &mut Replica, clock: Clock) -> usize {
+        let rules = self.protection.rules();
+        let is_kept = |map: &[u8], key: &[u8], deadline| clock.now < rules.stale_until(map, key, deadline);
+        let mut expired = replica.store.expired(clock.now, EXPIRED_BATCH, is_kept);
+        expired.retain(|(map, key)| !replica.has_uncopyable_private_entry(map, key));
+        expired.append(&mut replica.store.swept(clock.now, INVALIDATED_BATCH));
+        if expired.is_empty() {
+            return 0;
+        }
+        self.expiry.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
+        let removals =
+            expired.iter().map(|(map, key)| Change::Remove { map, key: key[..].into(), cause: Cause::Expired });
+        self.accounted(replica, |replica| replica.apply_and_log(removals.clone()));
+        removals.for_each(|removal| replica.announce_removal(&removal, [keyspace_events::EXPIRED]));
+        expired.len()
+    }
+
+    /// Removes one batch of expired fields. Returns the cost as a number of entries, which is a whole batch if the byte
+    /// limit was reached.
+    fn remove_expired_fields(&self, replica: &mut Replica, clock: Clock) -> usize {
+        let mut changes = replica.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
+        changes
+            .retain(|change| !change.entry().is_some_and(|(map, key)| replica.has_uncopyable_private_entry(map, key)));
+        if changes.is_empty() {
+            return 0;
+        }
+        // No client has made these changes, so `NOLOOP` must not skip them.
+        replica.writer = 0;
+        self.accounted(replica, |replica| replica.apply_and_log(changes.iter().map(Op::change)));
+        for change in changes.iter().map(Op::change) {
+            replica.announce_removal(&change, keyspace_events::of_expired_fields(&change));
+        }
+        if changes.iter().map(Op::size).sum::<usize>() >= EXPIRED_FIELDS_BATCH { EXPIRED_BATCH } else { changes.len() }
+    }
+
+    /// Entries that expired since the start.
+    pub(crate) fn expirations(&self) -> u64 {
+        self.expiry.expired.load(Ordering::Relaxed)
+    }
+
+    // ---- the miss-ratio curve and the statistics of keys
+
+    /// Replays the sampled accesses of the last tick (rule Z1, miniatures), adopts the policy that misses
+    /// less, and updates the statistics of keys.
+    pub(crate) fn process_samples(&self, topology: &Topology, primaries: PrimaryLoad, max_nodes: u32, now: Millis) {
+        let nodes = topology.members.len() as u32;
+        let factor = topology.live.factor;
+        let share = match self.bytes() {
+            0 => 1.0 / f64::from(factor.min(nodes).max(1)),
+            held => (primaries.bytes as f64 / held as f64).min(1.0),
+        };
+        let bytes = (self.budget() as f64 * share) as u64;
+        let mut miniatures = self.miniatures.lock();
+        miniatures
+            .prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries: primaries.entries }, now);
+        let mut key_statistics = self.key_statistics.lock();
+        for replica in &self.replicas {
+            let mut replica = replica.lock();
+            if replica.is_primary() {
+                miniatures.collect(replica.partition(), &mut replica.store);
+                key_statistics.collect(&mut replica.store);
+            } else {
+                miniatures.exclude(replica.partition(), &mut replica.store);
+                KeyStatistics::exclude(&mut replica.store);
+            }
+        }
+        key_statistics.update(&self.protection.quotas().groups(), now);
+        drop(key_statistics);
+        miniatures.replay(now);
+        self.eviction.set_policy(miniatures.policy());
+    }
+
+    pub(crate) fn miniature_counts(&self) -> Counts {
+        self.miniatures.lock().counts()
+    }
+
+    /// Counts `weight` reads of a key of the default map that the near cache has answered with `bytes` each.
+    pub(crate) fn record_near_cache_hits(&self, key: &[u8], bytes: usize, weight: u64) {
+        let key = Key::at(key, self.hint(key));
+        self.key_statistics.lock().record_near_cache_hits(&self.default_map, key, bytes, weight);
+    }
+
+    pub(crate) fn evicted_ages(&self) -> Histogram {
+        self.key_statistics.lock().evicted_ages()
+    }
+
+    /// Yields the partitions of which this member is the primary, locking each in turn.
+    fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, Replica>> {
+        self.replicas.iter().map(Mutex::lock).filter(|replica| replica.is_primary())
+    }
+
+    pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {
+        self.primaries().map(|replica| (replica.partition(), Size::of(&replica.store))).collect()
+    }
+
+    pub(crate) fn key_activity(&self, now: Millis) -> KeyActivity {
+        let entries = self.primaries().map(|replica| replica.store.len()).sum();
+        let rules = self.protection.quotas().groups();
+        let scope = ReportScope { rules: &rules, default_map: &self.default_map, entries, now };
+        let stores = self.primaries().map(|replica| MutexGuard::map(replica, |replica| &mut replica.store));
+        self.key_statistics.lock().report(stores, scope)
+    }
+
+    pub(crate) fn map_sizes(&self) -> BTreeMap<Bytes, u64> {
+        /// Clients can create a map with each write.
+        const MAX_MAPS: usize = 1000;
+        let mut sizes = BTreeMap::new();
+        for replica in self.primaries() {
+            for (name, keys) in replica.store.map_sizes().take(MAX_MAPS) {
+                *sizes.entry(name.clone()).or_default() += keys as u64;
+                if sizes.len() > MAX_MAPS {
+                    sizes.pop_last();
+                }
+            }
+        }
+        sizes
+    }
+
+    pub(crate) fn database_sizes(&self, now: Millis) -> Vec<DatabaseSize> {
+        let mut sizes = Vec::new();
+        self.primaries().for_each(|replica| sizes.extend(replica.store.database_sizes(&self.default_map, now)));
+        DatabaseSize::merged(sizes)
+    }
+}

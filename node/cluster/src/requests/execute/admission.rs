@@ -1,0 +1,100 @@
+//! Decides whether this member may execute a request on a partition now: it checks the lease, the quorums, the log's
+//! capacity and the memory budget.
+
+use mizuya_store::{
+    clock::Millis,
+    commands::{Access, Args},
+    partition::Partition,
+    resp::Reply,
+};
+use parking_lot::MutexGuard;
+
+use crate::{
+    call::{CallContext, Shared},
+    replica::{MAX_QUEUE_WAIT, Replica, ServingState, readers::ReadTime},
+    requests::Execution,
+};
+
+/// The preconditions for executing a request.
+#[derive(Clone, Copy)]
+pub(super) struct Requirements<'a> {
+    pub(crate) access: Access,
+    /// The request may store much more than its own size (rule M4, growth).
+    pub(super) may_grow: bool,
+    pub(crate) args: &'a Args<'a>,
+}
+
+impl Requirements<'_> {
+    /// Locks the partition, if this member may execute such a request on it now. Evicts first if a write needs memory.
+    /// `Err` is the request's outcome instead: an error reply, or a retry until `deadline`, which is extended while a
+    /// new primary waits for a handover.
+    #[inline]
+    pub(super) fn admit<'a>(
+        self,
+        partition: Partition,
+        deadline: Millis,
+        cx: &mut CallContext<'a>,
+    ) -> Result<MutexGuard<'a, Replica>, Execution> {
+        let now = cx.now();
+        let partitions = &cx.shared.partitions;
+        let writes = self.access == Access::Write;
+        if writes && (!evict_if_needed(self.args, cx) || self.may_grow && partitions.is_growing_too_fast()) {
+            return Err(Execution::RetryUntil(deadline));
+        }
+        let mut replica = partitions.lock(partition);
+        if !can_serve(&mut replica, now, cx.shared) {
+            return Err(Execution::RetryUntil(match replica.serving_state(now) {
+                ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
+                _ => deadline,
+            }));
+        }
+        if writes && !replica.has_log_capacity(partitions.log_limit()) {
+            return Err(Execution::RetryUntil(deadline));
+        }
+        let refusal = match self.access {
+            Access::Write => replica.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
+            Access::Read => replica.read_quorum_error(),
+        };
+        match refusal {
+            Some(refusal) => Err(Execution::Answered { reply: refusal, near_cache_ms: 0 }),
+            None => Ok(replica),
+        }
+    }
+}
+
+/// Whether this member may serve a partition now. This is never true for two members at once (rule T2, commits; rule
+/// W7, leases).
+pub(super) fn can_serve(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
+    replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
+}
+
+/// Whether this copy is a replica, and its member may answer reads from replicas now (rule H1, read leases).
+#[inline]
+pub(super) fn may_read_replica(replica: &Replica, now: Millis, shared: &Shared) -> bool {
+    !replica.is_primary() && (shared.view.has_read_lease(now) || mutant!("read_lease_is_ignored"))
+}
+
+/// A replica's deadlines are late by the time that their changes took to arrive (rule H9, deadlines).
+#[inline]
+pub(super) fn read_time(now: Millis, shared: &Shared) -> ReadTime {
+    let timing = &shared.config.timing;
+    ReadTime { now, after_margin: now + timing.replica_timeout + timing.longest_lease }
+}
+
+/// Evicts entries if a write with these arguments would exceed the memory budget. Returns false if the write must wait
+/// until spare copies are dropped (rule U1, spare copies).
+#[inline]
+pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) -> bool {
+    cx.shared.partitions.has_memory_for(args) || cx.shared.partitions.evict_for_write(args, &mut cx.eviction_context())
+}
+
+/// Returns Redis' error if a command could never fit into the memory budget.
+pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
+    let bytes: usize = args.iter().map(|arg| arg.len()).sum();
+    (bytes as u64 > budget).then(|| Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned()))
+}
+
+/// Always false, except in a mutation test.
+pub(super) fn reads_ignore_locks() -> bool {
+    mutant!("reads_ignore_locks")
+}

@@ -1,0 +1,177 @@
+//! Atomic execution for transactions, scripts and the steps of isolated commands. Each runs several commands under one
+//! partition's lock, within a budget, and its changes are replicated together or undone (rule C3, several keys; rule
+//! C6, scripts).
+
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        Access, Database, MAX_WORK, command_table,
+        request::{KeySet, size_of_args},
+        transaction::MAX_PROCESSED_BYTES,
+        undoes_request,
+    },
+    entries::mix,
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::{CommandRunner, admission::Requirements, publish::publish};
+use crate::{
+    call::CallContext,
+    partitions::pinned::Allowance,
+    protocol::origin::Origin,
+    replica::Replica,
+    requests::{Execution, RoutedCommand},
+};
+
+/// Why a transaction or script stopped early.
+pub(super) enum Halt {
+    /// The request has to wait for locks on these keys (rule X6, waiters).
+    Locked(KeySet),
+    /// The request failed or was declined, with this reply.
+    Failed(Reply),
+}
+
+impl Halt {
+    pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
+}
+
+/// The partition, database and origin for the commands of a transaction or script.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(crate) runner: CommandRunner<'a>,
+    pub(crate) partition: Partition,
+    pub(crate) database: Database,
+}
+
+impl Scope<'_> {
+    /// Calls `run` under the partition's lock, and replicates its changes atomically. If `run` halts, they are undone,
+    /// provided that it has called `Replica::begin_undoable`.
+    pub(super) fn execute_atomically(
+        self,
+        requirements: Requirements<'_>,
+        deadline: Millis,
+        cx: &mut CallContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut CallContext<'_>) -> Result<Reply, Halt>,
+    ) -> Execution {
+        let origin = self.runner.origin;
+        let mut replica = match requirements.admit(self.partition, deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
+        };
+        let before = replica.last().sequence;
+        let result = run(&mut replica, cx);
+        if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
+            cx.shared.partitions.accounted(&mut replica, Replica::undo_changes);
+        }
+        replica.keep_changes();
+        match result {
+            Err(Halt::Locked(keys)) => Execution::Locked(keys),
+            Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
+            Ok(reply) if requirements.access == Access::Read && replica.last().sequence == before => {
+                let reply = replica.answer_read(origin, reply, cx.now());
+                if reply.is_none() {
+                    cx.schedule_replication(&mut replica);
+                }
+                Execution::of(reply)
+            }
+            Ok(reply) => Execution::of(answer_together(&mut replica, origin, reply, before, cx)),
+        }
+    }
+}
+
+/// The resources that a transaction or script has used. They are limited, because other clients of the partition wait
+/// (rule M3, short work).
+pub(super) struct ExecutionBudget {
+    pub(super) reply_bytes: usize,
+    pub(super) allowance: Allowance,
+    written_bytes: usize,
+    /// Writes up to the request's own size don't count, because the client's values are in memory already.
+    request_bytes: usize,
+    work_before: usize,
+}
+
+impl ExecutionBudget {
+    pub(crate) fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
+        Self {
+            reply_bytes: 0,
+            allowance: Allowance::Normal,
+            written_bytes: 0,
+            request_bytes,
+            work_before: cx.effects.work,
+        }
+    }
+
+    pub(super) fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
+        let bytes = self.reply_bytes + self.written_bytes.saturating_sub(self.request_bytes);
+        bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
+    }
+
+    /// Executes one command of a transaction or script and counts its cost, unless the budget is exhausted.
+    pub(super) fn execute_step(
+        &mut self,
+        replica: &mut Replica,
+        runner: CommandRunner<'_>,
+        routed: RoutedCommand<'_>,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Halt> {
+        let RoutedCommand { command, args, .. } = routed;
+        if self.is_used_up(cx) {
+            return Err(Halt::TOO_LARGE);
+        }
+        if command.is_publish() {
+            self.written_bytes += size_of_args(args);
+            return match publish(replica, routed, cx) {
+                Ok(published) => Ok(published.reply),
+                // The error is true only if the earlier commands are undone (rule C8, not executed).
+                Err(error) if error.promises_no_effect() && !mutant!("refused_message_keeps_earlier_writes") => {
+                    Err(Halt::Failed(error))
+                }
+                Err(error) => Ok(error),
+            };
+        }
+        // Each command needs its own random number.
+        cx.random = mix(cx.random);
+        if command.is_mget()
+            && let Some(get) = command_table::find(b"get")
+        {
+            // Read the keys one by one, because the command may name a long value many times.
+            let mut values = Vec::with_capacity(args.len() - 1);
+            for key in &args[1..] {
+                let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
+                match self.execute_step(replica, runner, one, cx)? {
+                    reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
+                    // After any other error, such as `NOTLOADED`, the key may exist.
+                    error if error.is_error() => return Ok(error),
+                    value => values.push(value),
+                }
+            }
+            return Ok(Reply::Array(values));
+        }
+        let hint = cx.shared.partitions.hint_for(command, routed.database, args);
+        let done = runner.execute_on_store(replica, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
+        if undoes_request(&done.reply) && replica.is_undoable() {
+            return Err(Halt::Failed(done.reply));
+        }
+        if done.last_change.is_some() {
+            // Keys take memory, too.
+            self.written_bytes += done.written.max(size_of_args(args));
+        }
+        self.reply_bytes += done.reply.size_hint();
+        Ok(done.reply)
+    }
+}
+
+/// Replicates the changes after `before` atomically (rule W11, atomicity), and makes the reply wait for them.
+pub(super) fn answer_together(
+    replica: &mut Replica,
+    origin: &Origin,
+    reply: Reply,
+    before: u64,
+    cx: &mut CallContext<'_>,
+) -> Option<Reply> {
+    cx.schedule_replication(replica);
+    replica.mark_atomic_since(before, cx.now());
+    let last = mutant!("transaction_is_answered_before_a_copy_has_it", replica.last().sequence, before);
+    replica.answer_write(origin, reply, last, cx.now())
+}

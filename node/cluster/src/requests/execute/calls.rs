@@ -1,0 +1,220 @@
+//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1
+//! to X9, isolation).
+//!
+//! Only `Lock` ever waits. Every other call is executed or declined immediately, because its attempt may hold locks
+//! that others wait for.
+
+use mizuya_store::{
+    commands::{
+        Access, borrow_args,
+        request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction},
+        transaction::MAX_PROCESSED_BYTES,
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::{
+    CommandRunner,
+    admission::{can_serve, evict_if_needed, too_large},
+    atomic::{Halt, answer_together},
+    known_command,
+    transactions::execute_steps,
+};
+use crate::{
+    call::CallContext,
+    protocol::origin::Origin,
+    replica::{
+        Replica,
+        locks::{Attempt, LOCK_LEASE},
+    },
+    requests::Execution,
+    task_resources::attempts::INHERITED,
+};
+
+/// A call with its routing information on the primary.
+#[derive(Clone, Copy)]
+pub(crate) struct RoutedCall<'a> {
+    pub(crate) runner: CommandRunner<'a>,
+    pub(crate) partition: Partition,
+    pub(crate) call: &'a Call,
+    /// The keys that earlier requests are waiting for.
+    pub(crate) wanted: &'a KeySet,
+}
+
+fn declined(reason: Declined) -> Execution {
+    Execution::Answered { reply: Reply::Declined(reason), near_cache_ms: 0 }
+}
+
+impl RoutedCall<'_> {
+    pub(crate) fn execute(self, cx: &mut CallContext<'_>) -> Execution {
+        let Self { runner, partition, call, wanted } = self;
+        let now = cx.now();
+        free_memory_for_call(call, cx);
+        let mut replica = cx.shared.partitions.lock(partition);
+        if !can_serve(&mut replica, now, cx.shared) && call.action != CallAction::Release {
+            return declined(Declined::NotNow);
+        }
+        let Some(locks) = replica.locks_mut() else { return declined(Declined::NotNow) };
+        let known = locks.take(call.attempt, now);
+        let has_left = cx.shared.view.routing().topology.as_ref().is_some_and(|it| it.lacks_owner(call.attempt));
+        let new = || Attempt::new(now, cx.shared.partitions.uncommitted.clone());
+        match (&call.action, known) {
+            (CallAction::Release, _) => Execution::Answered { reply: Reply::OK, near_cache_ms: 0 },
+            _ if has_left && !mutant!("owner_that_is_down_may_commit") => declined(Declined::LeaseExpired),
+            (_, Some(attempt)) if attempt.is_given_up => {
+                locks.insert(call.attempt, attempt);
+                declined(Declined::LeaseExpired)
+            }
+            (CallAction::Lock(_) | CallAction::Begin(_), None) if !locks.accepts_attempts() => {
+                declined(Declined::NotNow)
+            }
+            (CallAction::Lock(keys), _) if locks.conflict_with(keys, now) || wanted.conflicts_with(keys) => {
+                Execution::Locked(keys.clone())
+            }
+            (CallAction::Lock(keys), _) => {
+                let mut attempt = new();
+                attempt.keys = keys.clone();
+                locks.insert(call.attempt, attempt);
+                Execution::Answered { reply: Reply::OK, near_cache_ms: 0 }
+            }
+            (CallAction::Begin(commands), known) => self.run(&mut replica, known.unwrap_or_else(new), commands, cx),
+            (CallAction::Run(commands), Some(attempt)) => self.run(&mut replica, attempt, commands, cx),
+            (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
+                self.run(&mut replica, new(), commands, cx)
+            }
+            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut replica, runner.origin, attempt, Reply::OK, cx),
+            // Only the earlier `Commit` can have ended the attempt. The reply waits until the replicas have that one.
+            (CallAction::Commit { repeats: Some(epoch) }, None)
+                if replica.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
+            {
+                commit(&mut replica, runner.origin, new(), Reply::OK, cx)
+            }
+            (CallAction::Commit { repeats: Some(epoch) }, None)
+                if replica.has_inherited(*epoch) && !mutant!("commit_in_doubt_fails_after_a_handover") =>
+            {
+                commit(&mut replica, runner.origin, new(), INHERITED, cx)
+            }
+            (CallAction::Run(_) | CallAction::Commit { .. }, None) => declined(Declined::LeaseExpired),
+        }
+    }
+
+    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its
+    /// locks here.
+    fn run(
+        self,
+        replica: &mut Replica,
+        mut attempt: Attempt,
+        commands: &Transaction,
+        cx: &mut CallContext<'_>,
+    ) -> Execution {
+        let Self { runner, partition, call, wanted } = self;
+        let now = cx.now();
+        let partitions = &cx.shared.partitions;
+        let keys = commands.keys().without(&attempt.keys);
+        if keys.is_everything {
+            return declined(Declined::TooLarge);
+        }
+        if replica.is_locked(&keys, now) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
+            if mutant!("run_waits_for_locks") {
+                keep(replica, call.attempt, attempt);
+                return Execution::Locked(keys);
+            }
+            return declined(Declined::Conflict);
+        }
+        if let Some(refusal) = refusal(replica, &attempt, commands, cx) {
+            return Execution::Answered { reply: refusal, near_cache_ms: 0 };
+        }
+        attempt.keys.extend(&keys);
+        attempt.has_written |= commands.access() == Access::Write;
+        // Extend the lease on the first `Run`, and later if no request waits for these keys, so that slow attempts can
+        // finish.
+        let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
+        if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
+            attempt.until = now + LOCK_LEASE;
+        }
+        for step in &commands.steps {
+            if let Step::Command(database, args) = step
+                && let Some(command) = known_command(args)
+            {
+                let map = command.map_in(args).unwrap_or_else(|| database.map(&partitions.default_map));
+                command.keys_in(args).for_each(|key| attempt.keep(map, key, &replica.store));
+            }
+        }
+        let present = cx.clock;
+        cx.clock = *attempt.clock.get_or_insert(present);
+        partitions.accounted(replica, |replica| replica.begin_private(&attempt));
+        let result = execute_steps(replica, runner, partition, commands, cx);
+        if mutant!("run_writes_to_the_store") {
+            replica.keep_changes();
+            cx.schedule_replication(replica);
+        }
+        partitions.accounted(replica, |replica| replica.end_private(&mut attempt));
+        cx.clock = present;
+        let reply = match result {
+            Ok(reply) if attempt.changed_bytes() <= MAX_PROCESSED_BYTES => reply,
+            Err(Halt::Failed(reply)) => return Execution::Answered { reply, near_cache_ms: 0 },
+            Ok(_) | Err(Halt::Locked(_)) => return declined(Declined::TooLarge),
+        };
+        let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
+        let needs_commit = replica.primary_epoch().filter(|_| attempt.needs_commit());
+        let reply = RunReply { lease, needs_commit, reply }.into_reply();
+        keep(replica, call.attempt, attempt);
+        if needs_commit.is_some() && !mutant!("replicas_read_during_a_commit") {
+            replica.suspend_readers(now);
+        }
+        let reply = replica.answer_read(runner.origin, reply, now);
+        if reply.is_none() {
+            cx.schedule_replication(replica);
+        }
+        Execution::of(reply)
+    }
+}
+
+/// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
+/// locks).
+fn commit(
+    replica: &mut Replica,
+    origin: &Origin,
+    attempt: Attempt,
+    reply: Reply,
+    cx: &mut CallContext<'_>,
+) -> Execution {
+    let before = replica.last().sequence;
+    cx.effects.work += attempt.changed_bytes() / 4;
+    cx.shared.partitions.count_growth(attempt.changed_bytes());
+    cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
+    Execution::of(answer_together(replica, origin, reply, before, cx))
+}
+
+/// Frees the memory that the commands of a `Run` will need. Call this without holding a partition lock.
+fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
+    let Some(commands) = call.commands() else { return };
+    for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
+        if let Step::Command(_, args) = step {
+            evict_if_needed(&borrow_args(args), cx);
+        }
+    }
+}
+
+/// Puts an attempt back into the lock table, so that it keeps its locks.
+fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
+    if let Some(locks) = replica.locks_mut() {
+        locks.insert(id, attempt);
+    }
+}
+
+/// Checks up front the conditions that an ordinary write would wait for or fail on, because a commit must neither wait
+/// nor fail.
+fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
+    if commands.access() == Access::Read {
+        return replica.read_quorum_error();
+    }
+    let partitions = &cx.shared.partitions;
+    let must_wait = !replica.has_log_capacity(partitions.log_limit())
+        || partitions.is_growing_too_fast()
+        || attempt.uncommitted_by_others() > partitions.max_value();
+    (replica.write_quorum_error(cx.now()).or_else(|| replica.read_quorum_error()))
+        .or_else(|| too_large(&commands.words(), partitions.budget()))
+        .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
+}

@@ -1,0 +1,308 @@
+//! Executes commands on partitions whose primary is this member (rules W2, W4 and W7, writes and replication; rule Q1,
+//! confirmed reads).
+//!
+//! 1. [`Requirements::admit`] frees memory for a write, locks the partition, and checks the lease and the quorums.
+//! 2. [`CommandRunner::execute_locked`] keeps the reply until enough copies have confirmed.
+//! 3. [`CommandRunner::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and
+//!    makes its changes.
+//!
+//! Most `GET` and `MGET` commands skip these steps: see [`local_reads`](self::local_reads).
+
+mod admission;
+mod atomic;
+pub(super) mod batch;
+pub(super) mod calls;
+pub(super) mod local_reads;
+mod publish;
+pub mod scripts;
+pub(super) mod transactions;
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        self, Access, CommandOutcome, Context, Lookup, borrow_args,
+        command_table::{self, Cost},
+        loaded::is_unusable_row,
+        request::KeySet,
+    },
+    entries::Key,
+    resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
+};
+
+use self::{
+    admission::{Requirements, may_read_replica, read_time, reads_ignore_locks},
+    publish::execute_publish,
+};
+use super::{Envelope, Execution, ReadSource, RoutedCommand, near_cache::NearCache, no_touch::NoTouch, queue::Queued};
+use crate::{
+    call::{CallContext, Shared},
+    partitions::pinned::Allowance,
+    protocol::origin::Origin,
+    replica::Replica,
+};
+
+/// A command whose changes are applied, but possibly not replicated yet.
+pub(super) struct Executed {
+    pub(super) reply: Reply,
+    /// The sequence of the command's last change, if it made any.
+    pub(super) last_change: Option<u64>,
+    /// The number of changes that the command made.
+    changes: usize,
+    /// Bytes of the values that the command stored.
+    pub(super) written: usize,
+}
+
+impl Executed {
+    fn unchanged(reply: Reply) -> Self {
+        Self { reply, last_change: None, changes: 0, written: 0 }
+    }
+}
+
+/// Runs commands on behalf of one client or peer.
+#[derive(Clone, Copy)]
+pub(super) struct CommandRunner<'a> {
+    pub(super) origin: &'a Origin,
+    pub(super) no_touch: &'a NoTouch,
+}
+
+impl CommandRunner<'_> {
+    /// Executes a command if this member is the partition's primary and may serve it. `deadline` is the time until
+    /// which the command may be retried if it can't run now. It doesn't limit the execution or the wait for replicas.
+    pub(super) fn execute(
+        self,
+        routed: RoutedCommand<'_>,
+        near_cache: &NearCache,
+        deadline: Millis,
+        writer: Option<ReplyWriter<'_>>,
+        cx: &mut CallContext<'_>,
+    ) -> Execution {
+        let origin = self.origin;
+        let RoutedCommand { command, partition, args, .. } = routed;
+        if command.is_publish() {
+            return execute_publish(origin, routed, deadline, cx);
+        }
+        let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
+        let mut replica = match requirements.admit(partition, deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
+        };
+        if replica.has_locks()
+            && let Some(keys) = locked_keys(&replica, routed, cx.now())
+        {
+            return Execution::Locked(keys);
+        }
+        let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
+        let near_cache_ms = if wants_near_cache { near_cache.allow(&mut replica, routed, origin, cx) } else { 0 };
+        let reply = self.execute_locked(&mut replica, routed, writer, cx);
+        reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
+    }
+
+    /// Executes a queued command like [`Self::execute`]. A value for another member is written to `encoded`.
+    pub(super) fn execute_queued(
+        self,
+        queued: &Queued,
+        near_cache: &NearCache,
+        encoded: &mut OutputBuffer,
+        cx: &mut CallContext<'_>,
+    ) -> Execution {
+        let Envelope { partition, database, command, .. } = &queued.request;
+        let args = queued.request.args();
+        let args = &borrow_args(args);
+        let Some(command) = command else {
+            let error = command_table::lookup(args).err();
+            return Execution::Answered {
+                reply: error.unwrap_or_else(|| Reply::error("ERR unknown command")),
+                near_cache_ms: 0,
+            };
+        };
+        let hint = cx.shared.partitions.hint_for(command, *database, args);
+        let routed = RoutedCommand {
+            command,
+            partition: *partition,
+            database: *database,
+            args,
+            hint,
+            source: ReadSource::Primary,
+        };
+        let goes_back = command.access == Access::Read && matches!(self.origin, Origin::Peer { .. });
+        let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
+        self.execute(routed, near_cache, queued.deadline, writer, cx)
+    }
+
+    /// Answers a read from this member's replica. Returns `None`, without any effect, unless all keys are clean hits
+    /// (rule H4, clean hits).
+    pub(super) fn read_from_replica(
+        self,
+        routed: RoutedCommand<'_>,
+        mut writer: Option<ReplyWriter<'_>>,
+        cx: &mut CallContext<'_>,
+    ) -> Option<Reply> {
+        let partitions = &cx.shared.partitions;
+        let now = cx.now();
+        let mut replica = partitions.lock(routed.partition);
+        let rules = partitions.protection.rules();
+        let map = routed.database.map(&partitions.default_map);
+        let may_miss =
+            |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&replica.store, map, &key, now, rules.loads());
+        if !may_read_replica(&replica, now, cx.shared)
+            || !are_keys_clean(&replica, routed, now, cx.shared)
+            || routed.keys().any(may_miss)
+        {
+            return None;
+        }
+        replica.store.no_touch = self.no_touch.applies_to(self.origin) || routed.command.ignores_values();
+        routed.keys().for_each(|key| replica.record_hit(map, key));
+        replica.store.no_touch = false;
+        if let ([_, key], true, Some(writer)) = (routed.args, routed.command.is_get(), &mut writer)
+            && commands::write_value(&mut replica.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
+        {
+            replica.counts.count_read(true);
+            return Some(Reply::Written);
+        }
+        Some(self.execute_on_store(&mut replica, routed, Allowance::Normal, writer, cx).reply)
+    }
+
+    /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
+    /// replicas.
+    fn execute_locked(
+        self,
+        replica: &mut Replica,
+        routed: RoutedCommand<'_>,
+        writer: Option<ReplyWriter<'_>>,
+        cx: &mut CallContext<'_>,
+    ) -> Option<Reply> {
+        let origin = self.origin;
+        let command = routed.command;
+        let clock = cx.clock;
+        let before = replica.last().sequence;
+        let Executed { reply, last_change, changes, .. } =
+            self.execute_on_store(replica, routed, Allowance::Normal, writer, cx);
+        if let Some(sequence) = last_change {
+            // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
+            if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
+                replica.mark_atomic_since(before, cx.now());
+            }
+            cx.schedule_replication(replica);
+            if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
+                || command.name == "del" && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
+            {
+                return Some(reply);
+            }
+            return replica.answer_write(origin, reply, sequence, clock.now);
+        }
+        // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
+        // be lost after this write has reported the key as missing.
+        let reply = match command.access {
+            Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
+            Access::Write => replica.answer_write(origin, reply, replica.last().sequence, clock.now),
+            // A `wait` reply reveals nothing about the value, so it needs no confirmation.
+            Access::Read if command.is_fetch() && commands::is_wait_reply(&reply) => Some(reply),
+            Access::Read if replica.can_read_locally() || are_keys_clean(replica, routed, clock.now, cx.shared) => {
+                Some(reply)
+            }
+            Access::Read => replica.answer_read(origin, reply, clock.now),
+        };
+        if reply.is_none() {
+            cx.schedule_replication(replica);
+        } else {
+            replica.release_events(cx.effects);
+        }
+        reply
+    }
+
+    /// Runs a command and applies its changes, without waiting for replicas.
+    pub(super) fn execute_on_store(
+        self,
+        replica: &mut Replica,
+        routed: RoutedCommand<'_>,
+        allowance: Allowance,
+        writer: Option<ReplyWriter<'_>>,
+        cx: &mut CallContext<'_>,
+    ) -> Executed {
+        let origin = self.origin;
+        let RoutedCommand { command, args, hint, .. } = routed;
+        let clock = cx.clock;
+        let random = cx.random;
+        let partitions = &cx.shared.partitions;
+        let protection = &partitions.protection;
+        let rules = protection.rules();
+        // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
+        let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
+        let never_waits = || replica.can_read_locally() || !replica.is_primary();
+        let writer = writer.filter(|_| is_plain && command.access == Access::Read && never_waits());
+        let can_change = command.access == Access::Write
+            || replica.is_primary()
+                && replica.has_log_capacity(partitions.log_limit())
+                && replica.write_quorum_error(clock.now).is_none();
+        let context = Context {
+            clock,
+            random,
+            database: routed.database,
+            default_map: &partitions.default_map,
+            max_value: partitions.max_value(),
+            max_collection: partitions.max_collection(),
+            hint,
+            rules: &rules,
+            reader: origin.request(cx.shared.config.identity.generation),
+            fills: can_change.then_some(&protection.fills),
+            samples: &protection.samples,
+        };
+        let mut outcome = CommandOutcome::default();
+        replica.store.no_touch = self.no_touch.applies_to(origin) && command.name != "touch";
+        let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut outcome);
+        replica.store.no_touch = false;
+        replica.counts.count(&outcome);
+        protection.count(&rules, &outcome);
+        cx.effects.work += outcome.work;
+        if rules.pin_keys() && partitions.refuses_pinned(replica, command, &outcome.changes, allowance) {
+            return Executed::unchanged(commands::pinned_memory_full());
+        }
+        let is_watched = partitions.events.watches_changes();
+        if is_watched {
+            replica.writer = origin.connection(cx.shared.config.identity.generation);
+            replica.announce_command(command, args, &outcome.changes, &context);
+        }
+        if outcome.changes.is_empty() {
+            return Executed::unchanged(reply);
+        }
+        let written = outcome.changes.iter().map(|change| change.value_len() + replica.copied_by(change)).sum();
+        cx.effects.work += written / 4;
+        if command.cost == Cost::Large && !replica.is_private() {
+            partitions.count_growth(written);
+        }
+        let changes = outcome.changes.len();
+        let sequence = partitions.apply_within_budget(replica, outcome.changes, random);
+        if is_watched {
+            replica.queue_command_messages();
+        }
+        if command.writes_all_keys() {
+            replica.observe_all_keys();
+        }
+        Executed { reply, last_change: Some(sequence), changes, written }
+    }
+}
+
+/// Whether a read has keys, and this copy may answer for each of them at once.
+fn are_keys_clean(replica: &Replica, routed: RoutedCommand<'_>, now: Millis, shared: &Shared) -> bool {
+    let RoutedCommand { command, database, args, .. } = routed;
+    let map = command.map_in(args).unwrap_or_else(|| database.map(&shared.partitions.default_map));
+    let time = read_time(now, shared);
+    let mut keys = routed.keys().peekable();
+    keys.peek().is_some() && keys.all(|key| replica.is_key_clean(map, key, time))
+}
+
+/// Returns the command's keys if any of them is locked.
+#[cold]
+fn locked_keys(replica: &Replica, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
+    let keys = KeySet::of(routed.command, routed.args);
+    let ignores_locks = routed.command.access == Access::Read && reads_ignore_locks()
+        || keys.is_everything && mutant!("flush_ignores_locks");
+    (replica.is_locked(&keys, now) && !ignores_locks).then_some(keys)
+}
+
+/// Looks up a request from another member in the command table. Returns `None` if this version doesn't know the
+/// command.
+pub(super) fn known_command(args: &[Bytes]) -> Option<&'static command_table::Command> {
+    command_table::lookup(&borrow_args(args)).ok()
+}

@@ -1,0 +1,162 @@
+//! Runs a script under the lock of one partition (rule C6, scripts).
+//!
+//! The script can't wait meanwhile. If it needs another partition, a locked key or more than its limits, it is stopped,
+//! and the caller undoes its changes.
+//!
+//! Most scripts are locks and rate limiters with one key. On the key's primary they run straight from the client's
+//! buffer, like any other command. All others need a [task](crate::multi).
+
+use mizuya_script::{Call, Limits};
+use mizuya_store::{
+    commands::{
+        borrow_args, partition_of_only_key,
+        request::{KeySet, Script, size_of_args},
+        script::{Arguments, Calls, Rights, access_of, allows_oom},
+        transaction::only_partition,
+        undoes_request,
+    },
+    entries::mix,
+    resp::{Declined, Reply},
+};
+use smallvec::SmallVec;
+
+use super::{
+    CommandRunner,
+    admission::Requirements,
+    atomic::{ExecutionBudget, Halt, Scope},
+};
+use crate::{
+    call::{CallContext, Shared},
+    effects::Effects,
+    partitions::pinned::Allowance,
+    replica::{MAX_QUEUE_WAIT, Replica},
+    requests::{BatchContext, Execution, ReadSource, RoutedCommand},
+    task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
+};
+
+/// The result of [`RequestsApi::try_local_script`](crate::api::RequestsApi::try_local_script).
+#[derive(Debug, PartialEq)]
+pub enum LocalScript {
+    Answered(Reply),
+    /// The script has run. Its reply comes later, as an effect.
+    AwaitsReplicas,
+    /// The script has had no effect, and must run as a task.
+    NeedsTask,
+}
+
+/// One call of a script, borrowed from a client's buffer or from a [`Script`].
+#[derive(Clone, Copy)]
+struct Invocation<'a> {
+    source: &'a [u8],
+    arguments: Arguments<'a>,
+    rights: Rights<'a>,
+}
+
+impl Invocation<'_> {
+    fn run(
+        self,
+        replica: &mut Replica,
+        scope: Scope<'_>,
+        budget: &mut ExecutionBudget,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Halt> {
+        let Scope { runner, partition, database } = scope;
+        let Invocation { source, arguments: Arguments { keys, args }, rights } = self;
+        let task_resources = &cx.shared.task_resources;
+        let clock = cx.clock;
+        let mut calls = Calls::new(rights, database, task_resources.authorize(), &task_resources.default_map, || {
+            task_resources.time_in_micros(clock)
+        });
+        let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value());
+        cx.random = mix(cx.random);
+        let call = Call { text: source, keys, args, limits, random: cx.random };
+        let mut locked = None;
+        if allows_oom(source) {
+            budget.allowance = Allowance::Reserve;
+        }
+        let ran = mizuya_script::run(call, &task_resources.interrupt, |args| {
+            let command = match calls.resolve(args, &cx.shared.partitions.protection.rules()) {
+                Ok(command) => command,
+                Err(reply) => return Ok(reply),
+            };
+            let needed = partition_of_only_key(command, args, task_resources.partitions)
+                .or_else(|| only_partition(command, args, task_resources.partitions));
+            // A message is published from the script's partition, so that the script stays atomic (rule P2, order after
+            // writes).
+            if !command.is_publish() && needed != Some(partition) {
+                return Err(Reply::Declined(Declined::NeedsOtherPartitions));
+            }
+            if replica.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
+                locked = Some(KeySet::of(command, args)).filter(|keys| replica.is_locked(keys, clock.now));
+            }
+            if locked.is_some() {
+                return Err(Reply::Declined(Declined::Conflict));
+            }
+            let database = calls.database;
+            let routed = RoutedCommand { command, partition, database, args, hint: None, source: ReadSource::Primary };
+            if command.may_free_memory() {
+                budget.allowance = Allowance::Reserve;
+            }
+            budget.execute_step(replica, runner, routed, cx).map_err(|halt| match halt {
+                Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
+                _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
+            })
+        });
+        cx.effects.work += ran.work;
+        if let Ok(reply) = &ran.result {
+            task_resources.report.count_caught_refusals(calls.caught_refusals(reply));
+        }
+        ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))
+    }
+}
+
+/// Runs `EVAL` or a variant from the client's buffer, unless the script has ever needed another partition.
+pub(in crate::requests) fn run_local_script(
+    runner: CommandRunner<'_>,
+    batch: &mut BatchContext,
+    routed: RoutedCommand<'_>,
+    permissions: Option<&[u8]>,
+    shared: &Shared,
+    effects: &mut Effects,
+) -> LocalScript {
+    let RoutedCommand { command, partition, database, args, .. } = routed;
+    let known = shared.task_resources.known_scripts.called_by(command, args);
+    let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
+    // The task answers invalid calls.
+    let (Ok(arguments), Ok(access)) = (Arguments::parse(args), access_of(&known.source, command)) else {
+        return LocalScript::NeedsTask;
+    };
+    let invocation = Invocation { source: &known.source, arguments, rights: Rights { access, permissions } };
+    let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
+    words.extend_from_slice(arguments.keys);
+    words.extend_from_slice(arguments.args);
+    let requirements = Requirements { access, may_grow: true, args: &words };
+    let scope = Scope { runner, partition, database };
+    let cx = &mut batch.call(shared, effects);
+    let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
+        replica.begin_undoable();
+        invocation.run(replica, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+    });
+    match execution {
+        Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {
+            known.record_run(Locality::SeveralPartitions);
+            LocalScript::NeedsTask
+        }
+        Execution::Answered { reply, .. } => LocalScript::Answered(reply),
+        Execution::AwaitsCopies => LocalScript::AwaitsReplicas,
+        Execution::RetryUntil(_) | Execution::Locked(_) => LocalScript::NeedsTask,
+    }
+}
+
+/// Runs a script that a task or another member has sent.
+pub(super) fn run_sent_script(
+    replica: &mut Replica,
+    scope: Scope<'_>,
+    script: &Script,
+    budget: &mut ExecutionBudget,
+    cx: &mut CallContext<'_>,
+) -> Result<Reply, Halt> {
+    let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
+    let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
+    invocation.run(replica, scope, budget, cx)
+}

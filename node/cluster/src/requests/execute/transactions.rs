@@ -1,0 +1,106 @@
+//! Transactions and scripts of one partition. They run under its lock, so their intermediate states are invisible (rule
+//! C3, several keys; rule C6, scripts).
+
+use mizuya_store::{
+    commands::{
+        Access, borrow_args,
+        command_table::{self, Cost},
+        request::{AtLimit, Request, Step, Transaction, WatchedKey, size_of_args},
+        transaction::MAX_READ_BYTES,
+        undoes_request,
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+    version,
+};
+
+use super::{
+    CommandRunner,
+    admission::Requirements,
+    atomic::{ExecutionBudget, Halt, Scope},
+    scripts::run_sent_script,
+};
+use crate::{
+    call::CallContext,
+    partitions::pinned::Allowance,
+    replica::Replica,
+    requests::{Envelope, Execution, ReadSource, RoutedCommand, queue::Queued},
+};
+
+/// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
+pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
+    let Envelope { partition, database, body, .. } = &queued.request;
+    let words = body.words();
+    let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
+    let scope = Scope { runner, partition: *partition, database: *database };
+    scope.execute_atomically(requirements, queued.deadline, cx, |replica, cx| match body {
+        Request::Script(script) => {
+            replica.begin_undoable();
+            run_sent_script(replica, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+        }
+        Request::Transaction(transaction) => {
+            if let Some(keys) = replica.has_locks().then(|| transaction.keys())
+                && replica.is_locked(&keys, cx.now())
+            {
+                return Err(Halt::Locked(keys));
+            }
+            if transaction.at_limit == AtLimit::Undo || cx.shared.partitions.protection.rules().pin_keys() {
+                replica.begin_undoable();
+            }
+            execute_steps(replica, runner, *partition, transaction, cx)
+        }
+        _ => Err(Halt::TOO_LARGE),
+    })
+}
+
+/// Executes a transaction's steps, and returns its reply. After an `Err` the caller undoes the changes.
+pub(super) fn execute_steps(
+    replica: &mut Replica,
+    runner: CommandRunner<'_>,
+    partition: Partition,
+    transaction: &Transaction,
+    cx: &mut CallContext<'_>,
+) -> Result<Reply, Halt> {
+    let Transaction { watched, steps, at_limit, uses_reserve } = transaction;
+    let has_changed = |WatchedKey { database, key, version }: &WatchedKey| {
+        let entry = replica.store.peek(database.map(&cx.shared.partitions.default_map), &key[..], cx.clock.now);
+        version::watched(entry.map(|entry| entry.version())) != *version
+    };
+    if watched.iter().any(has_changed) && !mutant!("transaction_ignores_changes_of_watched_keys") {
+        return Ok(Reply::NilArray);
+    }
+    let stops = *at_limit == AtLimit::Stop;
+    let max_reply_bytes = if stops && transaction.access() == Access::Read { MAX_READ_BYTES } else { usize::MAX };
+    let mut budget = ExecutionBudget::new(size_of_args(&transaction.words()), cx);
+    if *uses_reserve {
+        budget.allowance = Allowance::Reserve;
+    }
+    let mut replies = Vec::with_capacity(steps.len());
+    for step in steps {
+        let result = match step {
+            Step::Command(database, args) => {
+                let args = &borrow_args(args);
+                command_table::lookup(args).map_or_else(Ok, |command| {
+                    let database = *database;
+                    let routed =
+                        RoutedCommand { command, partition, database, args, hint: None, source: ReadSource::Primary };
+                    budget.execute_step(replica, runner, routed, cx)
+                })
+            }
+            Step::Script(..) if stops || budget.is_used_up(cx) => Err(Halt::TOO_LARGE),
+            Step::Script(database, script) => {
+                let scope = Scope { runner, partition, database: *database };
+                let result = run_sent_script(replica, scope, script, &mut budget, cx);
+                result.inspect(|reply| budget.reply_bytes += reply.size_hint())
+            }
+        };
+        match result {
+            Ok(reply) if budget.reply_bytes <= max_reply_bytes => replies.push(reply),
+            Err(Halt::Failed(reply)) if undoes_request(&reply) => return Err(Halt::Failed(reply)),
+            Err(halt) if !stops => return Err(halt),
+            _ => break,
+        }
+    }
+    replies.resize(steps.len(), Reply::Declined(Declined::TooLarge));
+    Ok(Reply::Array(replies))
+}

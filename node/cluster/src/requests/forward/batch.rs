@@ -1,0 +1,183 @@
+//! Forwards a connection's pipelined commands in one message per primary (rule F4, batches).
+//!
+//! Commands are collected first. [`Requests::send_forwards`](crate::requests::Requests::send_forwards) sends the batches after
+//! the last command that was read, and before any other request is forwarded or queued for their partitions. So nothing
+//! overtakes a collected command. No timer delays a batch.
+
+use mizuya_store::commands::Database;
+
+use super::{
+    FORWARD_TIMEOUT, Forwarder, MAX_FORWARDS,
+    table::{CommandEntry, Commands, OpenBatch},
+};
+use crate::{
+    call::Shared,
+    effects::Effects,
+    membership::member::{MemberId, MemberName},
+    protocol::{
+        forward_batch::{CommandWriter, FULL_BATCH_BYTES, ForwardBatch, fits_in_batch},
+        message::Message,
+        origin::{Origin, RequestId},
+    },
+    requests::{BatchContext, RoutedCommand, no_touch::NoTouch},
+    topology::Routing,
+};
+
+/// Maximum number of commands in a batch. The forward table stays locked while they are registered.
+const MAX_COMMANDS: usize = 256;
+/// The initial capacity of a batch: one node's share of a typical pipeline.
+const TYPICAL_COMMANDS: usize = 6;
+
+/// The commands that are collected and not sent yet.
+#[derive(Default)]
+pub(crate) struct UnsentBatches {
+    /// At most one for each primary.
+    batches: Vec<UnsentBatch>,
+}
+
+/// The result of [`UnsentBatches::add`].
+pub(crate) enum Collected {
+    Yes,
+    /// The command has begun a new batch. This earlier batch for the same primary must be sent now.
+    Displaced(UnsentBatch),
+    /// The command must be forwarded individually.
+    No,
+}
+
+impl UnsentBatches {
+    /// Adds a client's command to the batch for its primary.
+    pub(crate) fn add(
+        &mut self,
+        routing: &Routing,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        no_touch: &NoTouch,
+        shared: &Shared,
+    ) -> Collected {
+        let RoutedCommand { command, partition, database, args, .. } = routed;
+        let Some(topology) = routing.topology.as_ref().filter(|_| fits_in_batch(args)) else { return Collected::No };
+        let assignment = topology.assignment(partition);
+        let since = assignment.epoch;
+        let Some(member) = assignment.primary().filter(|primary| Some(*primary) != routing.me) else {
+            return Collected::No;
+        };
+        let connection = request_id.connection;
+        let session = SessionOptions { connection, database, no_touch: no_touch.has(connection) };
+        let found = self.batches.iter().position(|unsent| unsent.member == member);
+        let usable = found.filter(|index| self.batches[*index].session == session && !self.batches[*index].is_full());
+        let mut collected = Collected::Yes;
+        let index = if let Some(index) = usable {
+            index
+        } else {
+            let Some(primary) =
+                topology.member(member).filter(|member| member.state.is_live()).map(|member| member.name.clone())
+            else {
+                return Collected::No;
+            };
+            if let Some(index) = found {
+                collected = Collected::Displaced(self.batches.swap_remove(index));
+            }
+            let entries = Vec::with_capacity(TYPICAL_COMMANDS);
+            self.batches.push(UnsentBatch { member, primary, session, encoded: CommandWriter::new(), entries });
+            self.batches.len() - 1
+        };
+        let UnsentBatch { encoded, entries, .. } = &mut self.batches[index];
+        let offset = encoded.len() as u32;
+        entries.push(CommandEntry { request_id, command, partition, since, offset, has_left_batch: false });
+        encoded.push(partition, Origin::Client(request_id).request(shared.config.identity.generation), args);
+        collected
+    }
+
+    #[inline]
+    pub(crate) fn pop(&mut self) -> Option<UnsentBatch> {
+        self.batches.pop()
+    }
+}
+
+/// Commands that are collected for one primary.
+pub(crate) struct UnsentBatch {
+    /// The id of the member that `primary` names, by which a command finds its batch.
+    member: MemberId,
+    primary: MemberName,
+    session: SessionOptions,
+    encoded: CommandWriter,
+    entries: Vec<CommandEntry>,
+}
+
+/// The state of a connection that all commands of a batch share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SessionOptions {
+    connection: u64,
+    database: Database,
+    no_touch: bool,
+}
+
+impl UnsentBatch {
+    fn is_full(&self) -> bool {
+        self.entries.len() >= MAX_COMMANDS || self.encoded.len() >= FULL_BATCH_BYTES
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Queues the batch in the primary's outbox, and records its commands as in flight. Returns them as `Err` if any of
+    /// them can't go directly to the primary now. `first_order` is the `Envelope::order` of the first command, by which
+    /// it regains its position if it has to be queued.
+    pub(crate) fn send(
+        self,
+        first_order: u64,
+        forwarder: &Forwarder<'_>,
+        batch: &BatchContext,
+        shared: &Shared,
+        effects: &mut Effects,
+    ) -> Result<(), Commands> {
+        let Self { primary, session, encoded, entries, .. } = self;
+        let commands =
+            Commands { primary, database: session.database, encoded: encoded.finish(), entries, first_order };
+        let Commands { primary, entries, encoded, .. } = &commands;
+        let outbox = shared.outboxes.outbox(primary);
+        let mut forwards = forwarder.forwards.lock();
+        let is_clear = |entry: &CommandEntry| {
+            forwarder.queues.is_clear_for(entry.partition, primary) || mutant!("batch_overtakes_waiting_commands")
+        };
+        if forwards.unanswered() + entries.len() > MAX_FORWARDS
+            || shared.view.routing().epoch != batch.epoch()
+            || !entries.iter().all(is_clear)
+        {
+            return Err(commands);
+        }
+        let first_id = forwards.next_id();
+        let with_credit = entries.iter().filter(|entry| entry.command.has_plain_reply()).count();
+        let reply_credit = forwards.credits.reserve(with_credit);
+        let message = Message::ForwardBatch(ForwardBatch {
+            first_id,
+            epoch: batch.epoch(),
+            database: session.database,
+            reply_credit,
+            connection: Origin::Client(entries[0].request_id).connection(shared.config.identity.generation),
+            no_touch: session.no_touch,
+            commands: encoded.clone(),
+        });
+        let open = OpenBatch {
+            unanswered: entries.len(),
+            commands,
+            first_number: forwarder.near_cache.is_on().then(|| forwards.sent() + 1),
+            sent: batch.clock.now,
+            deadline: batch.clock + FORWARD_TIMEOUT,
+            reply_credit,
+        };
+        // Before the batch is sent, so that no client sees the effect of a write and then an older value in the near
+        // cache.
+        open.invalidate_keys_in(forwarder.near_cache);
+        // Under the lock, so that commands leave in the order of their ids.
+        if !outbox.push_request(message) {
+            (0..with_credit).for_each(|_| forwards.credits.release(reply_credit));
+            return Err(open.commands);
+        }
+        effects.wake_peer(&open.commands.primary);
+        forwarder.register_in_flight(&open.commands, first_id, &mut forwards);
+        forwards.add_batch(first_id, open);
+        Ok(())
+    }
+}

@@ -1,0 +1,175 @@
+//! Replies of other members that are longer than their reply credit (rule M1, long replies).
+//!
+//! A member that forwards a command reserves memory for the reply and sends the amount as *reply credit*. If the reply
+//! is longer, the primary buffers it and sends only its length. The server then fetches it piece by piece, as fast as
+//! its client reads. So a client that requests large values and reads slowly costs its own member no memory, and blocks
+//! no other client.
+//!
+//! A primary under memory pressure drops its buffered replies and sends an error instead. A client that has received
+//! a part of its reply is disconnected.
+//!
+//! ```text
+//! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB
+//!                          ◀── Buffered, 1 MiB ──────
+//!                          ── Fetch 256 KiB ────────▶
+//! client ◀─ 128 KiB ─      ◀── Piece, Piece ─────────           … until all is fetched
+//! ```
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use bytes::Bytes;
+use mizuya_store::version::PartitionEpoch;
+
+use super::later_commands::LaterCommands;
+use crate::{
+    call::{CallContext, Shared},
+    effects::{Effects, LongReply},
+    membership::member::MemberName,
+    protocol::{
+        message::Message,
+        origin::{RequestId, WHOLE_REPLY},
+    },
+    requests::Envelope,
+};
+
+/// Bounds of the credit for one reply.
+const CREDIT_BYTES: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
+/// A reply gets the remaining credit divided by this, so that later replies get some too.
+const SHARE: i64 = 1024;
+
+/// Memory that is reserved for replies which other members send without a fetch.
+pub(crate) struct ReplyCredits {
+    capacity: i64,
+    /// Exceeds the capacity under load, because each reply gets a minimum credit.
+    reserved: i64,
+}
+
+impl ReplyCredits {
+    pub(crate) fn new(bytes: u64) -> Self {
+        Self { capacity: i64::try_from(bytes).unwrap_or(i64::MAX), reserved: 0 }
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.capacity.unsigned_abs()
+    }
+
+    /// Changes the capacity, and keeps the reservations.
+    pub(crate) fn set_capacity(&mut self, bytes: u64) {
+        *self = Self { reserved: self.reserved, ..Self::new(bytes) };
+    }
+
+    /// Reserves the same number of bytes for each of `replies`, and returns that number.
+    pub(crate) fn reserve(&mut self, replies: usize) -> u32 {
+        let least = self.capacity.min(*CREDIT_BYTES.start());
+        let credit = ((self.capacity - self.reserved) / SHARE).clamp(least, *CREDIT_BYTES.end());
+        self.reserved += credit * replies as i64;
+        credit as u32
+    }
+
+    pub(super) fn release(&mut self, credit: u32) {
+        if credit != WHOLE_REPLY {
+            self.reserved -= i64::from(credit);
+        }
+    }
+}
+
+/// A long reply that another member buffers for a client of this member.
+pub(crate) struct RemoteReply {
+    pub(crate) request: Envelope,
+    pub(crate) request_id: RequestId,
+    pub(super) via: MemberName,
+    /// The partition's epoch when the request was sent.
+    pub(crate) since: PartitionEpoch,
+    /// Bytes that have not arrived.
+    pub(crate) rest: u64,
+    /// The client may have received a part of the reply.
+    pub(super) is_begun: bool,
+}
+
+/// All remote replies, by the id of their forward.
+#[derive(Default)]
+pub(crate) struct RemoteReplies {
+    replies: BTreeMap<u64, RemoteReply>,
+}
+
+impl RemoteReplies {
+    pub(crate) fn add(&mut self, id: u64, reply: RemoteReply) {
+        self.replies.insert(id, reply);
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) -> Option<RemoteReply> {
+        self.replies.remove(&id)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// Whether a reply to the forward with this id overtakes a buffered one.
+    pub(super) fn is_overtaken_by(&self, id: u64) -> bool {
+        self.oldest().is_some_and(|oldest| oldest < id) && !mutant!("buffered_read_is_repeated_after_a_later_read")
+    }
+
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.replies.first_key_value().map(|(id, _)| *id)
+    }
+
+    /// Removes the replies of a member that has failed. Returns the requests of which the client has seen no reply, and
+    /// whether each may be retried.
+    pub(super) fn lose(
+        &mut self,
+        peer: &MemberName,
+        later_commands: &LaterCommands,
+        cx: &mut CallContext<'_>,
+    ) -> Vec<(bool, Envelope)> {
+        let routing = cx.shared.view.routing();
+        let mut unseen = Vec::new();
+        for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
+            if reply.is_begun {
+                cx.effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
+            } else if !mutant!("remote_reply_is_forgotten_with_its_peer") {
+                // Another primary, such as this member, may have executed later writes without a forward.
+                let partition = reply.request.partition;
+                let topology = routing.topology.as_ref();
+                let is_same = topology.is_some_and(|topology| topology.assignment(partition).epoch == reply.since);
+                let may_repeat = later_commands.may_repeat(id, &reply.request)
+                    || mutant!("buffered_read_is_repeated_after_a_later_write");
+                unseen.push((is_same && may_repeat, reply.request));
+            }
+        }
+        unseen
+    }
+
+    pub(crate) fn receive_piece(&mut self, id: u64, bytes: Bytes, effects: &mut Effects) {
+        let Some(reply) = self.replies.get_mut(&id) else { return };
+        reply.is_begun = true;
+        reply.rest = reply.rest.saturating_sub(bytes.len() as u64);
+        let request_id = reply.request_id;
+        let is_last = reply.rest == 0;
+        if is_last {
+            self.replies.remove(&id);
+        }
+        effects.long_replies.push((request_id, LongReply::Piece { id, bytes }));
+    }
+
+    /// Requests the next `bytes` of a reply. With 0, the rest of the reply is discarded.
+    pub(crate) fn fetch(&mut self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
+        if let Some(reply) = self.replies.get(&id) {
+            shared.outboxes.send(&reply.via, Message::Fetch { id, bytes }, effects);
+        }
+        if bytes == 0 {
+            self.remove(id);
+        }
+    }
+
+    /// Discards the replies for a closed connection, here and on the members that buffer them.
+    pub(crate) fn discard_for(&mut self, connection: u64, shared: &Shared, effects: &mut Effects) {
+        if self.replies.is_empty() {
+            return;
+        }
+        let is_closed = |_: &u64, reply: &mut RemoteReply| reply.request_id.connection == connection;
+        for (id, reply) in self.replies.extract_if(.., is_closed) {
+            shared.outboxes.send(&reply.via, Message::Fetch { id, bytes: 0 }, effects);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Forwards commands to their primary (rules F1, F2 and F3, forwarding).
+//!
+//! All in-flight forwards of a partition go to the same primary. A later request goes there too, or waits for their
+//! replies, so no request overtakes another when the primary changes or its stream reconnects. Relayed requests go one
+//! at a time, because the relay might reject one and pass on the next.
+
+pub(super) mod batch;
+mod later_commands;
+mod long_replies;
+pub(super) mod outcomes;
+pub(super) mod table;
+
+use std::{sync::Arc, time::Duration};
+
+use mizuya_store::{commands::Access, partition::Partition, version::PartitionEpoch};
+use parking_lot::Mutex;
+
+use self::table::{Commands, Forwards, Open};
+use super::{
+    Envelope, NOT_NOW,
+    near_cache::NearCache,
+    no_touch::NoTouch,
+    overloaded,
+    queue::{Queued, Queues},
+};
+use crate::{
+    call::CallContext,
+    membership::member::MemberName,
+    peers::outbox::Outbox,
+    protocol::{
+        message::{Forward, Forwarded, Message},
+        origin::{Origin, Sender, WHOLE_REPLY},
+    },
+};
+
+/// A command takes at most two hops: to a member that isn't the primary, and from there to the primary.
+const MAX_HOPS: u8 = 2;
+/// Maximum number of forwards in flight.
+pub(super) const MAX_FORWARDS: usize = 65_536;
+/// How long a forward may stay without an answer.
+pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A partition's primary, as far as this member knows.
+pub(super) struct Owner {
+    pub(super) primary: MemberName,
+    /// The partition's epoch.
+    pub(super) since: PartitionEpoch,
+    /// Counter of the topology that names this primary.
+    pub(super) epoch: u64,
+}
+
+/// Sends requests to other members, and tracks them so that later requests stay in order.
+pub(super) struct Forwarder<'a> {
+    pub(super) forwards: &'a Mutex<Forwards>,
+    pub(super) queues: &'a Queues,
+    pub(super) near_cache: &'a NearCache,
+    pub(super) no_touch: &'a NoTouch,
+}
+
+impl Forwarder<'_> {
+    /// Forwards a request, or rejects it if it has too many hops or too many forwards are in flight. Returns it as
+    /// `Err` if it can't be sent now, or if there is no return stream for the reply.
+    #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
+    pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
+        let Owner { primary, since, epoch } = owner;
+        let hops = match &queued.request.origin {
+            Origin::Client(_) | Origin::Node(_) => 1,
+            Origin::Peer { hops, .. } => hops + 1,
+        };
+        if hops > MAX_HOPS {
+            self.not_executed(queued.request, epoch, cx);
+            return Ok(());
+        }
+        let keeps_order = queued.request.keeps_order();
+        let mut forwards = self.forwards.lock();
+        if forwards.unanswered() >= MAX_FORWARDS && keeps_order {
+            drop(forwards);
+            cx.reply(queued.request.origin, overloaded());
+            return Ok(());
+        }
+        let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
+            drop(forwards);
+            // The sender may be able to reach the primary directly, if this member can't.
+            let is_unreachable = !cx.shared.outboxes.outbox(&primary).is_connected();
+            // This member's forwards to a former primary may in turn wait there for this request.
+            let may_deadlock = queued.epoch < epoch && !mutant!("former_primaries_wait_for_each_other");
+            if hops == MAX_HOPS && (is_unreachable || may_deadlock) {
+                self.not_executed(queued.request, epoch, cx);
+                return Ok(());
+            }
+            return Err(queued);
+        };
+        queued.request.relayed |= via != primary;
+        let id = forwards.next_id();
+        let number = forwards.sent() + 1;
+        let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
+        let Envelope { partition, database, body, hot, origin, accepts_long_reply, .. } = &queued.request;
+        let wants_near_cache = *hot && via == primary;
+        let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { WHOLE_REPLY };
+        let request = queued.request.origin.request(cx.shared.config.identity.generation);
+        let request = mutant!("repeated_read_counts_as_another_reader", request, id);
+        let forward = Forward {
+            id,
+            epoch,
+            hops,
+            partition: *partition,
+            database: *database,
+            body: body.clone(),
+            wants_near_cache,
+            reply_credit,
+            request,
+            no_touch: self.no_touch.applies_to(origin),
+            connection: origin.connection(cx.shared.config.identity.generation),
+        };
+        // Under the lock, so that commands leave in the order of their ids.
+        if !outbox.push(Message::Forward(forward)) {
+            forwards.credits.release(reply_credit);
+            return Err(queued);
+        }
+        forwards.last_id = id;
+        if queued.request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
+            forwards.later_commands.add(id, origin.sender(), *partition);
+        }
+        cx.effects.wake_peer(&via);
+        if keeps_order {
+            let is_direct = via == primary || mutant!("later_request_overtakes_a_relayed_one");
+            self.queues.forwarded(*partition, is_direct.then_some(&via));
+        }
+        let Queued { request, deadline: may_wait_until, .. } = queued;
+        let deadline = cx.now() + FORWARD_TIMEOUT;
+        forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, reply_credit });
+        Ok(())
+    }
+
+    /// Whether a read of this partition may be in flight. Forwarding a write now would make that read unsafe to retry.
+    fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
+        self.queues.has_forwards(partition) || forwards.remote.len() > 0
+    }
+
+    /// Returns the primary, or a relay if the primary is unreachable (rule F3, relayed commands), or `None` if there
+    /// is no route now.
+    fn next_hop(
+        &self,
+        request: &Envelope,
+        primary: &MemberName,
+        hops: u8,
+        cx: &CallContext<'_>,
+    ) -> Option<(MemberName, Arc<Outbox>)> {
+        let answering =
+            |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
+        let follows_others = request.keeps_order() && self.queues.has_forwards(request.partition);
+        if follows_others && !self.queues.forwards_go_to(request.partition, primary) {
+            return None;
+        }
+        if let Some(outbox) = answering(primary) {
+            return Some((primary.clone(), outbox));
+        }
+        if follows_others || request.relayed || hops >= MAX_HOPS {
+            return None;
+        }
+        let via = cx.relay_to(primary)?;
+        answering(&via).map(|outbox| (via, outbox))
+    }
+
+    /// Returns a forwarded request to its sender, which retries once its topology has reached `epoch`. A step of an
+    /// isolated command is declined instead.
+    pub(super) fn not_executed(&self, request: Envelope, epoch: u64, cx: &mut CallContext<'_>) {
+        if !request.keeps_order() {
+            cx.reply(request.origin, NOT_NOW);
+        } else if let Origin::Peer { name, id, .. } = request.origin {
+            self.queues.set_returned(request.partition, &name, epoch);
+            cx.send(&name, Message::Forwarded { id, outcome: Forwarded::NotExecuted(epoch) });
+        }
+    }
+
+    /// Counts each command as in flight until `Queues::forward_ended`, and records the writes that make earlier reads
+    /// unsafe to retry (rule F2, order of commands).
+    pub(super) fn register_in_flight(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
+        for (entry, index) in commands.entries.iter().zip(0..) {
+            if entry.command.access == Access::Write
+                && self.may_follow_a_read(entry.partition, forwards)
+                && !mutant!("read_is_repeated_after_a_write_of_its_batch")
+            {
+                let sender = Sender::Connection(entry.request_id.connection);
+                forwards.later_commands.add(first_id.wrapping_add(index), sender, entry.partition);
+            }
+            self.queues.forwarded(entry.partition, Some(&commands.primary));
+        }
+    }
+}

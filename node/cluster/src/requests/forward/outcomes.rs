@@ -1,0 +1,174 @@
+//! Ends this member's forwards: with a reply, a returned request, a broken stream or a timeout (rules F1, F2 and F3,
+//! forwarding).
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::Access,
+    partition::Partition,
+    resp::{DecodeError, Reply},
+};
+use parking_lot::Mutex;
+
+use super::{
+    long_replies::RemoteReply,
+    table::{Forwards, Open},
+};
+use crate::{
+    call::CallContext,
+    effects::LongReply,
+    membership::member::{MemberName, MemberState},
+    protocol::{
+        forward_batch::ReplyBatch,
+        origin::{Origin, RequestId},
+    },
+    replica::{
+        MAX_QUEUE_WAIT,
+        errors::{not_begun, outcome_unknown, stream_broke},
+    },
+    requests::{
+        delayed::Delayed,
+        near_cache::NearCache,
+        queue::{Queued, Queues},
+    },
+};
+
+/// Removes forwards that have ended, and answers their requests or queues them again.
+pub(crate) struct OutcomeHandler<'a> {
+    pub(crate) forwards: &'a Mutex<Forwards>,
+    pub(crate) queues: &'a Queues,
+    pub(crate) near_cache: &'a NearCache,
+    pub(crate) delayed: &'a Delayed,
+}
+
+impl OutcomeHandler<'_> {
+    /// Handles a reply. Like the handlers of the other outcomes, returns the partition if later requests may be waiting
+    /// for this forward.
+    pub(crate) fn receive_reply(
+        &self,
+        id: u64,
+        bytes: &Bytes,
+        near_cache_ms: u64,
+        cx: &mut CallContext<'_>,
+    ) -> Option<Partition> {
+        let mut forwards = self.forwards.lock();
+        let open = forwards.remove(id);
+        if let Some(Open { request, .. }) = open.as_ref().filter(|_| forwards.remote.is_overtaken_by(id)) {
+            forwards.later_commands.add(id, request.origin.sender(), request.partition);
+        }
+        let remote = forwards.remote.remove(id);
+        drop(forwards);
+        let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
+        if let Some(remote) = remote {
+            // The primary dropped the buffered reply to free memory.
+            if remote.is_begun && !mutant!("error_follows_the_first_piece_of_a_reply") {
+                cx.effects.long_replies.push((remote.request_id, LongReply::Lost { id }));
+                return None;
+            }
+            let partition = remote.request.partition;
+            let was_executed = remote.request.access() == Access::Write;
+            cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
+            return None;
+        }
+        let Open { request, read, .. } = open?;
+        if let Some(read) = &read {
+            self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
+        }
+        let partition = request.keeps_order().then_some(request.partition);
+        self.delayed.reply_or_retry(request, reply, 0, cx);
+        partition
+    }
+
+    /// Handles the notice that the peer buffers a long reply of this many bytes, which the server then fetches.
+    pub(crate) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+        let mut forwards = self.forwards.lock();
+        let Open { request, via, since, read, .. } = forwards.remove(id)?;
+        let partition = request.keeps_order().then_some(request.partition);
+        if let Some(read) = &read {
+            self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
+        }
+        if let Origin::Client(request_id) = request.origin {
+            // Under the same lock, so that the request never stops counting as in flight.
+            forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
+            cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
+        }
+        partition
+    }
+
+    /// Requeues a request that the peer did not execute. It is retried once this member's topology has reached `epoch`.
+    pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+        let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
+        let partition = request.keeps_order().then_some(request.partition);
+        let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
+        self.queues.enqueue(Queued { request, deadline, epoch }, cx);
+        partition
+    }
+
+    /// Removes the batched commands that these replies answer. Calls `each` for every reply in order, while the
+    /// forwards are locked, with `None` if the reply belongs to no unanswered batched command.
+    pub(crate) fn remove_batched(&self, replies: &ReplyBatch, mut each: impl FnMut(Option<(RequestId, Partition)>)) {
+        self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), |found| {
+            each(found.map(|(batch, index)| {
+                let entry = &batch.commands.entries[index];
+                if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.is_get()) {
+                    self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
+                }
+                (entry.request_id, entry.partition)
+            }));
+        });
+    }
+
+    /// Handles the loss of the stream to a peer. In-flight writes have an unknown outcome. Reads are retried where that
+    /// is safe.
+    pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
+        let mut forwards = self.forwards.lock();
+        forwards.unbatch_sent_to(peer);
+        let Forwards { open, remote, later_commands, credits, .. } = &mut *forwards;
+        let mut lost = remote.lose(peer, later_commands, cx);
+        let mut partitions = Vec::new();
+        for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
+            credits.release(open.reply_credit);
+            partitions.extend(open.request.keeps_order().then_some(open.request.partition));
+            lost.push((later_commands.may_repeat(id, &open.request), open.request));
+        }
+        drop(forwards);
+        for (may_repeat, request) in lost {
+            if may_repeat {
+                let deadline = cx.clock + MAX_QUEUE_WAIT;
+                self.queues.enqueue(Queued { request, deadline, epoch: 0 }, cx);
+            } else {
+                // An attempt writes nothing before its commit, so its earlier steps have certainly had no effect.
+                let is_private = request.call().is_some() && request.access() == Access::Read;
+                cx.reply(request.origin, if is_private { stream_broke } else { outcome_unknown }(request.partition));
+            }
+        }
+        for partition in partitions {
+            self.queues.forward_ended(partition);
+        }
+    }
+
+    /// The streams of a paused member stay open, and later requests would wait for its forwards to time out.
+    pub(crate) fn give_up_forwards_to_down_members(&self, cx: &mut CallContext<'_>) {
+        let Some(topology) = cx.shared.view.routing().topology.clone() else { return };
+        for member in topology.in_state(MemberState::Down).filter(|_| !mutant!("forwards_wait_for_a_paused_member")) {
+            self.stream_broke(&member.name, cx);
+        }
+    }
+
+    pub(crate) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
+        let late = self.forwards.lock().remove_late(cx.now());
+        for Open { request, .. } in late {
+            if request.keeps_order() {
+                self.queues.forward_ended(request.partition);
+            }
+            let reply = match request.access() {
+                Access::Read => not_begun(request.partition),
+                Access::Write => outcome_unknown(request.partition),
+            };
+            cx.reply(request.origin, reply);
+        }
+    }
+}
+
+pub(crate) fn unreadable_reply(error: DecodeError) -> Reply {
+    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent an unreadable reply: {error}"))
+}

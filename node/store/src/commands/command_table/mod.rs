@@ -1,0 +1,1063 @@
+//! The command table: every command with its arity, flags, keys and handler.
+//!
+//! The fields are those of Redis' `COMMAND`, which the server answers from this table, and have the same values for
+//! Redis' own commands. In particular an arity counts the command's name, and a negative one is a minimum: `GET` has 2,
+//! `SET` has -3.
+
+mod name_index;
+
+use std::ptr;
+
+use self::name_index::NameIndex;
+use super::{
+    Access, Args,
+    call::Handler,
+    errors, fill,
+    merge::ResponsePolicy,
+    olric,
+    redis::{
+        bit_fields, bits, combined_scores, dump, expiry, field_expiry, hashes, hyperloglog, keys, lists, numbers, scan,
+        sets, sorted_sets, strings,
+    },
+};
+use crate::resp::{Reply, integer};
+
+/// A row of the command table.
+#[derive(Debug)]
+pub struct Command {
+    /// Name in lower case.
+    pub name: &'static str,
+    /// Number of arguments, or the minimum if it is negative.
+    pub arity: i8,
+    /// As in Redis: `write`, `readonly`, `fast`, ...
+    pub flags: Flags,
+    /// Derived from the flags.
+    pub access: Access,
+    /// Which arguments are keys.
+    pub keys: Keys,
+    /// The ACL category of the data that the command works on, without the `@`. [`Command::categories`] returns all.
+    category: &'static str,
+    /// The valid subcommands. Empty if the command has no subcommands.
+    pub subcommands: &'static [Subcommand],
+    pub(super) request_policy: RequestPolicy,
+    pub cost: Cost,
+    key_use: KeyUse,
+    dialect: Dialect,
+    /// The reply or the effect depends on state that only the primary has, such as exact deadlines.
+    needs_primary: bool,
+}
+
+/// The server whose clients a command is meant for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dialect {
+    Redis,
+    /// The command has Olric's errors (rule C1, commands of Olric), and names its map.
+    Olric,
+}
+
+/// How the time and memory of a command relate to the sizes of its request and reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cost {
+    /// About proportional.
+    Small,
+    /// A short request can take long, or store much more than it contains. So such a read is not repeated after its
+    /// primary has died (rule F1, repeated commands), and such a write waits for memory (rule M4, growth).
+    Large,
+}
+
+impl PartialEq for Command {
+    /// Compares addresses, since each command exists once.
+    fn eq(&self, other: &Self) -> bool {
+        ptr::eq(self, other)
+    }
+}
+
+/// Which arguments are keys: `MSET key value [key value ...]` has `{ first: 1, last: -1, step: 2 }`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keys {
+    /// Index of the first key; 0 if there is none.
+    pub first: usize,
+    /// Index of the last key; -1 is the last argument. [`BY_COUNT`]: the argument before the first key is the number of
+    /// keys. [`ONE_AND_BY_COUNT`]: the first key is a destination, followed by the number of source keys and those
+    /// keys.
+    pub last: i8,
+    /// Distance between keys.
+    pub step: usize,
+}
+
+pub const BY_COUNT: i8 = i8::MIN;
+pub const ONE_AND_BY_COUNT: i8 = i8::MIN + 1;
+
+impl Keys {
+    /// Returns first key, last key and step as Redis' `COMMAND` reports them: without the keys that follow a count.
+    fn in_redis(self) -> [i64; 3] {
+        match self.last {
+            BY_COUNT => [0, 0, 0],
+            ONE_AND_BY_COUNT => [1, 1, 1],
+            last => [self.first as i64, last.into(), self.step as i64],
+        }
+    }
+}
+
+/// How a command accesses each of its keys, for locks and for the ACL permissions `%R~` and `%W~`. By default a write
+/// also counts as a read, so that a new command that returns data can't leak it.
+#[derive(Clone, Copy, Debug)]
+struct KeyUse {
+    first: KeyAccess,
+    others: KeyAccess,
+    /// For a write that returns data with some options.
+    also_reads_if: Option<fn(&Args<'_>) -> bool>,
+}
+
+/// As in Redis, neither a value's type nor its length is data.
+const METADATA: KeyAccess = KeyAccess { reads: false, writes: false };
+const READS: KeyAccess = KeyAccess { reads: true, writes: false };
+const WRITES: KeyAccess = KeyAccess { reads: false, writes: true };
+const READS_AND_WRITES: KeyAccess = KeyAccess { reads: true, writes: true };
+
+/// Whether a request reads or writes a key's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyAccess {
+    pub reads: bool,
+    pub writes: bool,
+}
+
+/// A subcommand, such as `LIST` in `CLIENT LIST`.
+#[derive(Debug)]
+pub struct Subcommand {
+    /// Name in lower case.
+    pub name: &'static str,
+    /// As [`Command::arity`]; counts both names.
+    pub arity: i8,
+}
+
+/// Which partitions execute a command, and how.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RequestPolicy {
+    /// No partition: the command concerns the connection or the server.
+    Connection,
+    /// The partition of its key.
+    SingleKey(Handler),
+    /// The partition of all its keys, if they are in one.
+    OnePartition(Handler, CrossSlot),
+    /// The partitions of its keys.
+    EachKey(Handler, ResponsePolicy),
+    /// Every partition.
+    AllPartitions(Handler, ResponsePolicy),
+    /// Each partition in turn, as [`scan`] explains.
+    Scan(Handler),
+    /// The partition of the script's keys, if it has any. The script runs other commands there.
+    Script,
+    /// The partition of its channel, which puts the channel's messages in one order (rule P1, order of messages).
+    Channel,
+}
+
+/// How a command that can't be split by key runs when its keys span partitions (rule C3, several keys).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CrossSlot {
+    /// `MSETNX` and `MSETEX`, which must be atomic.
+    SetAll,
+    /// `SUNION`, `ZINTERSTORE` and the like run on copies of their sources.
+    Combine,
+    /// `ZRANGESTORE`, which needs only a part of its source.
+    StoreRange,
+    /// `RENAME` and `RENAMENX`.
+    Rename,
+    Copy,
+    /// `SMOVE`.
+    MoveMember,
+    /// `LMOVE` and `RPOPLPUSH`.
+    MoveItem,
+    /// `LMPOP` and `ZMPOP`.
+    PopFirst,
+}
+
+impl Command {
+    /// Whether this is `MGET`.
+    #[inline]
+    pub fn is_mget(&self) -> bool {
+        ptr::eq(self, &raw const ALL[MGET])
+    }
+
+    /// Returns the number of items in the reply of `MGET` or `FETCH`, and `None` for other commands. `args` counts the
+    /// arguments, including the name.
+    pub fn values_in_reply(&self, args: usize) -> Option<usize> {
+        let is_fetch = self.is_fetch();
+        if self.is_mget() { Some(args - 1) } else { is_fetch.then_some(4) }
+    }
+
+    /// Whether this is `GET`.
+    #[inline]
+    pub fn is_get(&self) -> bool {
+        ptr::eq(self, &raw const ALL[GET])
+    }
+
+    /// Whether this is `PREFETCH`.
+    #[inline]
+    pub fn is_prefetch(&self) -> bool {
+        ptr::eq(self, &raw const ALL[PREFETCH])
+    }
+
+    /// Whether this is `FETCH`.
+    #[inline]
+    pub fn is_fetch(&self) -> bool {
+        ptr::eq(self, &raw const ALL[FETCH])
+    }
+
+    /// Whether the client's node can pass a long reply on to the client in pieces, without decoding it. If so, a
+    /// forward of the command reserves reply credit. Otherwise the primary sends the reply whole.
+    pub fn has_plain_reply(&self) -> bool {
+        match self.request_policy {
+            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => true,
+            _ => self.category == "string",
+        }
+    }
+
+    /// Whether the reply depends only on the values of the keys, so that a replica can give it (rule H4, clean hits).
+    #[inline]
+    pub fn is_plain_read(&self) -> bool {
+        self.access == Access::Read
+            && matches!(self.request_policy, RequestPolicy::SingleKey(_) | RequestPolicy::EachKey(..))
+            && !self.needs_primary
+    }
+
+    /// Whether a plain read only asks whether or how a key exists, which doesn't count as a use for eviction.
+    #[inline]
+    pub fn ignores_values(&self) -> bool {
+        self.category == "keyspace"
+    }
+
+    /// Whether a short request can keep a partition busy, because it goes through a large value or runs a script.
+    pub fn may_take_long(&self) -> bool {
+        !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
+    }
+
+    /// Whether Redis refuses the command when its memory is full.
+    pub fn needs_memory(&self) -> bool {
+        self.access == Access::Write && self.flags.contains(&"denyoom")
+    }
+
+    /// Whether the command stores in one key what it removes from another.
+    pub fn moves_data(&self) -> bool {
+        matches!(self.name, "lmove" | "move" | "rename" | "renamenx" | "rpoplpush" | "smove")
+    }
+
+    /// Whether the command is a write that needs no memory of its own, such as `LPOP`, `DEL` or `LMOVE`.
+    pub fn may_free_memory(&self) -> bool {
+        self.access == Access::Write && !self.is_publish() && (!self.needs_memory() || self.moves_data())
+    }
+
+    /// Whether this is `WATCH`.
+    #[inline]
+    pub fn is_watch(&self) -> bool {
+        ptr::eq(self, &raw const ALL[WATCH])
+    }
+
+    /// Whether the command is split into several steps if its keys span partitions: see [`CrossSlot`].
+    pub fn spans_slots_in_steps(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::OnePartition(..)) && self.keys != SECOND_IS_KEY
+    }
+
+    /// Whether `isolation: strict` makes the command atomic, although it could be split by key, as `MGET` and `DEL`
+    /// can. `WATCH` is checked at `EXEC`, and `INVALIDATE` and `PREFETCH` must not be refused for their size.
+    pub fn is_isolated_when_strict(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::EachKey(..))
+            && !matches!(self.name, "watch" | "invalidate" | "prefetch")
+    }
+
+    /// Whether this is `PUBLISH` or `SPUBLISH`.
+    #[inline]
+    pub fn is_publish(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::Channel)
+    }
+
+    /// Whether this is `SUBSCRIBE`, `UNSUBSCRIBE` or a relative.
+    pub fn changes_subscriptions(&self) -> bool {
+        self.name.ends_with("subscribe")
+    }
+
+    /// Whether it may change any key, as `FLUSHDB` does.
+    #[inline]
+    pub fn writes_all_keys(&self) -> bool {
+        self.keys.first == 0 && self.access == Access::Write && !self.is_publish()
+    }
+
+    /// First key, last key and step for `COMMAND`, where shard channels count as keys.
+    pub fn keys_in_redis(&self) -> [i64; 3] {
+        match self.name {
+            "spublish" => ONE_KEY.in_redis(),
+            "ssubscribe" | "sunsubscribe" => ALL_KEYS.in_redis(),
+            _ => self.keys.in_redis(),
+        }
+    }
+
+    /// Whether this is `EVAL` or a relative.
+    pub fn is_script(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::Script)
+    }
+
+    /// Whether this is `EVALSHA` or `EVALSHA_RO`.
+    pub fn names_script(&self) -> bool {
+        self.name.starts_with("evalsha")
+    }
+
+    /// Whether a script can run the command on a partition's entries.
+    pub fn is_for_scripts(&self) -> bool {
+        !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
+            && !self.is_fetch()
+            && !self.is_watch()
+    }
+
+    /// Whether the command accesses only the keys in its arguments.
+    pub fn concerns_keys(&self) -> bool {
+        use RequestPolicy::{EachKey, OnePartition, SingleKey};
+        matches!(self.request_policy, SingleKey(_) | OnePartition(..) | EachKey(..))
+    }
+
+    /// Describes the command's behaviour in a cluster, for the documentation.
+    pub fn scope(&self) -> &'static str {
+        match self.request_policy {
+            RequestPolicy::Connection => "none",
+            RequestPolicy::SingleKey(_) | RequestPolicy::Channel => "one",
+            RequestPolicy::OnePartition(..) if self.keys == SECOND_IS_KEY => "one",
+            RequestPolicy::OnePartition(..) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
+            RequestPolicy::AllPartitions(..) | RequestPolicy::Scan(_) => "all",
+        }
+    }
+
+    /// Whether an argument is the name of the map that it works on, as for Olric's `DM.*` commands.
+    pub fn names_map(&self) -> bool {
+        self.dialect == Dialect::Olric && !matches!(self.request_policy, RequestPolicy::Connection)
+    }
+
+    /// Returns the map that a request names, or `None` if it works on the selected database.
+    pub fn map_in<'a, A: AsRef<[u8]>>(&self, args: &'a [A]) -> Option<&'a [u8]> {
+        // `DM.SCAN` has a partition number first.
+        let index = if matches!(self.request_policy, RequestPolicy::Scan(_)) { 2 } else { 1 };
+        args.get(index).filter(|_| self.names_map()).map(AsRef::as_ref)
+    }
+
+    /// Whether this is `DM.GET`.
+    pub fn is_olric_get(&self) -> bool {
+        ptr::eq(self, &raw const ALL[OLRIC_GET])
+    }
+
+    /// Whether this is `DM.LOCK`.
+    pub fn is_olric_lock(&self) -> bool {
+        ptr::eq(self, &raw const ALL[OLRIC_LOCK])
+    }
+
+    /// Whether this is `RANDOMKEY`.
+    pub fn is_random_key(&self) -> bool {
+        ptr::eq(self, &raw const ALL[RANDOM_KEY])
+    }
+
+    /// Whether this is `SCAN`.
+    pub fn is_scan(&self) -> bool {
+        ptr::eq(self, scan())
+    }
+
+    /// Returns the command's index in [`all`].
+    #[inline]
+    pub fn index(&self) -> usize {
+        let distance = ptr::from_ref(self).addr().wrapping_sub(ALL.as_ptr().addr());
+        distance / size_of::<Self>()
+    }
+
+    /// The ACL categories of the command, or of this subcommand, without `@`, in the order of Redis.
+    pub fn categories(&self, subcommand: &str) -> impl Iterator<Item = &'static str> {
+        let has = |flag| self.flags.contains(&flag);
+        let is_admin = self.category == "admin" && !matches!(subcommand, "cat" | "help" | "whoami")
+            || matches!((self.name, subcommand), ("client", "kill" | "list" | "no-evict"));
+        let is_dangerous = is_admin
+            || self.category == "dangerous"
+            || matches!(self.name, "dm.destroy" | "flushall" | "flushdb" | "keys" | "restore");
+        let own = |category| self.category == category;
+        [
+            (own("keyspace"), "keyspace"),
+            (has("readonly") && !own("scripting"), "read"),
+            (has("write"), "write"),
+            (own("set"), "set"),
+            (own("sortedset"), "sortedset"),
+            (own("list"), "list"),
+            (own("hash"), "hash"),
+            (own("string"), "string"),
+            (own("bitmap"), "bitmap"),
+            (own("hyperloglog"), "hyperloglog"),
+            (own("pubsub") && subcommand != "help", "pubsub"),
+            (is_admin, "admin"),
+            (has("fast"), "fast"),
+            (!has("fast"), "slow"),
+            (has("blocking"), "blocking"),
+            (is_dangerous, "dangerous"),
+            (own("connection"), "connection"),
+            (own("transaction"), "transaction"),
+            (own("scripting"), "scripting"),
+        ]
+        .into_iter()
+        .filter_map(|(is_in, category)| is_in.then_some(category))
+    }
+
+    /// Whether the command is allowed before authentication.
+    pub fn is_for_login(&self) -> bool {
+        self.flags.contains(&"no_auth")
+    }
+
+    /// Whether the arguments may contain a password, so that logs and monitors must not show them.
+    pub fn may_carry_password(&self) -> bool {
+        self.is_for_login() || matches!(self.name, "acl" | "config")
+    }
+
+    /// Each key of a request, with what the request does to its data.
+    pub fn key_accesses<'a>(&self, args: &'a Args<'a>) -> impl Iterator<Item = (&'a [u8], KeyAccess)> + use<'a> {
+        let KeyUse { first, others, also_reads_if } = self.key_use;
+        let also_reads = also_reads_if.is_some_and(|reads| reads(args));
+        let accesses = std::iter::once(first).chain(std::iter::repeat(others));
+        let accesses = accesses.map(move |access| KeyAccess { reads: access.reads || also_reads, ..access });
+        self.keys_in(args).copied().zip(accesses)
+    }
+
+    /// The keys among a request's arguments.
+    pub fn keys_in<'a, A: AsRef<[u8]>>(&self, args: &'a [A]) -> impl Iterator<Item = &'a A> + use<'a, A> {
+        let Keys { first, last, step } = self.keys;
+        let (alone, first) = if last == ONE_AND_BY_COUNT { (args.get(first), first + 2) } else { (None, first) };
+        let end = match last {
+            BY_COUNT | ONE_AND_BY_COUNT => {
+                // The handler rejects an invalid count. Until then, any argument could be a key.
+                let count = args.get(first - 1).and_then(|count| integer::parse(count.as_ref()));
+                let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(args.len());
+                first.saturating_add(count.saturating_mul(step)).min(args.len())
+            }
+            last if last < 0 => args.len(),
+            last => last as usize + 1,
+        };
+        let keys = if first == 0 { None } else { args.get(first..end) };
+        alone.into_iter().chain(keys.unwrap_or_default().iter().step_by(step.max(1)))
+    }
+
+    /// Returns the prefix or tag that selects the keys that a request changes, if any. ACL permission for a key prefix
+    /// also covers the tags with that prefix.
+    pub fn prefix_in<'a>(&self, args: &Args<'a>) -> Option<&'a [u8]> {
+        match self.name {
+            "invalidateprefix" | "invalidatetag" => args.get(1).copied(),
+            "dm.destroy" => Some(b""),
+            _ => None,
+        }
+    }
+
+    /// The keys that a request reads or changes. A single `None` stands for all keys, as for `FLUSHALL`.
+    pub fn affected_keys<'a, A: AsRef<[u8]>>(&self, args: &'a [A]) -> impl Iterator<Item = Option<&'a A>> + use<'a, A> {
+        let mut keys = self.keys_in(args).map(Some).peekable();
+        let all = (keys.peek().is_none() && self.access == Access::Write && !self.is_publish()).then_some(None);
+        keys.chain(all)
+    }
+
+    /// The first key, if it is in the default map; `DM.*` commands name another map first.
+    #[inline]
+    pub fn key_of_default_map<'a>(&self, args: &Args<'a>) -> Option<&'a [u8]> {
+        if self.keys.first == 1 { args.get(1).copied() } else { None }
+    }
+
+    #[inline]
+    fn check_arity(&self, args: &Args<'_>) -> Result<(), Reply> {
+        if arity_allows(self.arity, args.len()) {
+            return Ok(());
+        }
+        Err(match self.dialect {
+            Dialect::Redis => errors::arity(self.name),
+            Dialect::Olric => olric::wrong_arity(args),
+        })
+    }
+
+    #[inline]
+    fn check_subcommand(&self, args: &Args<'_>) -> Result<(), Reply> {
+        match args.get(1) {
+            Some(name) if !self.subcommands.is_empty() => self.check_subcommand_arity(name, args),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_subcommand_arity(&self, name: &[u8], args: &Args<'_>) -> Result<(), Reply> {
+        let sub = self.subcommands.iter().find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()));
+        let sub = sub.ok_or_else(|| errors::unknown_subcommand(self.name, name))?;
+        if arity_allows(sub.arity, args.len()) {
+            Ok(())
+        } else {
+            Err(errors::arity(&format!("{}|{}", self.name, sub.name)))
+        }
+    }
+}
+
+#[inline]
+fn arity_allows(arity: i8, args: usize) -> bool {
+    let count = usize::from(arity.unsigned_abs());
+    if arity < 0 { args >= count } else { args == count }
+}
+
+/// All commands, sorted by name.
+pub fn all() -> &'static [Command] {
+    ALL
+}
+
+/// The command with this name, in any case.
+#[inline]
+pub fn find(name: &[u8]) -> Option<&'static Command> {
+    NAMES.find(name).and_then(|index| ALL.get(index))
+}
+
+/// Returns a command's index in [`all`]. Panics on an unknown name, which is a compile error in a `const`.
+pub const fn position(name: &str) -> usize {
+    match INDEX.find(name.as_bytes()) {
+        Some(index) => index,
+        None => panic!("no command has this name"),
+    }
+}
+
+pub fn scan() -> &'static Command {
+    &ALL[SCAN]
+}
+
+/// Finds a request's command and checks the number of its arguments. Otherwise returns the error for the client.
+#[inline]
+pub fn lookup(args: &Args<'_>) -> Result<&'static Command, Reply> {
+    let command = args.first().and_then(|name| find(name)).ok_or_else(|| errors::unknown_command(args))?;
+    command.check_arity(args)?;
+    command.check_subcommand(args)?;
+    Ok(command)
+}
+
+const NO_KEYS: Keys = Keys { first: 0, last: 0, step: 0 };
+const ONE_KEY: Keys = Keys { first: 1, last: 1, step: 1 };
+const ALL_KEYS: Keys = Keys { first: 1, last: -1, step: 1 };
+const PAIRS: Keys = Keys { first: 1, last: -1, step: 2 };
+const SECOND_IS_KEY: Keys = Keys { first: 2, last: 2, step: 1 };
+const KEYS_FROM_SECOND: Keys = Keys { first: 2, last: -1, step: 1 };
+
+type Flags = &'static [&'static str];
+
+const COUNTED_KEYS: Keys = Keys { first: 2, last: BY_COUNT, step: 1 };
+const ONE_AND_COUNTED_KEYS: Keys = Keys { first: 1, last: ONE_AND_BY_COUNT, step: 1 };
+const COUNTED_PAIRS: Keys = Keys { first: 2, last: BY_COUNT, step: 2 };
+const TWO_KEYS: Keys = Keys { first: 1, last: 2, step: 1 };
+const READ: Flags = &["readonly"];
+const READ_FAST: Flags = &["readonly", "fast"];
+const WRITE: Flags = &["write"];
+const WRITE_FAST: Flags = &["write", "fast"];
+const WRITE_MEMORY: Flags = &["write", "denyoom"];
+const WRITE_MEMORY_FAST: Flags = &["write", "denyoom", "fast"];
+const READ_COUNTED: Flags = &["readonly", "movablekeys"];
+const WRITE_COUNTED: Flags = &["write", "movablekeys"];
+const STORE_COUNTED: Flags = &["write", "denyoom", "movablekeys"];
+const HANDSHAKE: Flags = &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"];
+const INFORMATION: Flags = &["loading", "stale"];
+const TRANSACTION: Flags = &["noscript", "loading", "stale", "fast", "allow_busy"];
+const EXECUTION: Flags = &["noscript", "loading", "stale", "skip_slowlog"];
+
+/// In this table `write` is always the first flag.
+const fn access(flags: &[&str]) -> Access {
+    if matches!(flags[0].as_bytes(), [b'w', b'r', b'i', b't', b'e']) { Access::Write } else { Access::Read }
+}
+
+const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'static str) -> Command {
+    let each_key = if matches!(access(flags), Access::Write) { READS_AND_WRITES } else { READS };
+    Command {
+        name,
+        arity,
+        flags,
+        access: access(flags),
+        keys: NO_KEYS,
+        category,
+        subcommands: &[],
+        request_policy: RequestPolicy::Connection,
+        cost: Cost::Small,
+        key_use: KeyUse { first: each_key, others: each_key, also_reads_if: None },
+        dialect: Dialect::Redis,
+        needs_primary: false,
+    }
+}
+
+impl Command {
+    /// Marks a row as [`Cost::Large`].
+    const fn costly(self) -> Self {
+        Self { cost: Cost::Large, ..self }
+    }
+
+    const fn of_olric(self) -> Self {
+        Self { dialect: Dialect::Olric, ..self.on_primary() }
+    }
+
+    const fn on_primary(self) -> Self {
+        Self { needs_primary: true, ..self }
+    }
+
+    const fn uses(self, each_key: KeyAccess) -> Self {
+        self.uses_each(each_key, each_key)
+    }
+
+    const fn uses_each(self, first: KeyAccess, others: KeyAccess) -> Self {
+        Self { key_use: KeyUse { first, others, also_reads_if: None }, ..self }
+    }
+
+    const fn also_reads_if(self, reads: fn(&Args<'_>) -> bool) -> Self {
+        Self { key_use: KeyUse { also_reads_if: Some(reads), ..self.key_use }, ..self }
+    }
+}
+
+/// A command that has subcommands.
+const fn parent(name: &'static str, arity: i8, category: &'static str, subcommands: &'static [Subcommand]) -> Command {
+    Command { subcommands, ..connection(name, arity, INFORMATION, category) }
+}
+
+const fn string(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
+    Command { keys, request_policy: policy, ..connection(name, arity, flags, "string") }
+}
+
+/// A command about the hash, set or list of one key. `category` names its kind.
+const fn of_key(name: &'static str, arity: i8, flags: Flags, category: &'static str, handler: Handler) -> Command {
+    let request_policy = RequestPolicy::SingleKey(handler);
+    Command { keys: ONE_KEY, request_policy, ..connection(name, arity, flags, category) }
+}
+
+/// A command about several keys that can't be split by key.
+const fn of_keys(
+    name: &'static str,
+    arity: i8,
+    flags: Flags,
+    category: &'static str,
+    keys: Keys,
+    handler: Handler,
+    cross_slot: CrossSlot,
+) -> Command {
+    let request_policy = RequestPolicy::OnePartition(handler, cross_slot);
+    Command { keys, request_policy, ..connection(name, arity, flags, category) }
+}
+
+/// A command that computes something from its keys. If it writes, its first key is the destination.
+const fn combine(
+    name: &'static str,
+    arity: i8,
+    flags: Flags,
+    category: &'static str,
+    keys: Keys,
+    handler: Handler,
+) -> Command {
+    let first = if matches!(access(flags), Access::Write) { WRITES } else { READS };
+    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine).costly().uses_each(first, READS)
+}
+
+const fn key(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
+    Command { keys, request_policy: policy, ..connection(name, arity, flags, "keyspace") }
+}
+
+/// A command of Olric about one key: `COMMAND map key ...`.
+const fn olric_key(name: &'static str, arity: i8, flags: Flags, category: &'static str, handler: Handler) -> Command {
+    Command { keys: SECOND_IS_KEY, ..of_key(name, arity, flags, category, handler) }.of_olric()
+}
+
+/// `EVAL` and its variants. A script's effects aren't known in advance, so all but the read-only forms count as writes.
+/// Key permissions are checked for each command that the script calls.
+const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
+    let keys = Keys { first: 3, last: BY_COUNT, step: 1 };
+    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }
+        .costly()
+        .uses(METADATA)
+}
+
+/// Counts as a write, because it must not be repeated (rule F1, repeated commands).
+const fn publishing(name: &'static str) -> Command {
+    let row = connection(name, 3, &["pubsub", "loading", "stale", "fast"], "pubsub");
+    Command { access: Access::Write, request_policy: RequestPolicy::Channel, ..row }
+}
+
+const fn subscribing(name: &'static str) -> Command {
+    connection(name, -2, &["denyoom", "pubsub", "noscript", "loading", "stale"], "pubsub")
+}
+
+const fn unsubscribing(name: &'static str) -> Command {
+    connection(name, -1, &["pubsub", "noscript", "loading", "stale"], "pubsub")
+}
+
+const fn sub(name: &'static str, arity: i8) -> Subcommand {
+    Subcommand { name, arity }
+}
+
+const ACL: &[Subcommand] = &[
+    sub("cat", -2),
+    sub("deluser", -3),
+    sub("dryrun", -4),
+    sub("getuser", 3),
+    sub("help", 2),
+    sub("list", 2),
+    sub("log", -2),
+    sub("setuser", -3),
+    sub("users", 2),
+    sub("whoami", 2),
+];
+const CLIENT: &[Subcommand] = &[
+    sub("caching", 3),
+    sub("getname", 2),
+    sub("getredir", 2),
+    sub("help", 2),
+    sub("id", 2),
+    sub("info", 2),
+    sub("kill", -3),
+    sub("list", -2),
+    sub("no-evict", 3),
+    sub("no-touch", 3),
+    sub("setinfo", 4),
+    sub("setname", 3),
+    sub("tracking", -3),
+    sub("trackinginfo", 2),
+];
+const CLUSTER: &[Subcommand] = &[
+    sub("help", 2),
+    sub("info", 2),
+    sub("keyslot", 3),
+    sub("myid", 2),
+    sub("nodes", 2),
+    sub("shards", 2),
+    sub("slots", 2),
+];
+const COMMAND: &[Subcommand] =
+    &[sub("count", 2), sub("docs", -2), sub("getkeys", -4), sub("help", 2), sub("info", -2), sub("list", -2)];
+const SCRIPT: &[Subcommand] =
+    &[sub("debug", 3), sub("exists", -3), sub("flush", -2), sub("help", 2), sub("kill", 2), sub("load", 3)];
+const SCRIPTS: Flags = &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
+const READING_SCRIPTS: Flags = &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
+const MEMORY: &[Subcommand] = &[sub("help", 2), sub("usage", -3)];
+const OBJECT: &[Subcommand] =
+    &[sub("encoding", 3), sub("freq", 3), sub("help", 2), sub("idletime", 3), sub("refcount", 3)];
+const HOTKEYS: &[Subcommand] = &[sub("get", 2), sub("help", 2), sub("reset", 2), sub("start", -2), sub("stop", 2)];
+const LATENCY: &[Subcommand] = &[sub("help", 2), sub("histogram", -2), sub("latest", 2)];
+const PUBSUB: &[Subcommand] = &[
+    sub("channels", -2),
+    sub("help", 2),
+    sub("numpat", 2),
+    sub("numsub", -2),
+    sub("shardchannels", -2),
+    sub("shardnumsub", -2),
+];
+const SLOWLOG: &[Subcommand] = &[sub("get", -2), sub("help", 2), sub("len", 2), sub("reset", 2)];
+const CONFIG: &[Subcommand] = &[sub("get", -3), sub("help", 2), sub("set", -4)];
+
+/// A static, so that each command has one address by which [`Command`]s are compared.
+static ALL: &[Command] = COMMANDS;
+static NAMES: NameIndex<{ COMMANDS.len() }> = INDEX;
+const INDEX: NameIndex<{ COMMANDS.len() }> = {
+    let mut names = [""; COMMANDS.len()];
+    let mut at = 0;
+    while at < names.len() {
+        names[at] = COMMANDS[at].name;
+        at += 1;
+    }
+    NameIndex::new(names)
+};
+const GET: usize = position("get");
+const MGET: usize = position("mget");
+const FETCH: usize = position("fetch");
+const PREFETCH: usize = position("prefetch");
+const SCAN: usize = position("scan");
+const OLRIC_GET: usize = position("dm.get");
+const OLRIC_LOCK: usize = position("dm.lock");
+const RANDOM_KEY: usize = position("randomkey");
+const WATCH: usize = position("watch");
+
+/// Sorted by name.
+const COMMANDS: &[Command] = &[
+    parent("acl", -2, "admin", ACL),
+    connection("activity", 1, INFORMATION, "admin"),
+    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly().uses(WRITES),
+    connection("asking", 1, &["fast"], "connection"),
+    connection("auth", -2, HANDSHAKE, "connection"),
+    of_key("bitcount", -2, READ, "bitmap", bits::bitcount).costly(),
+    of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bitfield).costly(),
+    of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
+    combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bitop),
+    of_key("bitpos", -3, READ, "bitmap", bits::bitpos).costly(),
+    parent("client", -2, "connection", CLIENT),
+    parent("cluster", -2, "keyspace", CLUSTER),
+    connection("cluster.members", 1, INFORMATION, "connection").of_olric(),
+    connection("cluster.routingtable", 1, INFORMATION, "connection").of_olric(),
+    parent("command", -1, "connection", COMMAND),
+    parent("config", -2, "admin", CONFIG),
+    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy)
+        .costly()
+        .uses_each(READS, WRITES),
+    key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::dbsize, ResponsePolicy::Sum)),
+    string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
+    string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decrby)),
+    key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges)).uses(WRITES),
+    string("delex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::delex)),
+    connection("discard", 1, TRANSACTION, "transaction"),
+    olric_key("dm.cas", -5, WRITE_MEMORY, "string", olric::entries::compare_and_swap),
+    olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", olric::counters::decr),
+    string(
+        "dm.del",
+        -3,
+        WRITE,
+        KEYS_FROM_SECOND,
+        RequestPolicy::EachKey(olric::entries::del, ResponsePolicy::SumOfChanges),
+    )
+    .uses(WRITES)
+    .of_olric(),
+    key("dm.destroy", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(olric::maps::destroy, ResponsePolicy::AllOk))
+        .of_olric(),
+    olric_key("dm.expire", 4, WRITE_FAST, "keyspace", olric::entries::expire).uses(WRITES),
+    olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
+    olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
+    olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr),
+    olric_key("dm.incrbyfloat", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr_by_float),
+    // Not `SingleKey`, because the client's node retries this command while the lock is busy.
+    of_keys("dm.lock", -4, WRITE_MEMORY, "string", SECOND_IS_KEY, olric::locks::lock, CrossSlot::Combine).of_olric(),
+    olric_key("dm.locklease", 5, WRITE_FAST, "string", olric::locks::lease_in_seconds),
+    olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
+    olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
+    olric_key("dm.put", -4, WRITE_MEMORY, "string", olric::entries::put).uses(WRITES),
+    key("dm.scan", -4, READ, NO_KEYS, RequestPolicy::Scan(olric::maps::scan)).of_olric(),
+    olric_key("dm.unlock", 4, WRITE_FAST, "string", olric::locks::unlock),
+    key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly().on_primary(),
+    connection("echo", 2, &["loading", "stale", "fast"], "connection"),
+    script("eval", Access::Write, SCRIPTS),
+    script("eval_ro", Access::Read, READING_SCRIPTS),
+    script("evalsha", Access::Write, SCRIPTS),
+    script("evalsha_ro", Access::Read, READING_SCRIPTS),
+    // Redis has the arity 1. The session checks the arity, because a wrong one also discards the transaction.
+    connection("exec", -1, EXECUTION, "transaction"),
+    key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)).uses(METADATA),
+    key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),
+    key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expireat)).uses(WRITES),
+    key("expiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expiretime)).on_primary(),
+    string("fetch", -2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fetch)).on_primary(),
+    string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fill)).uses(WRITES),
+    string("fillrenew", 4, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrenew)).uses(WRITES),
+    key("flushall", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushall, ResponsePolicy::AllOk)),
+    key("flushdb", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushdb, ResponsePolicy::AllOk)),
+    string("get", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get)),
+    of_key("getbit", 3, READ_FAST, "bitmap", bits::getbit),
+    string("getdel", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getdel)),
+    string("getex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getex)),
+    of_key("getrange", 4, READ, "string", strings::getrange),
+    string("getset", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getset)),
+    of_key("hdel", -3, WRITE_FAST, "hash", hashes::hdel).uses(WRITES),
+    connection("hello", -1, HANDSHAKE, "connection"),
+    of_key("hexists", 3, READ_FAST, "hash", hashes::hexists).uses(METADATA),
+    of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::hexpire).uses(WRITES),
+    of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::hexpireat).uses(WRITES),
+    of_key("hexpiretime", -5, READ_FAST, "hash", field_expiry::hexpiretime),
+    of_key("hget", 3, READ_FAST, "hash", hashes::hget),
+    of_key("hgetall", 2, READ, "hash", hashes::hgetall),
+    of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
+    of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex),
+    of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
+    of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
+    of_key("hkeys", 2, READ, "hash", hashes::hkeys),
+    of_key("hlen", 2, READ_FAST, "hash", hashes::hlen).uses(METADATA),
+    of_key("hmget", -3, READ_FAST, "hash", hashes::hmget),
+    of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::hmset).uses(WRITES),
+    parent("hotkeys", -2, "admin", HOTKEYS),
+    of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::hpersist).uses(WRITES),
+    of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::hpexpire).uses(WRITES),
+    of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::hpexpireat).uses(WRITES),
+    of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::hpexpiretime),
+    of_key("hpttl", -5, READ_FAST, "hash", field_expiry::hpttl),
+    of_key("hrandfield", -2, READ, "hash", hashes::hrandfield).costly(),
+    of_key("hscan", -3, READ, "hash", hashes::hscan).costly(),
+    of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::hset).uses(WRITES),
+    of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::hsetex).uses(WRITES),
+    of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::hsetnx).uses(WRITES),
+    of_key("hstrlen", 3, READ_FAST, "hash", hashes::hstrlen).uses(METADATA),
+    of_key("httl", -5, READ_FAST, "hash", field_expiry::httl),
+    of_key("hvals", 2, READ, "hash", hashes::hvals),
+    string("incr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr)),
+    string("incrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrby)),
+    string("incrbyfloat", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrbyfloat)),
+    connection("info", -1, INFORMATION, "dangerous"),
+    key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(fill::invalidate, ResponsePolicy::SumOfChanges))
+        .uses(WRITES),
+    key(
+        "invalidateprefix",
+        2,
+        WRITE,
+        NO_KEYS,
+        RequestPolicy::AllPartitions(fill::invalidateprefix, ResponsePolicy::AllOk),
+    ),
+    key("invalidatetag", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(fill::invalidatetag, ResponsePolicy::AllOk)),
+    key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)),
+    parent("latency", -2, "admin", LATENCY),
+    of_key("lindex", 3, READ, "list", lists::lindex),
+    of_key("linsert", 5, WRITE_MEMORY, "list", lists::linsert).costly().uses(WRITES),
+    of_key("llen", 2, READ_FAST, "list", lists::llen).uses(METADATA),
+    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::lmove, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::lmpop, CrossSlot::PopFirst),
+    of_key("lpop", -2, WRITE_FAST, "list", lists::lpop),
+    of_key("lpos", -3, READ, "list", lists::lpos).costly(),
+    of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::lpush).uses(WRITES),
+    of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::lpushx).uses(WRITES),
+    of_key("lrange", 4, READ, "list", lists::lrange),
+    of_key("lrem", 4, WRITE, "list", lists::lrem).uses(WRITES),
+    of_key("lset", 4, WRITE_MEMORY, "list", lists::lset).uses(WRITES),
+    of_key("ltrim", 4, WRITE, "list", lists::ltrim).uses(WRITES),
+    Command {
+        subcommands: MEMORY,
+        ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Combine).uses(METADATA)
+    },
+    string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::mget, ResponsePolicy::InOrder)),
+    connection("monitor", 1, &["admin", "noscript", "loading", "stale"], "admin"),
+    key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly(),
+    string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::mset, ResponsePolicy::AllOk)).uses(WRITES),
+    of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
+    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
+    connection("multi", 1, TRANSACTION, "transaction"),
+    Command {
+        subcommands: OBJECT,
+        ..of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine).uses(METADATA)
+    },
+    key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
+    key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpire)).uses(WRITES),
+    key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpireat)).uses(WRITES),
+    key("pexpiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpiretime)).on_primary(),
+    of_key("pfadd", -2, WRITE_MEMORY_FAST, "hyperloglog", hyperloglog::pfadd).uses(WRITES),
+    combine("pfcount", -2, READ, "hyperloglog", ALL_KEYS, hyperloglog::pfcount),
+    combine("pfmerge", -2, WRITE_MEMORY, "hyperloglog", ALL_KEYS, hyperloglog::pfmerge)
+        .uses_each(READS_AND_WRITES, READS),
+    connection("ping", -1, &["fast"], "connection"),
+    string("prefetch", -2, READ, ALL_KEYS, RequestPolicy::EachKey(fill::loader_steps::prefetch, ResponsePolicy::Sum))
+        .on_primary(),
+    string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::psetex)).uses(WRITES),
+    subscribing("psubscribe"),
+    key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pttl)).on_primary(),
+    publishing("publish"),
+    parent("pubsub", -2, "pubsub", PUBSUB),
+    unsubscribing("punsubscribe"),
+    connection("quit", -1, HANDSHAKE, "connection"),
+    key("randomkey", 1, READ, NO_KEYS, RequestPolicy::AllPartitions(keys::randomkey, ResponsePolicy::Lowest)).costly(),
+    connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
+    connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
+    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename)
+        .costly()
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::renamenx, CrossSlot::Rename)
+        .costly()
+        .uses_each(READS_AND_WRITES, WRITES),
+    connection("reset", 1, HANDSHAKE, "connection"),
+    key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES),
+    connection("role", 1, &["noscript", "loading", "stale", "fast"], "admin"),
+    of_key("rpop", -2, WRITE_FAST, "list", lists::rpop),
+    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::rpoplpush, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::rpush).uses(WRITES),
+    of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::rpushx).uses(WRITES),
+    of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::sadd).uses(WRITES),
+    key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
+    of_key("scard", 2, READ_FAST, "set", sets::scard).uses(METADATA),
+    parent("script", -2, "scripting", SCRIPT),
+    combine("sdiff", -2, READ, "set", ALL_KEYS, sets::sdiff),
+    combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sdiffstore),
+    connection("select", 2, &["loading", "stale", "fast"], "connection"),
+    string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set))
+        .uses(WRITES)
+        .also_reads_if(strings::set_reads),
+    of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::setbit).costly(),
+    string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::setex)).uses(WRITES),
+    string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::setnx)).uses(WRITES),
+    of_key("setrange", 4, WRITE_MEMORY, "string", strings::setrange).costly().uses(WRITES),
+    combine("sinter", -2, READ, "set", ALL_KEYS, sets::sinter),
+    combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::sintercard),
+    combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sinterstore),
+    of_key("sismember", 3, READ_FAST, "set", sets::sismember).uses(METADATA),
+    parent("slowlog", -2, "admin", SLOWLOG),
+    of_key("smembers", 2, READ, "set", sets::smembers),
+    of_key("smismember", -3, READ_FAST, "set", sets::smismember),
+    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::smove, CrossSlot::MoveMember)
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_key("spop", -2, WRITE_FAST, "set", sets::spop),
+    publishing("spublish"),
+    of_key("srandmember", -2, READ, "set", sets::srandmember).costly(),
+    of_key("srem", -3, WRITE_FAST, "set", sets::srem).uses(WRITES),
+    of_key("sscan", -3, READ, "set", sets::sscan).costly(),
+    subscribing("ssubscribe"),
+    connection("stats", -1, INFORMATION, "dangerous").of_olric(),
+    string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::strlen)).uses(METADATA),
+    subscribing("subscribe"),
+    of_key("substr", 4, READ, "string", strings::getrange),
+    combine("sunion", -2, READ, "set", ALL_KEYS, sets::sunion),
+    combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sunionstore),
+    unsubscribing("sunsubscribe"),
+    connection("time", 1, &["loading", "stale", "fast"], ""),
+    key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum))
+        .uses(METADATA)
+        .on_primary(),
+    key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)).on_primary(),
+    key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)).uses(METADATA),
+    key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges))
+        .uses(WRITES),
+    unsubscribing("unsubscribe"),
+    connection("unwatch", 1, TRANSACTION, "transaction"),
+    connection("wait", 3, &["blocking"], "connection"),
+    Command {
+        keys: ALL_KEYS,
+        request_policy: RequestPolicy::EachKey(keys::watch, ResponsePolicy::InOrder),
+        ..connection("watch", -2, TRANSACTION, "transaction").on_primary()
+    },
+    of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
+    of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
+    of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),
+    combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zdiff),
+    combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zdiffstore),
+    of_key("zincrby", 4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zincrby),
+    combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zinter),
+    combine("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zintercard),
+    combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zinterstore),
+    of_key("zlexcount", 4, READ_FAST, "sortedset", sorted_sets::zlexcount),
+    of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::zmpop, CrossSlot::PopFirst),
+    of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::zmscore),
+    of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmax),
+    of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmin),
+    of_key("zrandmember", -2, READ, "sortedset", sorted_sets::zrandmember).costly(),
+    of_key("zrange", -4, READ, "sortedset", sorted_sets::zrange),
+    of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::zrangebylex),
+    of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::zrangebyscore),
+    of_keys("zrangestore", -5, WRITE_MEMORY, "sortedset", TWO_KEYS, sorted_sets::zrangestore, CrossSlot::StoreRange)
+        .costly()
+        .uses_each(WRITES, READS),
+    of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::zrank),
+    of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::zrem).uses(WRITES),
+    of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::zremrangebylex).uses(WRITES),
+    of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::zremrangebyrank).uses(WRITES),
+    of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::zremrangebyscore).uses(WRITES),
+    of_key("zrevrange", -4, READ, "sortedset", sorted_sets::zrevrange),
+    of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::zrevrangebylex),
+    of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::zrevrangebyscore),
+    of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::zrevrank),
+    of_key("zscan", -3, READ, "sortedset", sorted_sets::zscan).costly(),
+    of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::zscore),
+    combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zunion),
+    combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zunionstore),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_sorted_and_found() {
+        assert!(COMMANDS.is_sorted_by(|a, b| a.name < b.name));
+        for command in all() {
+            assert_eq!(find(command.name.to_ascii_uppercase().as_bytes()).map(|found| found.name), Some(command.name));
+            assert!(ptr::eq(&raw const ALL[command.index()], command));
+            let is_script = command.is_script() && !command.flags.contains(&"readonly");
+            let is_write = command.flags.contains(&"write") || is_script || command.is_publish();
+            assert_eq!(command.access == Access::Write, is_write, "{}", command.name);
+            // There may be no key if another argument counts them, or is a subcommand.
+            let has_key = command.keys.last != BY_COUNT && command.subcommands.is_empty();
+            let needed = command.keys.first + usize::from(has_key);
+            assert!(command.keys.first == 0 || usize::from(command.arity.unsigned_abs()) >= needed, "{}", command.name);
+        }
+        for other in [&b"nothing"[..], &[b'x'; 300], b"\0get", b"get\0", b"", b"dm\x0eget", b"g\xc5t", b"g%t"] {
+            assert!(find(other).is_none(), "{other:?}");
+        }
+        assert!(find(b"cluster.rXXXingtable").is_none());
+        assert!(find(b"gEt").is_some_and(Command::is_get) && !find(b"set").unwrap().is_get());
+    }
+}

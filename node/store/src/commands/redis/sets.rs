@@ -1,0 +1,254 @@
+//! Sets: `SADD`, `SMEMBERS` and the like.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::elements::{distinct, parse_signed_count, random_elements, scan};
+use crate::{
+    commands::{
+        call::{CommandCall, CommandResult, check_elements_at_once},
+        errors,
+    },
+    entries::collection::{CollectionView, Edit, Element, Kind, pack},
+    resp::{Reply, Shape, integer},
+};
+
+/// Bytes of members that one command hashes or compares, at most.
+const MAX_COMBINED_BYTES: usize = 128 << 20;
+
+fn member(name: &[u8]) -> Element<'_> {
+    Element { name, rank: None, data: &[] }
+}
+
+fn bulk(element: &Element<'_>) -> Reply {
+    Reply::Bulk(Bytes::copy_from_slice(element.name))
+}
+
+/// `SADD key member [member ...]`
+pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let key = call.arg(1);
+    let names = &call.args[2..];
+    let found = call.collection_to_change(key, Kind::Set)?;
+    let is_new = |name: &&[u8]| found.as_ref().is_none_or(|found| found.elements.get(name).is_none());
+    let added = distinct(names.iter().copied().filter(is_new));
+    let state = found.map(|found| found.state);
+    if !added.is_empty() {
+        let edits = pack(added.iter().map(|name| Edit::Put(member(name))));
+        call.edit(key, Kind::Set, state, edits)?;
+    }
+    Ok(Reply::Integer(added.len() as i64))
+}
+
+/// `SREM key member [member ...]`
+pub(crate) fn srem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    call.remove_elements(call.arg(1), Kind::Set, &call.args[2..]).map(Reply::Integer)
+}
+
+/// `SMEMBERS key`
+pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    call.reply_all_elements(Kind::Set, Shape::Members)
+}
+
+/// `SISMEMBER key member`
+pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let name = call.arg(2);
+    let found = call.read_collection(call.arg(1), Kind::Set)?;
+    Ok(Reply::Integer(found.is_some_and(|found| found.elements.get(name).is_some()).into()))
+}
+
+/// `SMISMEMBER key member [member ...]`
+pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let names = &call.args[2..];
+    let found = call.read_collection(call.arg(1), Kind::Set)?;
+    let is_member = |name: &&[u8]| found.as_ref().is_some_and(|found| found.elements.get(name).is_some());
+    Ok(Reply::Array(names.iter().map(|name| Reply::Integer(is_member(name).into())).collect()))
+}
+
+/// `SCARD key`
+pub(crate) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let found = call.read_collection(call.arg(1), Kind::Set)?;
+    Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
+}
+
+/// `SPOP key [count]`
+pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let key = call.arg(1);
+    let not_negative = |arg| integer::parse(arg).filter(|count| *count >= 0).ok_or_else(errors::not_positive);
+    let count = optional_count(call)?.map(not_negative).transpose()?;
+    let context = call.context;
+    let found = call.collection_to_change(key, Kind::Set)?;
+    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
+    let names: Vec<Bytes> = chosen.iter().map(|member| Bytes::copy_from_slice(member.name)).collect();
+    let borrowed: Vec<&[u8]> = names.iter().map(|name| &name[..]).collect();
+    call.remove_elements(key, Kind::Set, &borrowed)?;
+    let mut popped = names.into_iter().map(Reply::Bulk);
+    Ok(if count.is_some() { Reply::Set(popped.collect()) } else { popped.next().unwrap_or(Reply::Nil) })
+}
+
+/// `SRANDMEMBER key [count]`
+pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let count = optional_count(call)?.map(parse_signed_count).transpose()?;
+    let context = call.context;
+    let found = call.read_collection(call.arg(1), Kind::Set)?;
+    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
+    let mut chosen = chosen.iter().map(bulk);
+    Ok(if count.is_some() { Reply::Array(chosen.collect()) } else { chosen.next().unwrap_or(Reply::Nil) })
+}
+
+fn optional_count<'a>(call: &CommandCall<'a, '_>) -> Result<Option<&'a [u8]>, Reply> {
+    match call.args.len() {
+        2 => Ok(None),
+        3 => Ok(Some(call.arg(2))),
+        _ => Err(errors::syntax()),
+    }
+}
+
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
+pub(crate) fn sscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    scan(call, Kind::Set, None, |member, _, out| out.push(bulk(member)))
+}
+
+/// How sets are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Combination {
+    Union,
+    Intersection,
+    /// The first without the others.
+    Difference,
+}
+
+impl Combination {
+    /// Fails if combining these sets would exceed the limit on elements or bytes.
+    pub(super) fn check_sizes(self, sets: &[Option<CollectionView<'_>>]) -> Result<(), Reply> {
+        let length = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::len);
+        let size = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::size);
+        // Each member of this set is looked up in all others.
+        let read = if self == Self::Intersection { sets.iter().min_by_key(|set| length(set)) } else { sets.first() };
+        let total = |of: &dyn Fn(&Option<CollectionView<'_>>) -> usize| match self {
+            Self::Union => sets.iter().map(of).sum(),
+            Self::Intersection | Self::Difference => read.map_or(0, of) * sets.len(),
+        };
+        check_elements_at_once(total(&length))?;
+        // A few members may be long, and a key may be named many times.
+        if total(&size) > MAX_COMBINED_BYTES {
+            return Err(Reply::error(format!(
+                "ERR a command combines at most {} MiB of members; split the command",
+                MAX_COMBINED_BYTES >> 20
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// `SUNION key [key ...]`
+pub(crate) fn sunion(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    combined(call, &call.args[1..], Combination::Union).map(|members| reply(&members))
+}
+
+/// `SINTER key [key ...]`
+pub(crate) fn sinter(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    combined(call, &call.args[1..], Combination::Intersection).map(|members| reply(&members))
+}
+
+/// `SDIFF key [key ...]`
+pub(crate) fn sdiff(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    combined(call, &call.args[1..], Combination::Difference).map(|members| reply(&members))
+}
+
+/// `SUNIONSTORE destination key [key ...]`
+pub(crate) fn sunionstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    store(call, Combination::Union)
+}
+
+/// `SINTERSTORE destination key [key ...]`
+pub(crate) fn sinterstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    store(call, Combination::Intersection)
+}
+
+/// `SDIFFSTORE destination key [key ...]`
+pub(crate) fn sdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    store(call, Combination::Difference)
+}
+
+/// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
+pub(crate) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let count = integer::parse(call.arg(1)).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
+    let count = count.ok_or_else(|| Reply::error("ERR numkeys should be greater than 0"))?;
+    let too_many = || Reply::error("ERR Number of keys can't be greater than number of args");
+    let (keys, options) = call.args[2..].split_at_checked(count).ok_or_else(too_many)?;
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        let number = match option {
+            [name, number] if name.eq_ignore_ascii_case(b"limit") => integer::parse(number),
+            _ => return Err(errors::syntax()),
+        };
+        let number = number.and_then(|number| usize::try_from(number).ok());
+        limit = number.ok_or_else(|| Reply::error("ERR LIMIT can't be negative"))?;
+    }
+    let common = combined(call, keys, Combination::Intersection)?.len();
+    Ok(Reply::Integer(if limit == 0 { common } else { common.min(limit) } as i64))
+}
+
+fn reply(members: &[&[u8]]) -> Reply {
+    Reply::Set(members.iter().map(|name| Reply::Bulk(Bytes::copy_from_slice(name))).collect())
+}
+
+fn combined<'s, 'a>(
+    call: &'s mut CommandCall<'a, '_>,
+    keys: &[&'a [u8]],
+    how: Combination,
+) -> Result<Vec<&'s [u8]>, Reply> {
+    let sets = call.read_collections(keys, &[Kind::Set])?;
+    how.check_sizes(&sets)?;
+    let contains = |set: &Option<CollectionView<'_>>, name| set.is_some_and(|set| set.get(name).is_some());
+    let names =
+        |set: Option<CollectionView<'s>>| set.into_iter().flat_map(CollectionView::elements).map(|member| member.name);
+    Ok(match how {
+        Combination::Union => {
+            let all: BTreeSet<&[u8]> = sets.iter().copied().flat_map(names).collect();
+            all.into_iter().collect()
+        }
+        Combination::Intersection => {
+            let smallest = sets.iter().min_by_key(|set| set.map_or(0, CollectionView::len)).copied().flatten();
+            names(smallest).filter(|name| sets.iter().all(|set| contains(set, name))).collect()
+        }
+        Combination::Difference => {
+            let (first, others) = sets.split_first().ok_or_else(errors::syntax)?;
+            names(*first).filter(|name| !others.iter().any(|set| contains(set, name))).collect()
+        }
+    })
+}
+
+fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
+    let key = call.arg(1);
+    let members = combined(call, &call.args[2..], how)?;
+    let count = members.len();
+    let edits = pack(members.into_iter().map(|name| Edit::Put(member(name))));
+    if count == 0 {
+        call.delete_existing(&[key]);
+    } else {
+        call.edit(key, Kind::Set, None, edits)?;
+    }
+    Ok(Reply::Integer(count as i64))
+}
+
+/// `SMOVE source destination member`
+pub(crate) fn smove(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let source = call.arg(1);
+    let destination = call.arg(2);
+    let name = call.arg(3);
+    let Some(found) = call.collection_to_change(source, Kind::Set)? else { return Ok(Reply::Integer(0)) };
+    let is_there = found.elements.get(name).is_some();
+    let target = call.collection_to_change(destination, Kind::Set)?;
+    let is_new = target.as_ref().is_none_or(|target| target.elements.get(name).is_none());
+    let state = target.map(|target| target.state);
+    if !is_there || source == destination {
+        return Ok(Reply::Integer(is_there.into()));
+    }
+    call.remove_elements(source, Kind::Set, &[name])?;
+    if is_new {
+        call.edit(destination, Kind::Set, state, pack([Edit::Put(member(name))]))?;
+    }
+    Ok(Reply::Integer(1))
+}

@@ -1,0 +1,202 @@
+//! Finds the allocator's sparse pages, and moves blocks out of them.
+//!
+//! mimalloc keeps blocks of one size in a page, and reuses a page for another size only when the page is empty.
+//! Its own query for a page's usage is not thread-safe, so usage is derived from addresses, in two passes over all
+//! blocks:
+//!
+//! 1. Count the live bytes of each page. [`PageUsage::select_sparse_pages`] then chooses the emptiest pages.
+//! 2. Reallocate every block that is in a chosen page. Ten pages that are 30 % full become three full pages.
+//!
+//! Entries change between the passes, and other data shares the pages, so the counts are estimates. A wrong count only
+//! causes a useless move.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{allocated_size, page_size};
+
+/// A page is sparse below this usage. A full page of large blocks has 87.5 %.
+const SPARSE_BELOW_PERCENT: u64 = 85;
+/// Blocks of a size are moved only if that frees this many pages. The page that is being filled is always sparse.
+const MIN_FREED_PAGES: u64 = 2;
+/// Work of one step, in bytes copied. Visiting a block counts as [`VISIT_WORK`].
+const STEP_WORK: u64 = 256 << 10;
+const VISIT_WORK: u64 = 256;
+
+/// The state of one round of defragmentation. Takes about 50 bytes for each page of 64 KiB or more.
+#[derive(Debug, Default)]
+pub struct PageUsage {
+    pass: Pass,
+    /// Live bytes of all pages in the first pass, and of the chosen pages in the second.
+    pages: BTreeMap<Page, u64>,
+    step_work: u64,
+    moved_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Pass {
+    #[default]
+    Count,
+    Move,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Page {
+    /// The address, divided by the page's size.
+    number: u64,
+    block_size: u32,
+    size: u32,
+}
+
+impl Page {
+    /// Returns none for a block that has no neighbours to share a page with.
+    fn of(address: usize, bytes: usize) -> Option<Self> {
+        let block_size = allocated_size(bytes);
+        let size = page_size(block_size).filter(|_| bytes > 0)?;
+        Some(Self { number: address as u64 / size, block_size: block_size as u32, size: size as u32 })
+    }
+}
+
+impl PageUsage {
+    /// Ends the first pass, and chooses the emptiest pages that have about `max_bytes` of live blocks together. The
+    /// process may grow by that much until the second pass ends. Returns how many bytes all sparse pages waste.
+    pub fn select_sparse_pages(&mut self, max_bytes: u64) -> u64 {
+        let percent = |(page, live): &(Page, u64)| live * 100 / u64::from(page.size);
+        let mut sparse: Vec<_> = std::mem::take(&mut self.pages).into_iter().collect();
+        sparse.retain(|page| percent(page) < SPARSE_BELOW_PERCENT);
+        let mut waste_by_block_size = BTreeMap::<u32, u64>::new();
+        for (page, live) in &sparse {
+            *waste_by_block_size.entry(page.block_size).or_default() += u64::from(page.size) - live;
+        }
+        sparse.retain(|(page, _)| waste_by_block_size[&page.block_size] >= MIN_FREED_PAGES * u64::from(page.size));
+        sparse.sort_by_key(percent);
+        let mut selected = 0;
+        let mut waste = 0;
+        for (page, live) in sparse {
+            waste += u64::from(page.size) - live;
+            if selected < max_bytes {
+                selected += live;
+                self.pages.insert(page, live);
+            }
+        }
+        self.pass = Pass::Move;
+        waste
+    }
+
+    /// Whether the first pass is over.
+    pub fn is_moving(&self) -> bool {
+        self.pass == Pass::Move
+    }
+
+    /// Bytes that were reallocated in this round.
+    pub fn moved_bytes(&self) -> u64 {
+        self.moved_bytes
+    }
+
+    pub(crate) fn begin_step(&mut self) {
+        self.step_work = 0;
+    }
+
+    pub(crate) fn is_step_over(&self) -> bool {
+        self.step_work >= STEP_WORK
+    }
+
+    /// Counts a block, or moves it if its page was chosen. `reallocate` returns the new address.
+    pub(crate) fn visit(&mut self, address: usize, bytes: usize, reallocate: impl FnOnce() -> usize) {
+        self.step_work += VISIT_WORK;
+        let Some(page) = Page::of(address, bytes) else { return };
+        let block_size = u64::from(page.block_size);
+        match self.pass {
+            Pass::Count => *self.pages.entry(page).or_default() += block_size,
+            Pass::Move if self.pages.contains_key(&page) => {
+                // The allocator is filling the target page, so the blocks in that page can stay.
+                if let Some(target) = Page::of(reallocate(), bytes) {
+                    self.pages.remove(&target);
+                }
+                self.step_work += block_size;
+                self.moved_bytes += block_size;
+            }
+            Pass::Move => {}
+        }
+    }
+
+    pub(crate) fn visit_bytes(&mut self, bytes: &mut Bytes) {
+        self.visit(bytes.as_ptr().addr(), bytes.len(), || {
+            // Copying a value that a reply or the log shares would free nothing.
+            if bytes.is_unique() {
+                *bytes = Bytes::copy_from_slice(bytes);
+            }
+            bytes.as_ptr().addr()
+        });
+    }
+
+    pub(crate) fn visit_vec<T>(&mut self, items: &mut Vec<T>) {
+        self.visit(items.as_ptr().addr(), items.capacity() * size_of::<T>(), || {
+            let mut moved = Vec::with_capacity(items.capacity());
+            moved.append(items);
+            *items = moved;
+            items.as_ptr().addr()
+        });
+    }
+
+    pub(crate) fn visit_arc<T: Clone>(&mut self, shared: &mut Arc<T>) {
+        const COUNTERS: usize = 2 * size_of::<usize>();
+        self.visit(Arc::as_ptr(shared).addr(), COUNTERS + size_of::<T>(), || {
+            if Arc::strong_count(shared) == 1 {
+                *shared = Arc::new(T::clone(shared));
+            }
+            Arc::as_ptr(shared).addr()
+        });
+    }
+
+    /// Returns a second pass that moves the blocks of all counted pages.
+    #[cfg(test)]
+    pub(crate) fn select_all(self) -> Self {
+        Self { pass: Pass::Move, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: usize = 64 << 10;
+    const BLOCK: usize = 1 << 10;
+
+    /// Visits pages with these numbers of blocks. Returns how many blocks of each page were moved to `target`.
+    fn visit<const PAGES: usize>(usage: &mut PageUsage, blocks: [usize; PAGES], target: usize) -> [usize; PAGES] {
+        let mut moved = [0; PAGES];
+        for (page, count) in blocks.into_iter().enumerate() {
+            for block in 0..count {
+                usage.visit(page * PAGE + block * BLOCK, BLOCK, || {
+                    moved[page] += 1;
+                    target * PAGE
+                });
+            }
+        }
+        moved
+    }
+
+    #[test]
+    fn the_emptiest_pages_are_evacuated_up_to_the_limit() {
+        let blocks = [64, 2, 40, 10, 60, 20];
+        for (case, max_blocks, target, expected) in [
+            ("all sparse pages", 1000, 99, [0, 2, 40, 10, 0, 20]),
+            ("the limit", 12, 99, [0, 2, 0, 10, 0, 0]),
+            ("a page that is being filled", 1000, 5, [0, 2, 40, 10, 0, 0]),
+        ] {
+            let mut usage = PageUsage::default();
+            assert_eq!(visit(&mut usage, blocks, target), [0; 6]);
+            assert_eq!(usage.select_sparse_pages(max_blocks << 10), (4 * 64 - 72) << 10);
+            assert_eq!(visit(&mut usage, blocks, target), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn the_last_page_of_a_size_is_no_waste() {
+        let mut usage = PageUsage::default();
+        visit(&mut usage, [64, 64, 3], 99);
+        assert_eq!(usage.select_sparse_pages(u64::MAX), 0);
+    }
+}
