@@ -101,7 +101,9 @@ impl Application {
                         (Err(_), Some(old)) => return Ok(old.parse()?),
                         (Err(error), None) => {
                             // Releases the clients that wait for this fill.
-                            cache.call(&["DEL", key]).await?;
+                            if let Some(token) = text(2) {
+                                cache.call(&["FILLRELEASE", key, &token]).await?;
+                            }
                             return Err(error);
                         }
                         (Ok(version), _) => version,

@@ -20,7 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "node/postgres/invalidation/Cargo.toml",
         &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"],
     ),
-    ("node/postgres/loader/Cargo.toml", &["mizuya-settings", "mizuya-store", "mizuya-postgres"]),
+    ("node/postgres/loader/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-postgres"]),
     ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     (
         "node/server/Cargo.toml",

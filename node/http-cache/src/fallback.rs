@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{FutureExt, future};
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{Fetched, LeaseCommand};
 use moka::{ops::compute::Op, policy::EvictionPolicy, sync::Cache};
 
 use super::storage::{Storage, StorageResult};
@@ -69,15 +69,6 @@ impl FallbackCache {
         });
         future::ok(result).boxed()
     }
-
-    /// Applies the operation only while the key is leased to this token.
-    fn update_leased(&self, key: Bytes, token: Bytes, operation: Op<FallbackResponse>) -> StorageResult<'_, bool> {
-        let lease = Content::Lease(token);
-        self.update(key, |entry| match entry {
-            Some(entry) if entry.content == lease => (operation, true),
-            _ => (Op::Nop, false),
-        })
-    }
 }
 
 impl Storage for FallbackCache {
@@ -126,12 +117,17 @@ impl Storage for FallbackCache {
         async { Ok(fetched.await?.unwrap_or(Fetched::Wait)) }.boxed()
     }
 
-    fn renew(&self, key: Bytes, token: Bytes, lease: Duration) -> StorageResult<'_, bool> {
-        self.update_leased(key, token.clone(), put(Content::Lease(token), lease))
-    }
-
-    fn fill(&self, key: Bytes, token: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
-        self.update_leased(key, token, if ttl.is_zero() { Op::Remove } else { put_value(&value, ttl) })
+    fn use_lease(&self, key: Bytes, token: Bytes, command: LeaseCommand) -> StorageResult<'_, bool> {
+        let lease = Content::Lease(token);
+        let operation = match command {
+            LeaseCommand::Renew(duration) => put(lease.clone(), duration),
+            LeaseCommand::Fill { value, ttl } => put_value(&value, ttl),
+            LeaseCommand::FillAbsent | LeaseCommand::Release => Op::Remove,
+        };
+        self.update(key, |entry| match entry {
+            Some(entry) if entry.content == lease => (operation, true),
+            _ => (Op::Nop, false),
+        })
     }
 
     fn max_value(&self) -> usize {
@@ -158,6 +154,6 @@ mod tests {
         assert!(cache.0.iter().all(|(_, entry)| entry.expires <= Instant::now() + MAX_TTL));
         assert_eq!(cache.fetch(key.clone(), MAX_TTL).await.unwrap(), Fetched::Wait);
         cache.delete(key.clone()).await.unwrap();
-        assert!(!cache.fill(key, token, Bytes::new(), MAX_TTL).await.unwrap(), "DEL revokes the token");
+        assert!(!cache.use_lease(key, token, LeaseCommand::Release).await.unwrap(), "DEL revokes the token");
     }
 }

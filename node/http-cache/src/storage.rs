@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{Fetched, LeaseCommand};
 
 /// A command has failed, for example because the cluster has no quorum.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -29,10 +29,8 @@ pub trait Storage: Send + Sync + 'static {
     fn delete(&self, key: Bytes) -> StorageResult<'_, ()>;
     /// `FETCH … LEASE`.
     fn fetch(&self, key: Bytes, lease: Duration) -> StorageResult<'_, Fetched>;
-    /// `FILLRENEW`. Returns whether the token is still valid.
-    fn renew(&self, key: Bytes, token: Bytes, lease: Duration) -> StorageResult<'_, bool>;
-    /// `FILL`. A zero `ttl` stores nothing, and only releases the lease. Returns whether the token was still valid.
-    fn fill(&self, key: Bytes, token: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool>;
+    /// `FILL`, `FILLRENEW` or `FILLRELEASE`. Returns whether the lease was still valid.
+    fn use_lease(&self, key: Bytes, token: Bytes, command: LeaseCommand) -> StorageResult<'_, bool>;
     /// Size limit of a value, in bytes.
     fn max_value(&self) -> usize;
 }

@@ -16,7 +16,7 @@ use mizuya_http_cache::{
     Cluster, Comparison, FallbackCache, MIN_MEMORY, Proxy, Resources, Storage, StorageResult, serve_connection,
 };
 use mizuya_settings::{Origin, RequestBodies};
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{Fetched, LeaseCommand};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -69,12 +69,8 @@ impl Storage for SlowStorage {
         self.entries.fetch(key, lease)
     }
 
-    fn renew(&self, key: Bytes, token: Bytes, lease: Duration) -> StorageResult<'_, bool> {
-        self.entries.renew(key, token, lease)
-    }
-
-    fn fill(&self, key: Bytes, token: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
-        self.entries.fill(key, token, value, ttl)
+    fn use_lease(&self, key: Bytes, token: Bytes, command: LeaseCommand) -> StorageResult<'_, bool> {
+        self.entries.use_lease(key, token, command)
     }
 
     fn max_value(&self) -> usize {

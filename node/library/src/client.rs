@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use mizuya_settings::Settings;
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
 use parking_lot::Mutex;
 use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
 use tokio::{
@@ -23,7 +23,6 @@ use tokio::{
 use crate::{
     adaptive_timeout::AdaptiveTimeout,
     connection::Connection,
-    fill_command::FillCommand,
     interface::{Cache, CacheError, CacheFuture, Item, Stats},
     near_cache::Ticket,
 };
@@ -89,10 +88,9 @@ impl Client {
         let key = key.to_owned();
         abandoned.spawn(async move {
             // The loader may have read the database before this token was issued, so release the lease instead of
-            // filling. Keep it if there is a stale value: releasing would remove that value, and its readers don't
-            // wait.
-            if let Ok(Fetched::Refresh { token: Some(token), old: None }) = call.await {
-                let _ = fetcher.give_up(&key, &token).await;
+            // filling.
+            if let Ok(Fetched::Refresh { token: Some(token), .. }) = call.await {
+                let _ = fetcher.use_lease(&key, &token, LeaseCommand::Release).await;
             }
         });
         None
@@ -106,13 +104,14 @@ impl Fetcher {
         }
         let ticket = self.ticket(key);
         let begun = Instant::now();
-        let Some(reply) = self.connection.read(&to_redis(&FillCommand::fetch(key, lease))).await? else {
+        let Some(reply) = self.connection.read(&to_redis(&encode_fetch(key.as_bytes(), lease))).await? else {
             return self.connection.local.fetch(key, lease).await;
         };
         let now = Instant::now();
         self.timeout.lock().record(now - begun, now);
         let parts = <[Option<Vec<u8>>; 4]>::from_redis_value_ref(&reply).ok();
-        let fetched = parts.and_then(|parts| Fetched::decode(parts.map(|part| part.map(Bytes::from))));
+        let fetched =
+            parts.and_then(|parts| FetchReply::decode(parts.map(|part| part.map(Bytes::from)))?.into_fetched());
         let fetched = fetched.ok_or_else(|| CacheError::unexpected(&reply))?;
         self.count(usize::from(matches!(fetched, Fetched::Value(_))), 1);
         if let Fetched::Value(value) = &fetched {
@@ -137,11 +136,21 @@ impl Fetcher {
         }
     }
 
-    async fn give_up(&self, key: &str, token: &Bytes) -> Result<(), CacheError> {
-        match self.connection.write(&to_redis(&FillCommand::release(key, token))).await? {
-            Some(_) => Ok(()),
-            None => self.connection.local.give_up(key, token).await,
+    async fn use_lease(&self, key: &str, token: &Bytes, command: LeaseCommand) -> Result<bool, CacheError> {
+        let request = to_redis(&command.clone().encode(key.as_bytes(), token));
+        let reply = match command {
+            // Send it with the shorter read timeouts, so that a retry happens before the lease expires.
+            LeaseCommand::Renew(_) => self.connection.read(&request).await?,
+            _ => self.connection.write(&request).await?,
+        };
+        if let Some(reply) = reply {
+            return Ok(matches!(reply, Value::Okay | Value::Int(1)));
         }
+        let command = match command {
+            LeaseCommand::Fill { value, ttl } => LeaseCommand::Fill { value, ttl: local(ttl) },
+            other => other,
+        };
+        self.connection.local.use_lease(key, token, command).await
     }
 
     /// Counts `of` reads, of which `found` were hits.
@@ -151,9 +160,11 @@ impl Fetcher {
     }
 }
 
-fn to_redis(command: &FillCommand<'_>) -> Cmd {
+fn to_redis(words: &[Bytes]) -> Cmd {
     let mut redis = Cmd::new();
-    redis.arg(command.words());
+    for word in words {
+        redis.arg(&word[..]);
+    }
     redis
 }
 
@@ -290,35 +301,8 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
-        async move {
-            // Send it with the shorter read timeouts, so that a retry happens before the lease expires.
-            match self.connection.read(&to_redis(&FillCommand::renew(key, token, lease))).await? {
-                Some(reply) => Ok(reply == Value::Int(1)),
-                None => self.connection.local.renew(key, token, lease).await,
-            }
-        }
-        .boxed()
-    }
-
-    fn fill<'a>(
-        &'a self,
-        key: &'a str,
-        token: &'a Bytes,
-        value: Option<Bytes>,
-        ttl: Duration,
-    ) -> CacheFuture<'a, bool> {
-        async move {
-            match self.connection.write(&to_redis(&FillCommand::fill(key, token, value.clone(), ttl))).await? {
-                Some(reply) => Ok(reply != Value::Nil),
-                None => self.connection.local.fill(key, token, value, local(ttl)).await,
-            }
-        }
-        .boxed()
-    }
-
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
-        self.fetcher.give_up(key, token).boxed()
+    fn use_lease<'a>(&'a self, key: &'a str, token: &'a Bytes, command: LeaseCommand) -> CacheFuture<'a, bool> {
+        self.fetcher.use_lease(key, token, command).boxed()
     }
 
     /// While the cluster is unreachable, the sizes are those of the fallback cache.

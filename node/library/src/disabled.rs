@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::ready};
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{Fetched, LeaseCommand};
 
 use crate::interface::{Cache, CacheError, CacheFuture, Item, Stats};
 
@@ -52,16 +52,8 @@ impl Cache for Disabled {
         self.answer(Ok(Fetched::Refresh { old: None, token: None }))
     }
 
-    fn renew<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Duration) -> CacheFuture<'a, bool> {
+    fn use_lease<'a>(&'a self, _: &'a str, _: &'a Bytes, _: LeaseCommand) -> CacheFuture<'a, bool> {
         self.answer(Ok(false))
-    }
-
-    fn fill<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Option<Bytes>, _: Duration) -> CacheFuture<'a, bool> {
-        self.answer(Ok(false))
-    }
-
-    fn give_up<'a>(&'a self, _: &'a str, _: &'a Bytes) -> CacheFuture<'a, ()> {
-        self.answer(Ok(()))
     }
 
     fn stats(&self) -> CacheFuture<'_, Stats> {

@@ -7,7 +7,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{Fetched, LeaseCommand};
 
 /// The future that a call on a cache returns.
 pub type CacheFuture<'a, T> = BoxFuture<'a, Result<T, CacheError>>;
@@ -275,6 +275,14 @@ pub trait Cache: fmt::Debug + Send + Sync {
         self.fetch(key, lease)
     }
 
+    /// Renews, fills or releases a lease, and returns whether it was still valid. [`renew`](Cache::renew),
+    /// [`fill`](Cache::fill) and [`release`](Cache::release) are shorthands.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`fetch`](Cache::fetch) and [`set`](Cache::set).
+    fn use_lease<'a>(&'a self, key: &'a str, token: &'a Bytes, command: LeaseCommand) -> CacheFuture<'a, bool>;
+
     /// Extends a fill lease to `lease` from now. Returns false if the lease has already ended.
     ///
     /// # Errors
@@ -294,7 +302,9 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool>;
+    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
+        self.use_lease(key, token, LeaseCommand::Renew(lease))
+    }
 
     /// Stores the value that a caller has loaded after [`Fetched::Refresh`]. `None` caches a negative result for a few
     /// seconds. Returns false, and stores nothing, if the lease is over or the key has changed since: the value may be
@@ -315,10 +325,18 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration)
-    -> CacheFuture<'a, bool>;
+    fn fill<'a>(
+        &'a self,
+        key: &'a str,
+        token: &'a Bytes,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> CacheFuture<'a, bool> {
+        self.use_lease(key, token, value.map_or(LeaseCommand::FillAbsent, |value| LeaseCommand::Fill { value, ttl }))
+    }
 
-    /// Releases a fill lease without storing a value, so that another caller can fill the key immediately.
+    /// Releases a fill lease without storing a value, so that another caller can fill the key immediately. A stale
+    /// value stays. Returns false if the lease has already ended.
     ///
     /// # Errors
     ///
@@ -330,11 +348,13 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # use bytes::Bytes;
     /// # async fn example(cache: &dyn mizuya_cache::Cache) -> Result<(), mizuya_cache::CacheError> {
     /// # let token = Bytes::new();
-    /// cache.give_up("user:7", &token).await?;
+    /// cache.release("user:7", &token).await?;
     /// # Ok(())
     /// # }
     /// ```
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()>;
+    fn release<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, bool> {
+        self.use_lease(key, token, LeaseCommand::Release)
+    }
 
     /// Returns the statistics. A client of a cluster sends `INFO` for them; the other modes only read counters.
     ///

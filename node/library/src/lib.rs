@@ -8,7 +8,7 @@
 //! | `mode: disabled` | `disabled` | nowhere |
 //!
 //! [`get_or_fill`](trait@Cache#method.get_or_fill) reads through the cache with single-flight. In every mode, the
-//! commands `FETCH`, `FILLRENEW` and `FILL` of `mizuya_store` decide who loads a key.
+//! commands `FETCH` and `FILL` of `mizuya_store` decide who loads a key.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
@@ -16,7 +16,6 @@ mod adaptive_timeout;
 mod client;
 mod connection;
 mod disabled;
-mod fill_command;
 mod interface;
 mod local_leases;
 mod member;
@@ -29,7 +28,7 @@ use std::sync::Arc;
 use mizuya_node::process::server::StartError;
 use mizuya_settings::{Host, Mode};
 pub use mizuya_settings::{Settings, SettingsError};
-pub use mizuya_wire::fill::Fetched;
+pub use mizuya_wire::fill::{Fetched, LeaseCommand};
 
 pub use self::interface::{Cache, CacheError, CacheFuture, Item, Stats};
 

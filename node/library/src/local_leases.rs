@@ -23,8 +23,6 @@ use crate::interface::CacheError;
 const MAX_BYTES: u64 = 16 << 20;
 /// Number of expired entries that each command removes. More than a command can add, so that they don't accumulate.
 const EXPIRED_AT_ONCE: usize = 8;
-/// The store's clocks start here, because `PXAT 1` has to lie in the past.
-const START: u64 = 1000;
 const MAP: &str = "leases";
 
 pub(crate) struct LocalLeases {
@@ -71,7 +69,7 @@ impl LocalLeases {
     /// Executes a command whose first argument is its only key.
     pub(crate) fn execute(&mut self, words: &Args<'_>) -> Result<Reply, CacheError> {
         check_key(words[1])?;
-        let now = START + self.opened.elapsed().as_millis() as u64;
+        let now = self.opened.elapsed().as_millis() as u64;
         self.sequence += 1;
         let version = Version { sequence: self.sequence, ..Version::default() };
         for (map, key) in self.store.expired(Millis(now), EXPIRED_AT_ONCE, |_, _, _| false) {

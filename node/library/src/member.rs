@@ -21,24 +21,16 @@ use mizuya_node::{
 };
 use mizuya_settings::Settings;
 use mizuya_store::{
-    commands::{command_table::position, decode_fetch_reply},
+    commands::{command_table::CommandId, decode_fetch_reply, was_lease_valid},
     resp::Reply,
 };
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
 use parking_lot::Mutex;
 
 use crate::{
-    fill_command::FillCommand,
     interface::{Cache, CacheError, CacheFuture, Item, Stats},
     local_leases::check_key,
 };
-
-/// Positions in the command table.
-const GET: usize = position("get");
-const SET: usize = position("set");
-const PSETEX: usize = position("psetex");
-const DEL: usize = position("del");
-const EXISTS: usize = position("exists");
 
 pub(crate) struct Member {
     engine: Arc<Engine>,
@@ -67,33 +59,37 @@ impl Member {
     }
 
     /// Executes a command whose first argument is its only key.
-    async fn call(&self, command: usize, args: &[&[u8]]) -> Result<Reply, CacheError> {
+    async fn call(&self, command: CommandId, args: &[&[u8]]) -> Result<Reply, CacheError> {
+        self.checked(args[0], self.client.call(command, args)).await
+    }
+
+    async fn call_encoded(&self, words: &[Bytes]) -> Result<Reply, CacheError> {
+        self.checked(&words[1], self.client.call_encoded(words)).await
+    }
+
+    async fn checked(&self, key: &[u8], call: impl Future<Output = Reply>) -> Result<Reply, CacheError> {
         self.check_open()?;
-        check_key(args[0])?;
-        match self.client.call(command, args).await {
+        check_key(key)?;
+        match call.await {
             Reply::Error(text) => self.check_open().and(Err(CacheError::from_reply(text))),
             reply => Ok(reply),
         }
     }
 
-    async fn call_fill(&self, command: FillCommand<'_>) -> Result<Reply, CacheError> {
-        self.call(command.position, &command.words()[1..]).await
-    }
-
     /// A `ttl` of zero means no TTL.
     async fn store(&self, key: &str, value: &[u8], ttl: Duration) -> Result<(), CacheError> {
         if ttl.is_zero() {
-            return self.call(SET, &[key.as_bytes(), value]).await.map(drop);
+            return self.call(CommandId::Set, &[key.as_bytes(), value]).await.map(drop);
         }
         let milliseconds = ttl.as_millis().max(1).to_string();
-        self.call(PSETEX, &[key.as_bytes(), milliseconds.as_bytes(), value]).await.map(drop)
+        self.call(CommandId::Psetex, &[key.as_bytes(), milliseconds.as_bytes(), value]).await.map(drop)
     }
 }
 
 impl Cache for Member {
     fn get<'a>(&'a self, key: &'a str) -> CacheFuture<'a, Bytes> {
         async move {
-            match self.call(GET, &[key.as_bytes()]).await? {
+            match self.call(CommandId::Get, &[key.as_bytes()]).await? {
                 Reply::Bulk(value) => Ok(value),
                 Reply::Nil => Err(CacheError::NotFound),
                 reply => Err(CacheError::unexpected(&reply)),
@@ -107,12 +103,12 @@ impl Cache for Member {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {
-        async move { self.call(DEL, &[key.as_bytes()]).await.map(drop) }.boxed()
+        async move { self.call(CommandId::Del, &[key.as_bytes()]).await.map(drop) }.boxed()
     }
 
     fn exists<'a>(&'a self, key: &'a str) -> CacheFuture<'a, bool> {
         async move {
-            match self.call(EXISTS, &[key.as_bytes()]).await? {
+            match self.call(CommandId::Exists, &[key.as_bytes()]).await? {
                 Reply::Integer(count) => Ok(count > 0),
                 reply => Err(CacheError::unexpected(&reply)),
             }
@@ -137,28 +133,14 @@ impl Cache for Member {
 
     fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         async move {
-            let reply = self.call_fill(FillCommand::fetch(key, lease)).await?;
-            decode_fetch_reply(&reply).ok_or_else(|| CacheError::unexpected(&reply))
+            let reply = self.call_encoded(&encode_fetch(key.as_bytes(), lease)).await?;
+            decode_fetch_reply(&reply).and_then(FetchReply::into_fetched).ok_or_else(|| CacheError::unexpected(&reply))
         }
         .boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
-        async move { Ok(self.call_fill(FillCommand::renew(key, token, lease)).await? == Reply::Integer(1)) }.boxed()
-    }
-
-    fn fill<'a>(
-        &'a self,
-        key: &'a str,
-        token: &'a Bytes,
-        value: Option<Bytes>,
-        ttl: Duration,
-    ) -> CacheFuture<'a, bool> {
-        async move { Ok(self.call_fill(FillCommand::fill(key, token, value, ttl)).await? != Reply::Nil) }.boxed()
-    }
-
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
-        async move { self.call_fill(FillCommand::release(key, token)).await.map(drop) }.boxed()
+    fn use_lease<'a>(&'a self, key: &'a str, token: &'a Bytes, command: LeaseCommand) -> CacheFuture<'a, bool> {
+        async move { Ok(was_lease_valid(&self.call_encoded(&command.encode(key.as_bytes(), token)).await?)) }.boxed()
     }
 
     fn stats(&self) -> CacheFuture<'_, Stats> {

@@ -201,9 +201,9 @@ impl dyn Cache + '_ {
                 Ok(claims.into_iter().filter_map(|claim| Some((claim.key, claim.old?))).collect())
             }
             Err(error) => {
-                // Keep the leases of stale values, because releasing a lease also removes the value.
+                // Only the readers of keys without a stale value are waiting.
                 let without_value = claims.iter().filter(|claim| claim.old.is_none());
-                join_all(without_value.filter_map(|claim| Some(self.give_up(&claim.key, claim.token.as_ref()?)))).await;
+                join_all(without_value.filter_map(|claim| Some(self.release(&claim.key, claim.token.as_ref()?)))).await;
                 Err(error)
             }
         }
@@ -214,7 +214,7 @@ impl dyn Cache + '_ {
         // If the value is rejected, for example for its size, release the lease so that other readers don't wait for
         // it.
         if self.fill(key, token, value.cloned(), ttl).await.is_err() && old.is_none() {
-            let _ = self.give_up(key, token).await;
+            let _ = self.release(key, token).await;
         }
     }
 

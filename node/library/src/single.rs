@@ -13,13 +13,12 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::ready};
 use mizuya_settings::Settings;
-use mizuya_store::{commands::decode_fetch_reply, resp::Reply};
-use mizuya_wire::fill::Fetched;
+use mizuya_store::commands::{borrow_args, decode_fetch_reply, was_lease_valid};
+use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
 use moka::{Expiry, notification::RemovalCause, sync::Cache as Moka};
 use parking_lot::Mutex;
 
 use crate::{
-    fill_command::FillCommand,
     interface::{Cache, CacheError, CacheFuture, Item, Stats},
     local_leases::LocalLeases,
 };
@@ -137,27 +136,24 @@ impl Single {
         if let Some(entry) = self.entries.get(key) {
             return Ok(Fetched::Value(entry.value));
         }
-        let reply = leases.execute(&FillCommand::fetch(key, lease).words())?;
-        decode_fetch_reply(&reply).ok_or_else(|| CacheError::unexpected(&reply))
+        let reply = leases.execute(&borrow_args(&encode_fetch(key.as_bytes(), lease)))?;
+        decode_fetch_reply(&reply).and_then(FetchReply::into_fetched).ok_or_else(|| CacheError::unexpected(&reply))
     }
 
-    fn fill_now(&self, key: &str, token: &Bytes, value: Option<Bytes>, ttl: Duration) -> Result<bool, CacheError> {
+    fn use_lease_now(&self, key: &str, token: &Bytes, command: LeaseCommand) -> Result<bool, CacheError> {
         self.open()?;
         let mut leases = self.leases.lock();
-        // Values are kept in `entries`, so the lease store only has to release the lease.
-        let is_negative = value.is_none() && !leases.is_full();
-        let command =
-            if is_negative { FillCommand::fill(key, token, None, ttl) } else { FillCommand::release(key, token) };
-        let is_valid = leases.execute(&command.words())? != Reply::Nil;
-        if let Some(value) = value.filter(|_| is_valid) {
+        let in_lease_store = match &command {
+            // Values are kept in `entries`, so the lease store only has to release the lease.
+            LeaseCommand::Fill { .. } => LeaseCommand::Release,
+            LeaseCommand::FillAbsent if leases.is_full() => LeaseCommand::Release,
+            other => other.clone(),
+        };
+        let was_valid = was_lease_valid(&leases.execute(&borrow_args(&in_lease_store.encode(key.as_bytes(), token)))?);
+        if was_valid && let LeaseCommand::Fill { value, ttl } = command {
             self.store(key, value, ttl);
         }
-        Ok(is_valid)
-    }
-
-    fn execute(&self, command: &FillCommand<'_>) -> Result<Reply, CacheError> {
-        self.open()?;
-        self.leases.lock().execute(&command.words())
+        Ok(was_valid)
     }
 }
 
@@ -192,22 +188,8 @@ impl Cache for Single {
         ready(self.fetch_now(key, lease)).boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
-        ready(self.execute(&FillCommand::renew(key, token, lease)).map(|reply| reply == Reply::Integer(1))).boxed()
-    }
-
-    fn fill<'a>(
-        &'a self,
-        key: &'a str,
-        token: &'a Bytes,
-        value: Option<Bytes>,
-        ttl: Duration,
-    ) -> CacheFuture<'a, bool> {
-        ready(self.fill_now(key, token, value, ttl)).boxed()
-    }
-
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
-        ready(self.execute(&FillCommand::release(key, token)).map(drop)).boxed()
+    fn use_lease<'a>(&'a self, key: &'a str, token: &'a Bytes, command: LeaseCommand) -> CacheFuture<'a, bool> {
+        ready(self.use_lease_now(key, token, command)).boxed()
     }
 
     fn stats(&self) -> CacheFuture<'_, Stats> {
@@ -399,7 +381,7 @@ mod tests {
             fetch(&key(number));
         }
         let Fetched::Refresh { token: Some(token), .. } = fetch("none") else { panic!("no token") };
-        assert_eq!(cache.fill_now("none", &token, None, Duration::ZERO), Ok(true));
+        assert_eq!(cache.use_lease_now("none", &token, LeaseCommand::FillAbsent), Ok(true));
         assert!(matches!(fetch("none"), Fetched::Refresh { .. }));
         assert!(cache.fetch_now(&key(1).repeat(2), DEFAULT_LEASE).unwrap_err().to_string().contains("at most 65535"));
     }

@@ -1,12 +1,13 @@
-//! Connects the loader of rows to this node: its storage, the change stream's reports, and the problems in the status.
+//! Connects the loader of rows to this node: its commands, the change stream's reports, and the problems in the status.
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::{
     FutureExt,
     future::{BoxFuture, join},
 };
-use mizuya_loader::{Failure, Loader, Storage};
+use mizuya_loader::{Failure, Host, Loader};
 use mizuya_settings::Settings;
 use mizuya_store::{clock::Millis, resp::Reply};
 use mizuya_wire::{
@@ -40,8 +41,8 @@ impl Loads {
     /// `thread` receives the replies to the loader's commands.
     pub(crate) fn new(engine: Arc<Engine>, thread: &Handle) -> Self {
         let _context = thread.enter();
-        let storage = NodeStorage { client: LocalClient::new(engine.clone()), engine: engine.clone() };
-        let loader = Loader::new(Arc::new(storage), engine.settings().loads.clone());
+        let host = LoaderHost { client: LocalClient::new(engine.clone()), engine: engine.clone() };
+        let loader = Loader::new(Arc::new(host), engine.settings().loads.clone());
         let mut watched = WatchedTables::default();
         watched.configure(&engine.settings().watched_tables, engine.clock().now);
         Self {
@@ -145,14 +146,14 @@ impl Loads {
     }
 }
 
-struct NodeStorage {
+struct LoaderHost {
     engine: Arc<Engine>,
     client: LocalClient,
 }
 
-impl Storage for NodeStorage {
-    fn call<'a>(&'a self, command: usize, args: &'a [&'a [u8]]) -> BoxFuture<'a, Reply> {
-        self.client.call(command, args).boxed()
+impl Host for LoaderHost {
+    fn call(&self, words: Vec<Bytes>) -> BoxFuture<'_, Reply> {
+        async move { self.client.call_encoded(&words).await }.boxed()
     }
 
     fn invalidate_prefix<'a>(&'a self, prefix: &'a [u8]) -> BoxFuture<'a, Reply> {

@@ -137,7 +137,7 @@ impl Rules {
         Self { loads, ..self }
     }
 
-    /// Exempts the keys of the HTTP cache from shadow mode, drills and the limit on concurrent fills.
+    /// Exempts the keys of the HTTP cache from shadow mode, drills, stale values and the limit on concurrent fills.
     #[must_use]
     pub fn with_origin_prefixes(self, origin_prefixes: Vec<String>) -> Self {
         Self { origin_prefixes, ..self }
@@ -249,7 +249,7 @@ impl Rules {
     /// Returns until when a value with this deadline may be served stale.
     pub fn stale_until(&self, map: &[u8], key: &[u8], deadline: Millis) -> Millis {
         match self.find(map, key) {
-            (_, Some(rule)) if self.any_serves_stale() => deadline + rule.serve_stale,
+            (_, Some(rule)) if self.any_serves_stale() && !self.is_http_cache_key(key) => deadline + rule.serve_stale,
             _ => deadline,
         }
     }
@@ -425,6 +425,15 @@ mod tests {
             [of(b"http:shop:/a"), of(b"http:other:/a"), of(b"a")],
             [Visibility::Visible, Visibility::Shadow, Visibility::Shadow]
         );
+    }
+
+    #[test]
+    fn keys_of_the_http_cache_are_never_served_stale() {
+        let rule = KeyRule { serve_stale: Duration::from_secs(1), ..KeyRule::default() };
+        let rules = Rules::new(&[MapSettings { rules: vec![rule], ..MapSettings::default() }], "m");
+        let rules = rules.with_origin_prefixes(vec!["http:shop:".to_owned()]);
+        let until = |key: &[u8]| rules.stale_until(b"m", key, Millis(0));
+        assert_eq!([until(b"http:shop:/a"), until(b"a")], [Millis(0), Millis(1000)]);
     }
 
     #[test]

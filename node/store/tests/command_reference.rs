@@ -34,7 +34,7 @@ fn note(command: &Command) -> &'static str {
         "restore" => "Takes only the format of this `DUMP`. `IDLETIME` and `FREQ` don't change the eviction order.",
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "script" => "See [scripts](#scripts).",
         "exec" | "multi" | "watch" => "See [transactions](#transactions).",
-        "fetch" | "fill" | "fillrenew" => "Not in Redis: see [FETCH](fetch.md).",
+        "fetch" | "fill" | "fillrelease" | "fillrenew" => "Not in Redis: see [FETCH](fetch.md).",
         "hexpire" | "hexpireat" | "hexpiretime" | "hgetdel" | "hgetex" | "hpersist" | "hpexpire" | "hpexpireat"
         | "hpexpiretime" | "hpttl" | "hsetex" | "httl" => "As in Redis 8.",
         "hrandfield" | "srandmember" | "zrandmember" => "A negative count goes down to -10,000.",

@@ -9,7 +9,10 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     clock::Millis,
-    commands::{Database, borrow_args, command_table},
+    commands::{
+        Database, borrow_args,
+        command_table::{self, CommandId},
+    },
     partition::Partition,
     resp::{Protocol, Reply, ReplyWriter},
 };
@@ -275,7 +278,9 @@ impl Cluster {
 fn may_need_task(args: &[Bytes]) -> bool {
     let command = command_table::lookup(&borrow_args(args));
     args[0] == b"MULTI"[..]
-        || command.is_ok_and(|command| command.is_script() || command.is_watch() || command.spans_slots_in_steps())
+        || command.is_ok_and(|command| {
+            command.is_script() || command.id == CommandId::Watch || command.spans_slots_in_steps()
+        })
 }
 
 /// Gives a command to a node as the server's client port does: a value may be written straight into the output buffer.

@@ -11,7 +11,9 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     commands::{
-        Args, Database, Route, borrow_args, command_table, route,
+        Args, Database, Route, borrow_args,
+        command_table::{self, CommandId},
+        route,
         transaction::{CommandQueue, only_partition},
     },
     resp::Reply,
@@ -46,7 +48,7 @@ impl Cluster {
         } else {
             let Ok(command) = command_table::lookup(args) else { return false };
             match route(command, args, self.spec.partitions) {
-                Ok(route) if command.is_watch() || matches!(route, Route::Script | Route::CrossSlot(_)) => {
+                Ok(route) if command.id == CommandId::Watch || matches!(route, Route::Script | Route::CrossSlot(_)) => {
                     Task::command(context(), Caller::default(), command, args, route)
                 }
                 _ => return false,

@@ -21,7 +21,7 @@ use mizuya_settings::memory::MAX_VALUE_BYTES;
 use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, MultiSet, borrow_args,
-        command_table::{Command, CrossSlot},
+        command_table::{Command, CommandId, CrossSlot},
         copy_args, dumped_elements,
         keyspace_events::STEP_OF,
         partition,
@@ -99,7 +99,7 @@ impl Dump {
 impl Steps<'_> {
     async fn set_all(&mut self) -> CommandResult {
         self.check_syntax()?;
-        let MultiSet { pairs, must_exist, expiry } = MultiSet::parse(self.command.name, self.args)?;
+        let MultiSet { pairs, must_exist, expiry } = MultiSet::parse(self.command.id, self.args)?;
         if let Some(must_exist) = must_exist {
             let found = self.call_all(pairs.iter().map(|[key, _]| vec![b"exists", *key]).collect()).await?;
             if found.iter().any(|found| *found != Reply::Integer(must_exist.into())) {
@@ -179,7 +179,7 @@ impl Steps<'_> {
     /// Runs `RENAME` or `RENAMENX`. Without isolation, both keys briefly have the value.
     async fn rename(&mut self) -> CommandResult {
         let [_, source, target] = *self.args else { return Err(unexpected_reply()) };
-        let replaces = self.command.name == "rename";
+        let replaces = self.command.id == CommandId::Rename;
         let done = if replaces { Reply::OK } else { Reply::Integer(1) };
         self.commit_last(source)?;
         self.reserve_for(&[source]).await?;

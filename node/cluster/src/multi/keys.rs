@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Args, Database, ReplyMerge, Route, borrow_args, command_table::Command, copy_args, request::unexpected_reply,
+        Args, Database, ReplyMerge, Route, borrow_args,
+        command_table::{Command, CommandId},
+        copy_args,
+        request::unexpected_reply,
         route,
     },
     partition::Partition,
@@ -66,7 +69,7 @@ pub(super) async fn execute(
         Route::CrossSlot(kind) => cross_slot::execute(router, database, command, kind, borrowed).await,
         Route::AllPartitions(merge) => {
             router.exceed(Limit::AllKeys)?;
-            if let Some(readable) = command.is_random_key().then(|| router.readable_keys()).flatten() {
+            if let Some(readable) = (command.id == CommandId::Randomkey).then(|| router.readable_keys()).flatten() {
                 return key_listing::random_key(router, database, &readable).await;
             }
             let part = |number| Part { partition: Partition(number), database, args: args.to_vec() };

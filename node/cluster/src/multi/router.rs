@@ -334,7 +334,8 @@ impl Router {
         }
         let mut mailbox = self.mailbox.lock();
         let round = mailbox.round.iter_mut().map(|slot| std::mem::replace(slot, Slot::Here(Reply::Nil)));
-        let replies: Vec<_> = round.zip(&accesses).map(|(slot, access)| decode(slot, *access, max_bytes)).collect();
+        let replies: Vec<_> =
+            round.zip(&accesses).map(|(slot, access)| decode(slot, *access, max_bytes).without_loading()).collect();
         let has_written = |(reply, access): (&Reply, &Access)| {
             *access == Access::Write && !reply.promises_no_effect() && !matches!(reply, Reply::Declined(_))
         };

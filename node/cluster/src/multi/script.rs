@@ -7,7 +7,7 @@ use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
 use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
-        command_table::Command,
+        command_table::{Command, CommandId},
         copy_args,
         request::{Script, size_of_args},
         route,
@@ -191,14 +191,14 @@ struct ScriptCommand {
 impl ScriptCommand {
     fn new(database: Database, command: &'static Command, mut args: Vec<Bytes>) -> Self {
         let has_count = || args.iter().skip(2).step_by(2).any(|option| option.eq_ignore_ascii_case(b"count"));
-        if command.name == "scan" && args.len().is_multiple_of(2) && !has_count() {
+        if command.id == CommandId::Scan && args.len().is_multiple_of(2) && !has_count() {
             args.extend(SCAN_COUNT);
         }
         Self { database, command, args }
     }
 
     fn is_deletion(&self) -> bool {
-        matches!(self.command.name, "del" | "unlink")
+        matches!(self.command.id, CommandId::Del | CommandId::Unlink)
     }
 
     /// Returns the reply to a read that was prefetched, and notes the read for the next attempt. For a write, drops the
@@ -208,7 +208,7 @@ impl ScriptCommand {
         let args = borrow_args(&self.args);
         let mut keys = self.command.keys_in(&args);
         // `FETCH` may grant a fill lease.
-        if self.command.access == Access::Write || self.command.is_fetch() {
+        if self.command.access == Access::Write || self.command.id == CommandId::Fetch {
             if !mutant!("prefetched_read_misses_a_write") {
                 prefetched.invalidate(keys.copied());
             }

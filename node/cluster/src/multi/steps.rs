@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mizuya_store::{
     commands::{
         Args, Database, ReplyMerge, Route, borrow_args,
-        command_table::Command,
+        command_table::{Command, CommandId},
         request::{Script, WatchedKey},
         route,
         transaction::{CommandQueue, only_partition, selected_by},
@@ -60,7 +60,7 @@ pub(super) async fn plan(
             Err(error) => Work::Failed(error),
             Ok(Route::Connection) => {
                 // `SCRIPT LOAD` runs last, but a later `EVALSHA` of the transaction needs the script.
-                if command.name == "script" && args[1].eq_ignore_ascii_case(b"load") {
+                if command.id == CommandId::Script && args[1].eq_ignore_ascii_case(b"load") {
                     router.task_resources.known_scripts.remember(args[2]);
                 }
                 Work::Connection

@@ -11,7 +11,7 @@ use mizuya_store::{
     clock::Millis,
     commands::{
         Args, MAX_KEYS_AT_ONCE, Route, borrow_args,
-        command_table::Command,
+        command_table::{Command, CommandId},
         copy_args,
         olric::lock_timeout,
         request::{Request, size_of_args},
@@ -118,7 +118,7 @@ impl Task {
         let database = caller.database;
         let context = TaskContext { permissions: caller.permissions.clone(), ..context };
         let route = match route {
-            Route::Split(parts, merge) if !command.is_watch() => {
+            Route::Split(parts, merge) if command.id != CommandId::Watch => {
                 let scatter = Scatter::split(parts, merge, database);
                 return Self::new(context, bytes, async move |mut router| {
                     FinalReply::new(Ok(scatter.execute(&mut router).await), &router)
@@ -127,7 +127,7 @@ impl Task {
             route => route,
         };
         let owned = copy_args(args);
-        if let Some(timeout) = lock_timeout(args).filter(|_| command.is_olric_lock()) {
+        if let Some(timeout) = lock_timeout(args).filter(|_| command.id == CommandId::DmLock) {
             let acquire = async move |mut router| {
                 FinalReply::new(olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await, &router)
             };
@@ -154,7 +154,7 @@ impl Task {
             Route::CrossSlot(kind) => Self::new(context, bytes, async move |mut router| {
                 FinalReply::new(commands::cross_slot(&mut router, database, command, kind, &owned).await, &router)
             }),
-            _ if command.is_watch() => Self::new(context, bytes, async move |mut router| {
+            _ if command.id == CommandId::Watch => Self::new(context, bytes, async move |mut router| {
                 FinalReply::new(commands::watch(&mut router, database, command, &owned).await, &router)
             }),
             _ => Self::new(context, bytes, async move |mut router| {

@@ -104,7 +104,7 @@ fn may_be_refused_in_part(router: &Router, steps: &[TransactionCommand]) -> bool
     let stores_pinned = |step: &TransactionCommand| {
         let map =
             step.command.map_in(&step.args).unwrap_or_else(|| step.database.map(&router.task_resources.default_map));
-        (step.command.needs_memory() || step.command.moves_data())
+        (step.command.needs_memory() || step.command.moves_data)
             && step.command.keys_in(&step.args).any(|key| router.rules.is_pinned(map, key))
     };
     router.rules.pin_keys() && writes_to_several_partitions(steps) && writes(steps).any(stores_pinned)

@@ -137,7 +137,7 @@ impl Partitions {
         changes: &Changes<'_>,
         allowance: Allowance,
     ) -> bool {
-        let is_move = command.moves_data();
+        let is_move = command.moves_data;
         if !is_move && !command.needs_memory() {
             return false;
         }

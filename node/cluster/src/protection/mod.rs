@@ -33,7 +33,10 @@ use bytes::Bytes;
 use mizuya_settings::{Drill, Eviction};
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, CommandOutcome, FillBudget, Samples, command_table::Command},
+    commands::{
+        Args, CommandOutcome, FillBudget, Samples,
+        command_table::{Command, CommandId},
+    },
     rules::{self, Rules},
 };
 use parking_lot::Mutex;
@@ -150,7 +153,11 @@ impl Protection {
 
     /// How long the client has to wait for the reply, because a drill slows reads of such keys.
     pub fn read_delay(&self, command: &Command, args: &Args<'_>) -> Duration {
-        if !command.is_get() && !command.is_mget() && !command.is_fetch() && !command.is_olric_get() {
+        if command.id != CommandId::Get
+            && command.id != CommandId::Mget
+            && command.id != CommandId::Fetch
+            && command.id != CommandId::DmGet
+        {
             return Duration::ZERO;
         }
         let rules = self.rules();

@@ -7,7 +7,7 @@ use mizuya_settings::keyspace_flags::KeyspaceFlags;
 use mizuya_store::{
     commands::{
         Args, Changes, Context, Database,
-        command_table::Command,
+        command_table::{Command, CommandId},
         keyspace_events::{self, KeyspaceEvent},
     },
     entries::{Cause, Change, is_hidden, is_refills},
@@ -60,10 +60,10 @@ impl Replica {
         context: &Context<'_>,
     ) {
         // A client may have cached a row that has no entry, or a missing row (rule I4, invalidations without changes).
-        if matches!(command.name, "invalidate" | "del" | "unlink") {
+        if matches!(command.id, CommandId::Invalidate | CommandId::Del | CommandId::Unlink) {
             let entries = changes.iter().filter_map(Change::entry);
             let changed: BTreeSet<&[u8]> = entries.filter(|(map, _)| !is_hidden(map)).map(|(_, key)| key).collect();
-            let is_row = |key: &[u8]| command.name == "invalidate" || context.rules.loads().contains(key);
+            let is_row = |key: &[u8]| command.id == CommandId::Invalidate || context.rules.loads().contains(key);
             for key in args[1..].iter().filter(|key| !changed.contains(**key) && is_row(key)) {
                 self.announce_key(key, Some(context.database), 0);
             }

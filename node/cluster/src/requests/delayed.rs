@@ -10,7 +10,7 @@ use std::{
 
 use mizuya_store::{
     clock::Millis,
-    commands::{fetch_wait_time, is_wait_reply, wait_reply},
+    commands::{command_table::CommandId, fetch_wait_time, is_wait_reply, wait_reply},
     resp::Reply,
 };
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ impl FetchDeadline {
     /// Reads `WAIT milliseconds` of a `FETCH`. Only the member that the client is connected to waits.
     #[inline]
     pub(super) fn of(routed: RoutedCommand<'_>, now: Millis) -> Self {
-        let wait = routed.command.is_fetch().then(|| fetch_wait_time(routed.args)).flatten();
+        let wait = (routed.command.id == CommandId::Fetch).then(|| fetch_wait_time(routed.args)).flatten();
         wait.map_or_else(Self::default, |time| Self { until: now + time.min(LONGEST_WAIT), pause: PAUSES.0 })
     }
 

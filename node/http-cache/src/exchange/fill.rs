@@ -9,6 +9,7 @@ use hyper::{
     header,
     http::response,
 };
+use mizuya_wire::fill::LeaseCommand;
 use tokio::time::{Instant, sleep};
 
 use super::{Exchange, Found, Lease};
@@ -310,12 +311,16 @@ impl Exchange {
 
     /// Renews the lease, and returns whether it is still valid.
     async fn renew(&self, lease: &Lease) -> bool {
-        self.storage.renew(lease.key.clone(), lease.token.clone(), LEASE).await.unwrap_or(false)
+        self.use_lease(lease, LeaseCommand::Renew(LEASE)).await
     }
 
     /// Releases the lease, and returns whether it was still valid.
     pub(super) async fn release(&self, lease: &Lease) -> bool {
-        self.storage.fill(lease.key.clone(), lease.token.clone(), Bytes::new(), Duration::ZERO).await.unwrap_or(false)
+        self.use_lease(lease, LeaseCommand::Release).await
+    }
+
+    async fn use_lease(&self, lease: &Lease, command: LeaseCommand) -> bool {
+        self.storage.use_lease(lease.key.clone(), lease.token.clone(), command).await.unwrap_or(false)
     }
 
     /// Releases the lease without a result, so that a waiting request takes over.
@@ -323,10 +328,11 @@ impl Exchange {
         self.end_fill(lease, Bytes::new(), Duration::ZERO).await;
     }
 
-    /// Ends the lease by storing `value` in the fill key. If that fails, the lease expires.
+    /// Ends the lease by storing `value` in the fill key, unless `ttl` is zero. If that fails, the lease expires.
     async fn end_fill(&self, lease: Option<&Lease>, value: Bytes, ttl: Duration) {
         if let Some(lease) = lease {
-            let _ = self.storage.fill(lease.key.clone(), lease.token.clone(), value, ttl).await;
+            let command = if ttl.is_zero() { LeaseCommand::Release } else { LeaseCommand::Fill { value, ttl } };
+            self.use_lease(lease, command).await;
         }
     }
 

@@ -10,13 +10,14 @@ use mizuya_store::{
     commands::loaded::{LoaderReply, LoaderStep},
     resp::Reply,
 };
+use mizuya_wire::fill::LeaseCommand;
 use tokio::time::{Instant, timeout};
 
 use crate::{
     connection::{Connection, QUERY_TIMEOUT, QueryError},
     database_secret::Secret,
     errors,
-    queue::{LoadOutcome, Wanted},
+    queue::{LoadOutcome, PendingKey},
     shared::Shared,
     statement::Statement,
     warm,
@@ -45,14 +46,14 @@ pub(crate) struct Batch {
 pub(crate) struct Finished {
     pub(crate) batch: Batch,
     /// Keys whose leases another caller holds, or whose table is locked.
-    pub(crate) retries: Vec<Wanted>,
+    pub(crate) retries: Vec<PendingKey>,
     /// `None` if no key needed a query.
     pub(crate) query: Option<Result<(), QueryError>>,
 }
 
 /// A key that this batch queries.
 struct Claimed {
-    wanted: Wanted,
+    pending: PendingKey,
     token: Option<Bytes>,
 }
 
@@ -67,27 +68,27 @@ impl Batch {
         Finished { batch: self, retries: Vec::new(), query }
     }
 
-    pub(crate) async fn run(mut self, keys: Vec<Wanted>) -> Finished {
+    pub(crate) async fn run(mut self, keys: Vec<PendingKey>) -> Finished {
         let shared = self.shared.clone();
-        let step = |wanted: &Wanted| {
-            if wanted.is_only_compared() { LoaderStep::Compare(LEASE) } else { LoaderStep::Claim(LEASE) }
+        let step = |pending: &PendingKey| {
+            if pending.is_only_compared() { LoaderStep::Compare(LEASE) } else { LoaderStep::Claim(LEASE) }
         };
-        let replies = join_all(keys.iter().map(|wanted| shared.cache.step(&wanted.key, step(wanted)))).await;
+        let replies = join_all(keys.iter().map(|pending| shared.cache.step(&pending.key, step(pending)))).await;
         let mut claimed = Vec::new();
         let mut large = Vec::new();
         let mut retries = Vec::new();
-        for (wanted, reply) in keys.into_iter().zip(replies) {
+        for (pending, reply) in keys.into_iter().zip(replies) {
             match reply {
-                Ok(LoaderReply::Query(token)) => claimed.push(Claimed { wanted, token }),
-                Ok(LoaderReply::Large) if wanted.is_read() => large.push(wanted),
-                Ok(LoaderReply::Large) => wanted.resolve(&Ok(Some(Bytes::new()))),
-                reply => retries.extend(resolve_from_cache(&shared, wanted, reply)),
+                Ok(LoaderReply::Query(token)) => claimed.push(Claimed { pending, token }),
+                Ok(LoaderReply::Large) if pending.is_read() => large.push(pending),
+                Ok(LoaderReply::Large) => pending.resolve(&Ok(Some(Bytes::new()))),
+                reply => retries.extend(resolve_from_cache(&shared, pending, reply)),
             }
         }
         let read_large = async {
-            for wanted in large {
-                let reply = shared.cache.peek(&wanted.key).await;
-                retries.extend(resolve_from_cache(&shared, wanted, reply));
+            for pending in large {
+                let reply = shared.cache.peek(&pending.key).await;
+                retries.extend(resolve_from_cache(&shared, pending, reply));
             }
         };
         let mut locked = Vec::new();
@@ -97,22 +98,22 @@ impl Batch {
     }
 
     /// Queries and fills the keys, or moves them to `locked` if the table is locked.
-    async fn load(&mut self, mut claimed: Vec<Claimed>, locked: &mut Vec<Wanted>) -> Option<Result<(), QueryError>> {
+    async fn load(&mut self, claimed: Vec<Claimed>, locked: &mut Vec<PendingKey>) -> Option<Result<(), QueryError>> {
         if claimed.is_empty() {
             return None;
         }
         let rows = self.rows.clone();
-        let values: Vec<&[u8]> = claimed.iter().filter_map(|claimed| rows.key.value_in(&claimed.wanted.key)).collect();
+        let values: Vec<&[u8]> = claimed.iter().filter_map(|claimed| rows.key.value_in(&claimed.pending.key)).collect();
         // Skip the query if no value is valid for the key column, because no row can match.
         let is_invalid = |statement: &Arc<Statement>| values.iter().all(|value| statement.parameter(value).is_none());
         let result =
             if self.statement.as_ref().is_some_and(is_invalid) { None } else { Some(self.query(&values).await) };
         if matches!(result, Some(Err(QueryError::Locked))) {
-            let releases = claimed.iter_mut().filter_map(|Claimed { wanted, token }| {
-                Some(self.shared.cache.step(&wanted.key, LoaderStep::Release(token.take()?)))
+            let releases = claimed.iter().filter_map(|Claimed { pending, token }| {
+                Some(self.shared.cache.use_lease(&pending.key, token.as_ref()?, LeaseCommand::Release))
             });
             join_all(releases).await;
-            locked.extend(claimed.into_iter().map(|claimed| claimed.wanted));
+            locked.extend(claimed.into_iter().map(|claimed| claimed.pending));
             return Some(Err(QueryError::Locked));
         }
         let outcome = |key: &[u8]| match &result {
@@ -121,7 +122,7 @@ impl Batch {
             None => Ok(None),
         };
         let finish = |claimed: Claimed| {
-            let outcome = outcome(&claimed.wanted.key);
+            let outcome = outcome(&claimed.pending.key);
             finish(&self.shared, claimed, outcome, rows.ttl)
         };
         join_all(claimed.into_iter().map(finish)).await;
@@ -179,34 +180,34 @@ impl Batch {
 }
 
 /// Answers the waiters from the cache's reply. Returns the key if it has to be retried.
-fn resolve_from_cache(shared: &Shared, wanted: Wanted, reply: Result<LoaderReply, Reply>) -> Option<Wanted> {
+fn resolve_from_cache(shared: &Shared, pending: PendingKey, reply: Result<LoaderReply, Reply>) -> Option<PendingKey> {
     let outcome = match reply {
         Ok(LoaderReply::Fresh(row)) => shared.cache.charge_row(row).map(Some),
         Ok(LoaderReply::NoRow) => Ok(None),
         Err(error) => Err(error),
-        Ok(_) if wanted.is_only_compared() => return None,
+        Ok(_) if pending.is_only_compared() => return None,
         Ok(_) => {
-            shared.counters.waits.add(usize::from(!wanted.has_waited()));
-            return Some(wanted.backed_off());
+            shared.counters.waits.add(usize::from(!pending.has_waited()));
+            return Some(pending.backed_off());
         }
     };
-    wanted.resolve(&outcome);
+    pending.resolve(&outcome);
     None
 }
 
 /// Fills the key and answers its waiters. They get the row even if the fill is rejected, because they were waiting
 /// before the query was sent.
-async fn finish(shared: &Shared, Claimed { wanted, token }: Claimed, outcome: LoadOutcome, ttl: Duration) {
-    match (token, &outcome) {
-        (Some(token), Ok(row)) => {
-            let is_stored = shared.cache.fill(&wanted.key, &token, row.as_deref(), ttl).await;
-            if is_stored && row.is_some() && wanted.is_read() {
-                warm::announce(shared, &wanted.key);
-            }
+async fn finish(shared: &Shared, Claimed { pending, token }: Claimed, outcome: LoadOutcome, ttl: Duration) {
+    if let Some(token) = token {
+        let command = match &outcome {
+            Ok(Some(row)) => LeaseCommand::Fill { value: row.clone(), ttl },
+            Ok(None) => LeaseCommand::FillAbsent,
+            Err(_) => LeaseCommand::Release,
+        };
+        let was_valid = shared.cache.use_lease(&pending.key, &token, command).await;
+        if was_valid && matches!(outcome, Ok(Some(_))) && pending.is_read() {
+            warm::announce(shared, &pending.key);
         }
-        // If the release fails, the lease expires.
-        (Some(token), Err(_)) => drop(shared.cache.step(&wanted.key, LoaderStep::Release(token)).await),
-        (None, _) => {}
     }
-    wanted.resolve(&outcome);
+    pending.resolve(&outcome);
 }

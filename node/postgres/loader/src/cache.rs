@@ -1,16 +1,17 @@
 //! The loader's commands to the cache, and the limits on the memory of keys and rows in transit (rule G2, connections).
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use mizuya_store::{
     commands::{
-        command_table::position,
         loaded::{LoaderReply, LoaderStep, MAX_SMALL_ROW},
+        was_lease_valid,
     },
     resp::Reply,
 };
+use mizuya_wire::fill::LeaseCommand;
 use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{
@@ -18,8 +19,6 @@ use crate::{
     memory::{Account, Reservation},
 };
 
-const FETCH: usize = position("fetch");
-const FILL: usize = position("fill");
 /// Bounds how long a partition without a primary delays the other keys of a batch.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lower limit of [`Cache::budget`].
@@ -27,10 +26,10 @@ const MIN_BUDGET: usize = 4 << 20;
 /// Estimated bytes per waiting key, in addition to its name.
 const KEY_OVERHEAD: usize = 300;
 
-/// The loader's interface to the cache, implemented by the node.
-pub trait Storage: Send + Sync {
-    /// Executes a command, by its position in the command table, on the primary of its first argument.
-    fn call<'a>(&'a self, command: usize, args: &'a [&'a [u8]]) -> BoxFuture<'a, Reply>;
+/// The cache node that the loader runs in.
+pub trait Host: Send + Sync {
+    /// Executes an encoded [`LoaderStep`] or [`LeaseCommand`] on the primary of its key.
+    fn call(&self, words: Vec<Bytes>) -> BoxFuture<'_, Reply>;
 
     /// Executes `INVALIDATEPREFIX` on all partitions.
     fn invalidate_prefix<'a>(&'a self, prefix: &'a [u8]) -> BoxFuture<'a, Reply>;
@@ -46,7 +45,7 @@ pub trait Storage: Send + Sync {
 }
 
 pub(crate) struct Cache {
-    storage: Arc<dyn Storage>,
+    host: Arc<dyn Host>,
     key_bytes: Account,
     row_bytes: Account,
     /// A large row is in memory before it can be charged, so only one is read at a time.
@@ -65,24 +64,24 @@ impl AsRef<[u8]> for ChargedRow {
 }
 
 impl Cache {
-    pub(crate) fn new(storage: Arc<dyn Storage>) -> Self {
-        Self { storage, key_bytes: Account::default(), row_bytes: Account::default(), large_read: Semaphore::new(1) }
+    pub(crate) fn new(host: Arc<dyn Host>) -> Self {
+        Self { host, key_bytes: Account::default(), row_bytes: Account::default(), large_read: Semaphore::new(1) }
     }
 
     pub(crate) fn max_value(&self) -> usize {
-        self.storage.max_value()
+        self.host.max_value()
     }
 
     pub(crate) fn members(&self) -> usize {
-        self.storage.members()
+        self.host.members()
     }
 
     pub(crate) fn serves_stale(&self) -> bool {
-        self.storage.serves_stale()
+        self.host.serves_stale()
     }
 
     pub(crate) async fn invalidate_prefix(&self, prefix: &str) -> Reply {
-        self.storage.invalidate_prefix(prefix.as_bytes()).await
+        self.host.invalidate_prefix(prefix.as_bytes()).await
     }
 
     /// Returns the memory budget for waiting keys, in bytes. Rows get twice as much.
@@ -106,18 +105,18 @@ impl Cache {
     /// Runs one `FETCH` step. Returns [`LoaderReply::Wait`] if the primary doesn't answer in time.
     pub(crate) async fn step(&self, key: &Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
         let takes_token = matches!(step, LoaderStep::Claim(_) | LoaderStep::Compare(_));
-        let mut reply = Box::pin(send_step(self.storage.clone(), key.clone(), step));
+        let mut reply = Box::pin(send_step(self.host.clone(), key.clone(), step));
         if let Ok(reply) = timeout(COMMAND_TIMEOUT, &mut reply).await {
             return reply;
         }
         if takes_token {
             // Release a token that arrives late, or it would block the key until its lease ends. The task ends because
             // the node answers every command.
-            let storage = self.storage.clone();
+            let host = self.host.clone();
             let key = key.clone();
             tokio::spawn(async move {
                 if let Ok(LoaderReply::Query(Some(token))) = reply.await {
-                    let _ = send_step(storage, key, LoaderStep::Release(token)).await;
+                    host.call(LeaseCommand::Release.encode(&key, &token)).await;
                 }
             });
         }
@@ -134,20 +133,14 @@ impl Cache {
         self.step(key, LoaderStep::PeekLarge).await
     }
 
-    /// Stores a row or a negative entry. Returns false if the key has changed since the token was issued, or the
-    /// command failed.
-    pub(crate) async fn fill(&self, key: &[u8], token: &[u8], row: Option<&[u8]>, ttl: Duration) -> bool {
-        let ttl = ttl.as_millis().to_string();
-        let args = match row {
-            Some(row) => vec![key, token, row, b"PX", ttl.as_bytes()],
-            None => vec![key, token, b"", b"ABSENT"],
-        };
-        timeout(COMMAND_TIMEOUT, self.storage.call(FILL, &args)).await.is_ok_and(|reply| reply == Reply::OK)
+    /// Fills a key or releases its lease. Returns false if the key has changed since the token was issued, or the
+    /// command failed. The lease then expires.
+    pub(crate) async fn use_lease(&self, key: &[u8], token: &Bytes, command: LeaseCommand) -> bool {
+        let call = self.host.call(command.encode(key, token));
+        timeout(COMMAND_TIMEOUT, call).await.is_ok_and(|reply| was_lease_valid(&reply))
     }
 }
 
-async fn send_step(storage: Arc<dyn Storage>, key: Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
-    let options = step.encode();
-    let args: Vec<&[u8]> = iter::once(&key).chain(&options).map(AsRef::as_ref).collect();
-    LoaderReply::decode(storage.call(FETCH, &args).await)
+async fn send_step(host: Arc<dyn Host>, key: Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
+    LoaderReply::decode(host.call(step.encode(key)).await)
 }

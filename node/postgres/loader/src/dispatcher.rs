@@ -19,7 +19,7 @@ use crate::{
     connection::{Connection, QUERY_TIMEOUT, QueryError},
     database_secret::{self, Secret},
     errors,
-    queue::{KeyQueue, Wanted},
+    queue::{KeyQueue, PendingKey},
     shared::Shared,
     statement::Statement,
     statistics::Failure,
@@ -171,13 +171,13 @@ impl Dispatcher {
         }
     }
 
-    fn enqueue(&mut self, keys: Vec<Wanted>) {
+    fn enqueue(&mut self, keys: Vec<PendingKey>) {
         let now = Instant::now();
-        for wanted in keys {
-            match self.tables.iter_mut().find(|table| table.rows.key.value_in(&wanted.key).is_some()) {
-                Some(table) if table.failure.is_none() => table.queue.push(wanted, now),
-                Some(_) => wanted.resolve(&Err(errors::query_failed())),
-                None => wanted.resolve(&Err(errors::not_configured())),
+        for pending in keys {
+            match self.tables.iter_mut().find(|table| table.rows.key.value_in(&pending.key).is_some()) {
+                Some(table) if table.failure.is_none() => table.queue.push(pending, now),
+                Some(_) => pending.resolve(&Err(errors::query_failed())),
+                None => pending.resolve(&Err(errors::not_configured())),
             }
         }
     }
@@ -263,7 +263,7 @@ impl Dispatcher {
             self.shared.counters.failed_queries.add(1);
             table.statement = None;
             table.next_probe = Some(now + PROBE_INTERVAL);
-            table.queue.take_all().into_iter().for_each(|wanted| wanted.resolve(&Err(errors::query_failed())));
+            table.queue.take_all().into_iter().for_each(|pending| pending.resolve(&Err(errors::query_failed())));
         } else {
             if table.statement.is_none() {
                 table.statement = batch.statement.map(|statement| (statement, now + STATEMENT_LIFETIME));

@@ -7,7 +7,7 @@
 //!
 //! The tokens of `FETCH` make one node of the cluster query a key. The [`dispatcher`] starts a [`batch`] whenever a
 //! connection is free, so batches grow with the load and no timer collects keys. This crate knows nothing of clients or
-//! of the cluster: the node gives it a [`Storage`].
+//! of the cluster: the node gives it a [`Host`].
 
 mod batch;
 mod cache;
@@ -38,11 +38,11 @@ use tokio::{
 };
 
 pub use self::{
-    cache::Storage,
+    cache::Host,
     statistics::{Failure, Statistics},
 };
 use self::{
-    queue::{LoadOutcome, LoadReason, Waiter, Wanted},
+    queue::{LoadOutcome, LoadReason, PendingKey, Waiter},
     shared::Shared,
 };
 
@@ -56,8 +56,8 @@ pub struct Loader {
 
 impl Loader {
     /// Creates a loader. Nothing is loaded until [`Loader::run`] is polled.
-    pub fn new(storage: Arc<dyn Storage>, settings: Option<Loads>) -> Self {
-        Self { shared: Arc::new(Shared::new(storage, settings)) }
+    pub fn new(host: Arc<dyn Host>, settings: Option<Loads>) -> Self {
+        Self { shared: Arc::new(Shared::new(host, settings)) }
     }
 
     /// Applies new settings. Waiting keys stay queued if a template still matches them.
@@ -119,19 +119,19 @@ impl Loader {
         purpose: LoadReason,
         deadline: Instant,
     ) -> Result<Vec<oneshot::Receiver<LoadOutcome>>, Reply> {
-        let mut wanted = Vec::with_capacity(keys.len());
+        let mut pending = Vec::with_capacity(keys.len());
         let mut receivers = Vec::with_capacity(keys.len());
         for key in keys {
             let memory = self.shared.cache.reserve_key(key)?;
             let (sender, receiver) = oneshot::channel();
             let counted = self.shared.counters.waiting_keys.hold();
-            wanted.push(Wanted::new(
+            pending.push(PendingKey::new(
                 key.clone(),
                 Waiter { purpose, deadline, sender, _memory: memory, _counted: counted },
             ));
             receivers.push(receiver);
         }
-        self.shared.arrivals.lock().append(&mut wanted);
+        self.shared.arrivals.lock().append(&mut pending);
         self.shared.has_arrivals.notify_one();
         Ok(receivers)
     }

@@ -39,13 +39,13 @@ pub(crate) struct Waiter {
 }
 
 /// A key with all its waiters.
-pub(crate) struct Wanted {
+pub(crate) struct PendingKey {
     pub(crate) key: Bytes,
     waiters: Vec<Waiter>,
     backoff: Duration,
 }
 
-impl Wanted {
+impl PendingKey {
     pub(crate) fn new(key: Bytes, waiter: Waiter) -> Self {
         Self { key, waiters: vec![waiter], backoff: Duration::ZERO }
     }
@@ -81,21 +81,21 @@ impl Wanted {
 /// one that may have missed its write (rule G8, token before query).
 #[derive(Default)]
 pub(crate) struct KeyQueue {
-    wanted: HashMap<Bytes, Wanted>,
+    pending: HashMap<Bytes, PendingKey>,
     /// The same keys, ordered by due time and then by arrival.
     order: BTreeMap<(Instant, u64), Bytes>,
     arrivals: u64,
 }
 
 impl KeyQueue {
-    pub(crate) fn push(&mut self, mut wanted: Wanted, now: Instant) {
-        if let Some(known) = self.wanted.get_mut(&wanted.key) {
-            known.waiters.append(&mut wanted.waiters);
+    pub(crate) fn push(&mut self, mut pending: PendingKey, now: Instant) {
+        if let Some(known) = self.pending.get_mut(&pending.key) {
+            known.waiters.append(&mut pending.waiters);
             return;
         }
         self.arrivals += 1;
-        self.order.insert((now + wanted.backoff, self.arrivals), wanted.key.clone());
-        self.wanted.insert(wanted.key.clone(), wanted);
+        self.order.insert((now + pending.backoff, self.arrivals), pending.key.clone());
+        self.pending.insert(pending.key.clone(), pending);
     }
 
     pub(crate) fn next_due(&self) -> Option<Instant> {
@@ -103,23 +103,23 @@ impl KeyQueue {
     }
 
     /// Takes the keys that are due, and forgets waiters whose deadline has passed.
-    pub(crate) fn take_batch(&mut self, now: Instant) -> Vec<Wanted> {
+    pub(crate) fn take_batch(&mut self, now: Instant) -> Vec<PendingKey> {
         let mut batch = Vec::new();
         while batch.len() < MAX_BATCH
             && let Some(first) = self.order.first_entry().filter(|first| first.key().0 <= now)
         {
-            let Some(mut wanted) = self.wanted.remove(&first.remove()) else { continue };
-            wanted.waiters.retain(|waiter| waiter.deadline > now);
-            if !wanted.waiters.is_empty() {
-                batch.push(wanted);
+            let Some(mut pending) = self.pending.remove(&first.remove()) else { continue };
+            pending.waiters.retain(|waiter| waiter.deadline > now);
+            if !pending.waiters.is_empty() {
+                batch.push(pending);
             }
         }
         batch
     }
 
-    pub(crate) fn take_all(&mut self) -> Vec<Wanted> {
-        let Self { mut wanted, order, .. } = std::mem::take(self);
-        order.into_values().filter_map(|key| wanted.remove(&key)).collect()
+    pub(crate) fn take_all(&mut self) -> Vec<PendingKey> {
+        let Self { mut pending, order, .. } = std::mem::take(self);
+        order.into_values().filter_map(|key| pending.remove(&key)).collect()
     }
 }
 
@@ -128,12 +128,12 @@ mod tests {
     use super::*;
     use crate::memory::Account;
 
-    fn wanted(key: usize, deadline: Instant) -> Wanted {
+    fn pending(key: usize, deadline: Instant) -> PendingKey {
         let account = Account::default();
         let (sender, _) = oneshot::channel();
         let waiter =
             Waiter { purpose: LoadReason::Read, deadline, sender, _memory: account.hold(), _counted: account.hold() };
-        Wanted::new(key.to_string().into(), waiter)
+        PendingKey::new(key.to_string().into(), waiter)
     }
 
     #[test]
@@ -141,11 +141,11 @@ mod tests {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
         let mut queue = KeyQueue::default();
-        queue.push(wanted(1000, later).backed_off(), now);
-        queue.push(wanted(1001, now), now);
-        (0..300).chain(0..300).for_each(|key| queue.push(wanted(key, later), now));
+        queue.push(pending(1000, later).backed_off(), now);
+        queue.push(pending(1001, now), now);
+        (0..300).chain(0..300).for_each(|key| queue.push(pending(key, later), now));
         let first = queue.take_batch(now);
-        assert!(first.len() == MAX_BATCH && first.iter().all(|wanted| wanted.waiters.len() == 2));
+        assert!(first.len() == MAX_BATCH && first.iter().all(|pending| pending.waiters.len() == 2));
         assert_eq!(queue.take_batch(now).len(), 300 - MAX_BATCH);
         assert_eq!(queue.next_due(), Some(now + Duration::from_millis(1)));
         assert_eq!(queue.take_batch(now + MAX_BACKOFF)[0].key, "1000");

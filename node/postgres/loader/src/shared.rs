@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 
 use crate::{
-    cache::{Cache, Storage},
-    queue::Wanted,
+    cache::{Cache, Host},
+    queue::PendingKey,
     same_database::SameDatabase,
     statistics::Counters,
 };
@@ -19,7 +19,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) settings: watch::Sender<Option<Loads>>,
     /// Keys that the dispatcher has not seen yet. Their memory is reserved, which limits their number.
-    pub(crate) arrivals: Mutex<Vec<Wanted>>,
+    pub(crate) arrivals: Mutex<Vec<PendingKey>>,
     pub(crate) has_arrivals: Notify,
     /// The cache may have rows of a database that the Secret no longer names.
     pub(crate) has_former_rows: Notify,
@@ -29,9 +29,9 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(storage: Arc<dyn Storage>, settings: Option<Loads>) -> Self {
+    pub(crate) fn new(host: Arc<dyn Host>, settings: Option<Loads>) -> Self {
         Self {
-            cache: Cache::new(storage),
+            cache: Cache::new(host),
             counters: Counters::default(),
             settings: watch::Sender::new(settings),
             arrivals: Mutex::default(),

@@ -491,7 +491,7 @@ mod tests {
         let client = client("redis-py", Transport::Plain);
         client.should_move.store(true, Ordering::Relaxed);
         for (name, expected) in [("ping", false), ("get", true)] {
-            client.set_last_command(&command_table::all()[command_table::position(name)], Millis(0));
+            client.set_last_command(command_table::find(name.as_bytes()).unwrap(), Millis(0));
             assert_eq!(client.should_move(), expected, "{name}");
         }
     }

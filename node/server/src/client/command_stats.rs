@@ -9,7 +9,7 @@ use std::{
 use mizuya_store::{
     commands::{
         Access,
-        command_table::{self, Command, Cost},
+        command_table::{self, Command, CommandId, Cost},
         is_size_error, refusals_in,
     },
     entries::GOLDEN_STEP,
@@ -108,7 +108,7 @@ impl ThreadStats {
             calls: AtomicU64::new(0),
             is_always_timed: command.may_take_long()
                 || command.cost == Cost::Large
-                || command.name == "exec"
+                || command.id == CommandId::Exec
                 || command.scope() == "all",
         };
         Self {
@@ -231,7 +231,7 @@ impl CommandStats {
 
 fn group(command: &Command) -> &'static str {
     match command.access {
-        _ if command.is_script() || command.name == "exec" => "script",
+        _ if command.is_script() || command.id == CommandId::Exec => "script",
         _ if !command.concerns_keys() => "other",
         Access::Read => "read",
         Access::Write => "write",

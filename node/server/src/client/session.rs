@@ -33,7 +33,10 @@ use std::{io, sync::Arc};
 use bytes::Buf;
 use mizuya_cluster::{multi::Task, protocol::origin::RequestId};
 use mizuya_store::{
-    commands::{Args, Database, command_table::Command},
+    commands::{
+        Args, Database,
+        command_table::{Command, CommandId},
+    },
     resp::{OutputBuffer, Reply, RequestParser},
 };
 use tokio::time::Instant;
@@ -434,7 +437,7 @@ impl Session {
 
     fn start_timing(&mut self, command: &'static Command, args: &Args<'_>) {
         // A command in a transaction is only queued now. `EXEC` is timed.
-        if self.is_in_transaction() && command.name != "exec" {
+        if self.is_in_transaction() && command.id != CommandId::Exec {
             return;
         }
         self.timings.start(&self.port, self.outbox.queue().next_request(), command, args);

@@ -10,10 +10,14 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc, future::join_all};
 use mizuya_cluster::{ReadSource, RoutedCommand, protocol::origin::RequestId};
 use mizuya_store::{
-    commands::{Database, command_table},
+    commands::{
+        Database, borrow_args,
+        command_table::{self, CommandId},
+    },
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -25,8 +29,6 @@ use super::{Engine, reply_router::ReplyAssembler};
 
 /// How long a call waits for its reply. Only a safety net: the node's own timeouts are much shorter.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
-
-const INVALIDATEPREFIX: usize = command_table::position("invalidateprefix");
 
 /// Calls that wait for their reply, by request number.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Reply>>>>;
@@ -61,15 +63,14 @@ impl LocalClient {
         Self { engine, connection, requests: AtomicU64::new(0), waiting }
     }
 
-    /// Executes a command, given by its position in the command table. `args` excludes the command's name, and must
-    /// begin with the key that selects the partition.
-    pub async fn call(&self, command: usize, args: &[&[u8]]) -> Reply {
+    /// Executes a command. `args` excludes the command's name, and must begin with the key that selects the partition.
+    pub async fn call(&self, command: CommandId, args: &[&[u8]]) -> Reply {
         self.call_partition(command, partition_of(args[0], self.engine.partitions()), args).await
     }
 
     /// Executes a command like [`LocalClient::call`], but on the given partition.
-    pub(crate) async fn call_partition(&self, command: usize, partition: Partition, args: &[&[u8]]) -> Reply {
-        let command = &command_table::all()[command];
+    pub(crate) async fn call_partition(&self, command: CommandId, partition: Partition, args: &[&[u8]]) -> Reply {
+        let command = command.row();
         let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -87,7 +88,16 @@ impl LocalClient {
             },
         };
         self.waiting.lock().remove(&request);
-        reply
+        reply.without_loading()
+    }
+
+    /// Executes an encoded command of [`mizuya_wire::fill`]: its name, a key and further arguments.
+    pub async fn call_encoded(&self, words: &[Bytes]) -> Reply {
+        let words = borrow_args(words);
+        match command_table::lookup(&words) {
+            Ok(command) => self.call(command.id, &words[1..]).await,
+            Err(error) => error,
+        }
     }
 
     /// Executes `INVALIDATEPREFIX` on all partitions. Returns the first error, or `OK`.
@@ -95,7 +105,8 @@ impl LocalClient {
         let args = [prefix];
         let partitions = (0..self.engine.partitions()).map(Partition);
         let replies =
-            join_all(partitions.map(|partition| self.call_partition(INVALIDATEPREFIX, partition, &args))).await;
+            join_all(partitions.map(|partition| self.call_partition(CommandId::Invalidateprefix, partition, &args)))
+                .await;
         replies.into_iter().find(|reply| matches!(reply, Reply::Error(_))).unwrap_or(Reply::OK)
     }
 

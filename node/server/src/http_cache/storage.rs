@@ -13,10 +13,10 @@ use futures::FutureExt;
 use mizuya_http_cache::{Cluster, Comparison, Storage, StorageResult, Unavailable};
 use mizuya_settings::Mode;
 use mizuya_store::{
-    commands::{command_table::position, decode_fetch_reply},
+    commands::{command_table::CommandId, decode_fetch_reply, was_lease_valid},
     resp::Reply,
 };
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
 
 use crate::engine::{Engine, local_client::LocalClient};
 
@@ -25,15 +25,6 @@ use crate::engine::{Engine, local_client::LocalClient};
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The value of `lease_lost_at` while the node has its lease.
 const HAS_LEASE: u64 = u64::MAX;
-
-const DEL: usize = position("del");
-const FETCH: usize = position("fetch");
-const FILL: usize = position("fill");
-const FILLRENEW: usize = position("fillrenew");
-const GET: usize = position("get");
-const PEXPIRE: usize = position("pexpire");
-const PSETEX: usize = position("psetex");
-const SET: usize = position("set");
 
 pub(super) struct ClusterStorage {
     engine: Arc<Engine>,
@@ -48,12 +39,17 @@ impl ClusterStorage {
         Self { client: LocalClient::new(engine.clone()), engine, lease_lost_at: AtomicU64::new(HAS_LEASE) }
     }
 
-    /// Executes a command. Fails immediately during an outage, when the node would queue the command for seconds.
-    async fn call(&self, command: usize, args: &[&[u8]]) -> Result<Reply, Unavailable> {
-        if !self.is_available() {
-            return Err(Unavailable);
-        }
-        checked(self.client.call(command, args).await)
+    /// Fails during an outage, when the node would queue a command for seconds.
+    fn available_client(&self) -> Result<&LocalClient, Unavailable> {
+        self.is_available().then_some(&self.client).ok_or(Unavailable)
+    }
+
+    async fn call(&self, command: CommandId, args: &[&[u8]]) -> Result<Reply, Unavailable> {
+        checked(self.available_client()?.call(command, args).await)
+    }
+
+    async fn call_encoded(&self, words: &[Bytes]) -> Result<Reply, Unavailable> {
+        checked(self.available_client()?.call_encoded(words).await)
     }
 
     fn is_disabled(&self) -> bool {
@@ -73,29 +69,31 @@ fn milliseconds(time: Duration) -> Vec<u8> {
 
 impl Storage for ClusterStorage {
     fn get(&self, key: Bytes) -> StorageResult<'_, Option<Bytes>> {
-        async move { Ok(if let Reply::Bulk(value) = self.call(GET, &[&key]).await? { Some(value) } else { None }) }
-            .boxed()
+        async move {
+            Ok(if let Reply::Bulk(value) = self.call(CommandId::Get, &[&key]).await? { Some(value) } else { None })
+        }
+        .boxed()
     }
 
     fn set(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
-        async move { self.call(PSETEX, &[&key, &milliseconds(ttl), &value]).await.map(drop) }.boxed()
+        async move { self.call(CommandId::Psetex, &[&key, &milliseconds(ttl), &value]).await.map(drop) }.boxed()
     }
 
     fn set_if_absent(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
-        async move { Ok(self.call(SET, &[&key, &value, b"NX", b"PX", &milliseconds(ttl)]).await? != Reply::Nil) }
+        async move { Ok(self.call(CommandId::Set, &[&key, &value, b"NX", b"PX", &milliseconds(ttl)]).await? != Reply::Nil) }
             .boxed()
     }
 
     fn expire(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
-        async move { self.call(PEXPIRE, &[&key, &milliseconds(ttl)]).await.map(drop) }.boxed()
+        async move { self.call(CommandId::Pexpire, &[&key, &milliseconds(ttl)]).await.map(drop) }.boxed()
     }
 
     fn prolong(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
-        async move { self.call(PEXPIRE, &[&key, &milliseconds(ttl), b"GT"]).await.map(drop) }.boxed()
+        async move { self.call(CommandId::Pexpire, &[&key, &milliseconds(ttl), b"GT"]).await.map(drop) }.boxed()
     }
 
     fn delete(&self, key: Bytes) -> StorageResult<'_, ()> {
-        async move { self.call(DEL, &[&key]).await.map(drop) }.boxed()
+        async move { self.call(CommandId::Del, &[&key]).await.map(drop) }.boxed()
     }
 
     fn fetch(&self, key: Bytes, lease: Duration) -> StorageResult<'_, Fetched> {
@@ -104,7 +102,8 @@ impl Storage for ClusterStorage {
                 // Without a token nothing is cached, not even in the fallback cache.
                 return Ok(Fetched::Refresh { old: None, token: None });
             }
-            match decode_fetch_reply(&self.call(FETCH, &[&key, b"LEASE", &milliseconds(lease)]).await?) {
+            let reply = self.call_encoded(&encode_fetch(&key, lease)).await?;
+            match decode_fetch_reply(&reply).and_then(FetchReply::into_fetched) {
                 // The partition can't be written, for example without a write quorum.
                 Some(Fetched::Refresh { token: None, .. }) | None => Err(Unavailable),
                 Some(fetched) => Ok(fetched),
@@ -113,21 +112,8 @@ impl Storage for ClusterStorage {
         .boxed()
     }
 
-    fn renew(&self, key: Bytes, token: Bytes, lease: Duration) -> StorageResult<'_, bool> {
-        async move { Ok(self.call(FILLRENEW, &[&key, &token, &milliseconds(lease)]).await? == Reply::Integer(1)) }
-            .boxed()
-    }
-
-    fn fill(&self, key: Bytes, token: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
-        async move {
-            let reply = if ttl.is_zero() {
-                self.call(FILL, &[&key, &token, b"", b"ABSENT", b"PXAT", b"1"]).await?
-            } else {
-                self.call(FILL, &[&key, &token, &value, b"PX", &milliseconds(ttl)]).await?
-            };
-            Ok(reply != Reply::Nil)
-        }
-        .boxed()
+    fn use_lease(&self, key: Bytes, token: Bytes, command: LeaseCommand) -> StorageResult<'_, bool> {
+        async move { Ok(was_lease_valid(&self.call_encoded(&command.encode(&key, &token)).await?)) }.boxed()
     }
 
     fn max_value(&self) -> usize {

@@ -13,7 +13,7 @@ use mizuya_cluster::{
 };
 use mizuya_settings::{ReadFrom, quorum::MemberQuorum};
 use mizuya_store::{
-    commands::{borrow_args, command_table::position},
+    commands::{borrow_args, command_table::CommandId},
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -40,11 +40,6 @@ const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(20);
 
 /// Maximum number of partitions that are invalidated concurrently.
 const CONCURRENT_CHANGES: usize = 64;
-
-/// Positions in the command table.
-const INVALIDATE: usize = position("invalidate");
-const INVALIDATE_PREFIX: usize = position("invalidateprefix");
-const INVALIDATE_TAG: usize = position("invalidatetag");
 
 pub(super) struct AdminService {
     engine: Arc<Engine>,
@@ -244,10 +239,11 @@ impl Admin for AdminService {
         for key in keys {
             changed.entry(partition_of(&key, partitions)).or_default().push(key);
         }
-        self.run_all(changed.into_iter().map(|(partition, keys)| (INVALIDATE, partition, keys)).collect()).await?;
+        self.run_all(changed.into_iter().map(|(partition, keys)| (CommandId::Invalidate, partition, keys)).collect())
+            .await?;
         let known_tags = tags.len() as u32;
-        let prefixes = prefixes.into_iter().map(|prefix| (INVALIDATE_PREFIX, prefix));
-        for (command, name) in prefixes.chain(tags.into_iter().map(|tag| (INVALIDATE_TAG, tag))) {
+        let prefixes = prefixes.into_iter().map(|prefix| (CommandId::Invalidateprefix, prefix));
+        for (command, name) in prefixes.chain(tags.into_iter().map(|tag| (CommandId::Invalidatetag, tag))) {
             let on = |number| (command, Partition(number), vec![name.clone()]);
             self.run_all((0..partitions).map(on).collect()).await?;
         }
@@ -268,8 +264,8 @@ impl Admin for AdminService {
 
 impl AdminService {
     /// Runs commands on their partitions, with limited concurrency. Stops at the first error.
-    async fn run_all(&self, commands: Vec<(usize, Partition, Vec<Bytes>)>) -> Result<(), Status> {
-        let run = async |(command, partition, args): (usize, Partition, Vec<Bytes>)| {
+    async fn run_all(&self, commands: Vec<(CommandId, Partition, Vec<Bytes>)>) -> Result<(), Status> {
+        let run = async |(command, partition, args): (CommandId, Partition, Vec<Bytes>)| {
             self.client.call_partition(command, partition, &borrow_args(&args)).await
         };
         let mut replies = stream::iter(commands).map(run).buffer_unordered(CONCURRENT_CHANGES);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use mizuya_store::commands::command_table;
+use mizuya_store::commands::command_table::{self, CommandId};
 use mizuya_testkit::{Client, Cluster, Redis, Reply, Words, parse};
 
 const BAD_VALUES: [&str; 14] = [
@@ -113,7 +113,8 @@ mod with_redis_8 {
         let mut theirs = redis.client();
         let mut compared = 0;
         let mut different = Vec::new();
-        let is_for_keys = |command: &&command_table::Command| command.scope() != "none" && !command.is_watch();
+        let is_for_keys =
+            |command: &&command_table::Command| command.scope() != "none" && command.id != CommandId::Watch;
         for command in command_table::all().iter().filter(is_for_keys) {
             let subcommands = command.subcommands.iter().filter(|sub| sub.name != "help");
             let names = subcommands.map(|sub| format!("{}|{}", command.name, sub.name));

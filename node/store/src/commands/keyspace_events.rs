@@ -7,7 +7,10 @@ use mizuya_settings::keyspace_flags::KeyspaceFlags as Class;
 use smallvec::{SmallVec, smallvec};
 
 pub use super::call::STEP_OF;
-use super::{Args, command_table::Command};
+use super::{
+    Args,
+    command_table::{Command, CommandId as Id},
+};
 use crate::{
     clock::Millis,
     entries::{Cause, Change, Store},
@@ -49,7 +52,7 @@ pub fn of_command(
     let mut events = KeyspaceEvents::new();
     let Some((map, key)) = change.entry() else { return events };
     let is_removal = matches!(change, Change::Remove { cause: Cause::Deleted, .. });
-    let name = step_of(command, args).unwrap_or(command.name);
+    let id = step_of(command, args).unwrap_or(command.id);
     if store.peek(map, key, now).is_none() {
         // The command replaces an expired value before active expiry finds it, so the `expired` event is emitted here.
         events.extend(store.stored_version(map, key).map(|_| EXPIRED));
@@ -57,38 +60,42 @@ pub fn of_command(
             return events;
         }
         events.push(NEW);
-    } else if !is_removal && matches!(name, "rename" | "copy" | "restore") {
+    } else if !is_removal && matches!(id, Id::Rename | Id::Copy | Id::Restore) {
         // Redis deletes the key that these commands replace.
         events.push(NEW);
     }
-    let call = Call { name, args, key, is_removal };
+    let call = Call { id, args, key, is_removal };
     events.extend(
         call.of_generic_command()
             .or_else(|| call.of_string_command())
             .or_else(|| call.of_collection_command())
             .unwrap_or_default(),
     );
-    if is_removal && !matches!(name, "rename" | "renamenx" | "move") {
+    if is_removal && !matches!(id, Id::Rename | Id::Renamenx | Id::Move) {
         events.push(DEL);
     }
     events
 }
 
-fn step_of(command: &Command, args: &Args<'_>) -> Option<&'static str> {
+fn step_of(command: &Command, args: &Args<'_>) -> Option<Id> {
     let [_, _, .., option, name] = args else { return None };
-    let is_step = matches!(command.name, "restore" | "delex") && *option == STEP_OF;
-    super::command_table::find(name).filter(|_| is_step).map(|command| command.name)
+    let is_step = matches!(command.id, Id::Restore | Id::Delex) && *option == STEP_OF;
+    super::command_table::find(name).filter(|_| is_step).map(|command| command.id)
 }
 
 /// One change of a command. Its methods return the events before a final `del`, or none for a command of another kind.
 struct Call<'a> {
-    name: &'static str,
+    id: Id,
     args: &'a Args<'a>,
     key: &'a [u8],
     is_removal: bool,
 }
 
 impl Call<'_> {
+    fn name(&self) -> &'static str {
+        self.id.row().name
+    }
+
     /// Whether one of these words is among the arguments from `first` on, before the list of tags or fields.
     fn has_option(&self, first: usize, words: &[&str]) -> bool {
         let is = |arg: &[u8], word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
@@ -105,37 +112,54 @@ impl Call<'_> {
     }
 
     fn of_generic_command(&self) -> Option<KeyspaceEvents> {
-        let name = match self.name {
-            "rename" | "renamenx" if self.is_removal => "rename_from",
-            "rename" | "renamenx" => "rename_to",
-            "move" if self.is_removal => "move_from",
-            "move" => "move_to",
+        let name = match self.id {
+            Id::Rename | Id::Renamenx if self.is_removal => "rename_from",
+            Id::Rename | Id::Renamenx => "rename_to",
+            Id::Move if self.is_removal => "move_from",
+            Id::Move => "move_to",
             _ if self.is_removal => return None,
-            "copy" => "copy_to",
-            "restore" => "restore",
-            "persist" => "persist",
-            "getex" if self.has_option(2, &["persist"]) => "persist",
-            "getex" | "expire" | "expireat" | "pexpire" | "pexpireat" | "dm.expire" | "dm.pexpire" | "dm.locklease"
-            | "dm.plocklease" => "expire",
+            Id::Copy => "copy_to",
+            Id::Restore => "restore",
+            Id::Persist => "persist",
+            Id::Getex if self.has_option(2, &["persist"]) => "persist",
+            Id::Getex
+            | Id::Expire
+            | Id::Expireat
+            | Id::Pexpire
+            | Id::Pexpireat
+            | Id::DmExpire
+            | Id::DmPexpire
+            | Id::DmLocklease
+            | Id::DmPlocklease => "expire",
             _ => return None,
         };
         Some(smallvec![event(Class::GENERIC, name)])
     }
 
     fn of_string_command(&self) -> Option<KeyspaceEvents> {
-        let name = match self.name {
+        let name = match self.id {
             _ if self.is_removal => return None,
-            "setex" | "psetex" => return Some(smallvec![SET, EXPIRE]),
-            "set" if self.has_ttl(3) => return Some(smallvec![SET, EXPIRE]),
-            "fill" | "dm.put" if self.has_ttl(4) => return Some(smallvec![SET, EXPIRE]),
-            "msetex" if self.has_ttl(self.args.len().saturating_sub(3)) => return Some(smallvec![EXPIRE, SET]),
-            "set" | "setnx" | "getset" | "mset" | "msetnx" | "msetex" | "bitop" | "fill" | "dm.put" | "dm.getput"
-            | "dm.cas" | "dm.lock" => "set",
-            "incr" | "incrby" | "decr" | "decrby" | "dm.incr" | "dm.decr" => "incrby",
-            "incrbyfloat" | "dm.incrbyfloat" => "incrbyfloat",
-            "setbit" | "bitfield" => "setbit",
-            "pfadd" | "pfmerge" => "pfadd",
-            "append" | "setrange" => self.name,
+            Id::Setex | Id::Psetex => return Some(smallvec![SET, EXPIRE]),
+            Id::Set if self.has_ttl(3) => return Some(smallvec![SET, EXPIRE]),
+            Id::Fill | Id::DmPut if self.has_ttl(4) => return Some(smallvec![SET, EXPIRE]),
+            Id::Msetex if self.has_ttl(self.args.len().saturating_sub(3)) => return Some(smallvec![EXPIRE, SET]),
+            Id::Set
+            | Id::Setnx
+            | Id::Getset
+            | Id::Mset
+            | Id::Msetnx
+            | Id::Msetex
+            | Id::Bitop
+            | Id::Fill
+            | Id::DmPut
+            | Id::DmGetput
+            | Id::DmCas
+            | Id::DmLock => "set",
+            Id::Incr | Id::Incrby | Id::Decr | Id::Decrby | Id::DmIncr | Id::DmDecr => "incrby",
+            Id::Incrbyfloat | Id::DmIncrbyfloat => "incrbyfloat",
+            Id::Setbit | Id::Bitfield => "setbit",
+            Id::Pfadd | Id::Pfmerge => "pfadd",
+            Id::Append | Id::Setrange => self.name(),
             _ => return None,
         };
         Some(smallvec![event(Class::STRING, name)])
@@ -150,36 +174,42 @@ impl Call<'_> {
         // The end or order of `LMPOP` and `ZMPOP` comes before an optional `COUNT n`.
         let has_count = self.args.iter().nth_back(1).is_some_and(|word| word.eq_ignore_ascii_case(b"count"));
         let choice = self.args.len().saturating_sub(if has_count { 3 } else { 1 });
-        let single = match self.name {
-            "lmove" | "rpoplpush" => {
-                let push = list(if self.name == "rpoplpush" || is_left(4) { "lpush" } else { "rpush" });
+        let single = match self.id {
+            Id::Lmove | Id::Rpoplpush => {
+                let push = list(if self.id == Id::Rpoplpush || is_left(4) { "lpush" } else { "rpush" });
                 let pop = list(if is_left(3) { "lpop" } else { "rpop" });
                 return Some(self.is_key(2).then_some(push).into_iter().chain(self.is_key(1).then_some(pop)).collect());
             }
-            "hsetex" if self.has_ttl(2) && !self.is_removal => return Some(smallvec![hash("hset"), hash("hexpire")]),
-            "hset" | "hmset" | "hsetnx" | "hsetex" if !self.is_removal => hash("hset"),
-            "hincrby" | "hincrbyfloat" | "hdel" | "hpersist" => hash(self.name),
-            "hgetdel" => hash("hdel"),
-            "hgetex" if self.has_option(2, &["persist"]) => hash("hpersist"),
-            "hgetex" | "hexpire" | "hexpireat" | "hpexpire" | "hpexpireat" => {
+            Id::Hsetex if self.has_ttl(2) && !self.is_removal => return Some(smallvec![hash("hset"), hash("hexpire")]),
+            Id::Hset | Id::Hmset | Id::Hsetnx | Id::Hsetex if !self.is_removal => hash("hset"),
+            Id::Hincrby | Id::Hincrbyfloat | Id::Hdel | Id::Hpersist => hash(self.name()),
+            Id::Hgetdel => hash("hdel"),
+            Id::Hgetex if self.has_option(2, &["persist"]) => hash("hpersist"),
+            Id::Hgetex | Id::Hexpire | Id::Hexpireat | Id::Hpexpire | Id::Hpexpireat => {
                 hash(if self.is_removal { "hdel" } else { "hexpire" })
             }
-            "lpush" | "lpushx" => list("lpush"),
-            "rpush" | "rpushx" => list("rpush"),
-            "lpop" | "rpop" | "linsert" | "lset" | "lrem" | "ltrim" => list(self.name),
-            "lmpop" => list(if is_left(choice) { "lpop" } else { "rpop" }),
-            "sadd" | "srem" | "spop" => set(self.name),
-            "smove" => set(if self.is_key(1) { "srem" } else { "sadd" }),
-            "sinterstore" | "sunionstore" | "sdiffstore" if !self.is_removal => set(self.name),
-            "zadd" if self.args.iter().skip(2).take(5).any(|arg| arg.eq_ignore_ascii_case(b"incr")) => {
+            Id::Lpush | Id::Lpushx => list("lpush"),
+            Id::Rpush | Id::Rpushx => list("rpush"),
+            Id::Lpop | Id::Rpop | Id::Linsert | Id::Lset | Id::Lrem | Id::Ltrim => list(self.name()),
+            Id::Lmpop => list(if is_left(choice) { "lpop" } else { "rpop" }),
+            Id::Sadd | Id::Srem | Id::Spop => set(self.name()),
+            Id::Smove => set(if self.is_key(1) { "srem" } else { "sadd" }),
+            Id::Sinterstore | Id::Sunionstore | Id::Sdiffstore if !self.is_removal => set(self.name()),
+            Id::Zadd if self.args.iter().skip(2).take(5).any(|arg| arg.eq_ignore_ascii_case(b"incr")) => {
                 sorted_set("zincr")
             }
-            "zincrby" => sorted_set("zincr"),
-            "zadd" | "zrem" | "zremrangebylex" | "zremrangebyrank" | "zremrangebyscore" | "zpopmin" | "zpopmax" => {
-                sorted_set(self.name)
+            Id::Zincrby => sorted_set("zincr"),
+            Id::Zadd
+            | Id::Zrem
+            | Id::Zremrangebylex
+            | Id::Zremrangebyrank
+            | Id::Zremrangebyscore
+            | Id::Zpopmin
+            | Id::Zpopmax => sorted_set(self.name()),
+            Id::Zmpop => sorted_set(if self.has_option(choice, &["min"]) { "zpopmin" } else { "zpopmax" }),
+            Id::Zinterstore | Id::Zunionstore | Id::Zdiffstore | Id::Zrangestore if !self.is_removal => {
+                sorted_set(self.name())
             }
-            "zmpop" => sorted_set(if self.has_option(choice, &["min"]) { "zpopmin" } else { "zpopmax" }),
-            "zinterstore" | "zunionstore" | "zdiffstore" | "zrangestore" if !self.is_removal => sorted_set(self.name),
             _ => return None,
         };
         Some(smallvec![single])

@@ -1,7 +1,7 @@
 //! Commands on keys whose rows the nodes load themselves (rules G7 to G11, loads).
 //!
-//! A read of such a key that misses fails with `NOTLOADED`. The client's node takes that error as the signal to load
-//! the row, so only transactions and scripts ever see it. The loader then sends [`LoaderStep`]s and `FILL`.
+//! A read of such a key that misses is declined with [`Declined::NeedsLoad`]. The client's node then loads the row, and
+//! its loader sends [`LoaderStep`]s and `FILL`. Transactions and scripts get the error `NOTLOADED` instead.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ pub use super::fill::loader_steps::{LoaderReply, LoaderStep, MAX_SMALL_ROW};
 use super::{
     Args,
     call::{CommandCall, CommandResult, Handler},
-    command_table::Command,
+    command_table::{Command, CommandId},
     errors,
     fill::loader_steps::{LOADER, check_prefetch, served_fetch_reply},
     olric,
@@ -18,33 +18,23 @@ use crate::{
     clock::Millis,
     entries::{Change, Database, Store},
     loaded_keys::LoadedKeys,
-    resp::Reply,
+    resp::{Declined, Reply},
 };
 
 /// Returns the reply to a command of [`loads_rows`], from the row of each of its keys.
 pub fn reply_with_rows(command: &Command, args: &Args<'_>, mut rows: impl Iterator<Item = Option<Bytes>>) -> Reply {
     let value = |row: Option<Bytes>| row.map_or(Reply::Nil, Reply::Bulk);
-    if command.is_mget() {
+    if command.id == CommandId::Mget {
         Reply::Array(rows.map(value).collect())
-    } else if command.is_prefetch() {
+    } else if command.id == CommandId::Prefetch {
         Reply::Integer(rows.flatten().count() as i64)
-    } else if command.is_fetch() {
+    } else if command.id == CommandId::Fetch {
         served_fetch_reply(rows.next().flatten())
-    } else if command.is_olric_get() {
+    } else if command.id == CommandId::DmGet {
         olric::entries::loaded_reply(args, rows.next().flatten()).unwrap_or_else(|error| error)
     } else {
         value(rows.next().flatten())
     }
-}
-
-fn not_loaded() -> Reply {
-    Reply::error("NOTLOADED the row is not in the cache; load it first with GET or MGET, outside of MULTI and scripts")
-}
-
-/// Whether a read has failed because a row must be loaded.
-#[inline]
-pub fn is_not_loaded(reply: &Reply) -> bool {
-    reply.starts_with("NOTLOADED ")
 }
 
 fn not_writable() -> Reply {
@@ -55,13 +45,17 @@ fn not_writable() -> Reply {
 }
 
 fn loader_step<'a>(command: &Command, args: &'a Args<'a>) -> Option<&'a Args<'a>> {
-    (command.is_fetch() && args.get(2).is_some_and(|option| *option == LOADER)).then(|| &args[3..])
+    (command.id == CommandId::Fetch && args.get(2).is_some_and(|option| *option == LOADER)).then(|| &args[3..])
 }
 
 /// Whether a miss of this command loads the row.
 #[inline]
 pub fn loads_rows(command: &Command) -> bool {
-    command.is_get() || command.is_mget() || command.is_fetch() || command.is_prefetch() || command.is_olric_get()
+    command.id == CommandId::Get
+        || command.id == CommandId::Mget
+        || command.id == CommandId::Fetch
+        || command.id == CommandId::Prefetch
+        || command.id == CommandId::DmGet
 }
 
 /// Returns the error for a client's command that must be refused, before any part of it runs. [`execute`] refuses all
@@ -75,12 +69,12 @@ pub fn check_client_command(
     if loader_step(command, args).is_some() {
         return Some(errors::syntax());
     }
-    if command.is_prefetch() {
+    if command.id == CommandId::Prefetch {
         return check_prefetch(&args[1..], |key| database.is_default() && loads.contains(key)).err();
     }
     let stores = command.needs_memory();
     // `COPY … DB` may write to another database.
-    let is_here = database.is_default() && !command.names_map() && command.name != "copy";
+    let is_here = database.is_default() && !command.names_map() && command.id != CommandId::Copy;
     let is_refused =
         stores && is_here && command.key_accesses(args).any(|(key, access)| access.writes && loads.contains(key));
     is_refused.then(not_writable)
@@ -107,9 +101,9 @@ pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCal
         let Some(template) = loads.find(key) else { continue };
         let is_too_old = access.reads && template.usable_until() <= call.now();
         if is_too_old || loads_rows(command) && !call.has_answer(key) {
-            return Err(not_loaded());
+            return Err(Reply::Declined(Declined::NeedsLoad));
         }
-        if command.is_fetch() {
+        if command.id == CommandId::Fetch {
             let row = call.lookup_read(key).map(|found| found.string().cloned()).transpose()?;
             return Ok(served_fetch_reply(row));
         }
@@ -120,7 +114,7 @@ pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCal
             && change.entry().is_some_and(|(map, key)| map == default_map && loads.contains(key))
     };
     // `FILL` needs a token, which only loaders get. `INVALIDATE` rewrites a row as expired.
-    if !matches!(command.name, "fill" | "invalidate") && call.outcome.changes.iter().any(stores_row) {
+    if !matches!(command.id, CommandId::Fill | CommandId::Invalidate) && call.outcome.changes.iter().any(stores_row) {
         return Err(not_writable());
     }
     Ok(reply)

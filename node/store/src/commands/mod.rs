@@ -51,7 +51,7 @@ pub use self::{
         budget::{Fill, FillBudget},
         decode_fetch_reply, fetch_wait_time, is_wait_reply,
         samples::Samples,
-        wait_reply,
+        wait_reply, was_lease_valid,
     },
     merge::ReplyMerge,
     redis::{
@@ -180,6 +180,7 @@ pub fn execute<'a>(
     };
     let map = context.database.map(context.default_map);
     let mut call = CommandCall {
+        id: command.id,
         name: command.name,
         args,
         hint: context.hint,

@@ -6,7 +6,7 @@
 
 use super::{
     Args, MAX_VALUE_BYTES,
-    command_table::{Command, CrossSlot, RequestPolicy},
+    command_table::{Command, CommandId, CrossSlot, RequestPolicy},
     errors,
     merge::{ReplyMerge, ResponsePolicy},
     olric,
@@ -61,7 +61,9 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
         // Each partition gets a copy.
         RequestPolicy::AllPartitions(..) if is_long(args) => Err(errors::syntax()),
         RequestPolicy::AllPartitions(_, policy) => Ok(Route::AllPartitions(policy.merge(Vec::new()))),
-        RequestPolicy::Scan(_) if command.is_scan() => ClusterScan::begin(args, partitions).map(Route::Scan),
+        RequestPolicy::Scan(_) if command.id == CommandId::Scan => {
+            ClusterScan::begin(args, partitions).map(Route::Scan)
+        }
         RequestPolicy::Scan(_) if command.names_map() => olric::maps::begin_scan(args, partitions).map(Route::Scan),
         RequestPolicy::Scan(_) => ClusterScan::of_all_keys(args[1], partitions).map(Route::Scan),
     }

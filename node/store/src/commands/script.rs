@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     Access, Args, Database,
-    command_table::{self, Command},
+    command_table::{self, Command, CommandId},
     errors, http_keys, parse_database,
     request::Script,
 };
@@ -157,7 +157,8 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
 
     fn resolve_command(&mut self, args: &Args<'_>, rules: &Rules) -> Result<&'static Command, Reply> {
         let command = command_table::lookup(args).map_err(|error| errors::in_script(&error))?;
-        let needs_no_entries = matches!(command.name, "echo" | "ping" | "select" | "time");
+        let needs_no_entries =
+            matches!(command.id, CommandId::Echo | CommandId::Ping | CommandId::Select | CommandId::Time);
         if !command.is_for_scripts() && !needs_no_entries {
             // Redis allows the commands without this flag, so their refusal is unexpected, and needs the name.
             let name = if command.flags.contains(&"noscript") { String::new() } else { format!(" '{}'", command.name) };
@@ -175,9 +176,9 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
     }
 
     fn answer(&mut self, command: &Command, args: &Args<'_>) -> Reply {
-        match (command.name, args) {
-            ("time", _) => time(*self.time.get_or_insert_with(&self.clock)),
-            ("select", [_, number]) => match parse_database(number) {
+        match (command.id, args) {
+            (CommandId::Time, _) => time(*self.time.get_or_insert_with(&self.clock)),
+            (CommandId::Select, [_, number]) => match parse_database(number) {
                 Ok(database) => {
                     self.database = database;
                     Reply::OK

@@ -986,8 +986,22 @@ fn a_client_that_cannot_fill_a_key_lets_another_one_try() {
     let mut world = World::new(4);
     let token = fetched(&mut world, 1, "a").1;
     assert_eq!(fetched(&mut world, 2, "a").0, "absent wait -");
-    assert_eq!(world.line(&format!("FILL a {} \"\" ABSENT PXAT 1", token.escape_ascii())), OK);
+    let token = token.escape_ascii();
+    world.play(&format!(
+        "FILLRELEASE a wrong → :0\nFILLRELEASE a {token} → :1\nFILLRELEASE a {token} → :0\nFILL a {token} late → $-1"
+    ));
     assert_eq!(fetched(&mut world, 2, "a").0, "absent refresh -");
+}
+
+#[test]
+fn a_released_lease_keeps_the_stale_value() {
+    let mut world = serving_stale();
+    world.line("SET user:1 old PX 100");
+    world.pass(101);
+    let (found, token) = fetched(&mut world, 1, "user:1");
+    assert_eq!(found, "stale refresh old");
+    assert_eq!(world.line(&format!("FILLRELEASE user:1 {}", token.escape_ascii())), ":1\\r\\n");
+    assert_eq!([2, 3].map(|reader| fetched(&mut world, reader, "user:1").0), ["stale refresh old", "stale serve old"]);
 }
 
 #[test]

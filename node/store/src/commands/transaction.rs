@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::{
     Access, Args, Database, borrow_args,
-    command_table::{self, BY_COUNT, Command},
+    command_table::{self, BY_COUNT, Command, CommandId},
     parse_database, partition,
     request::{AtLimit, Step, Transaction},
 };
@@ -112,7 +112,7 @@ impl CommandQueue {
 
 /// The database of later commands, if this is a valid `SELECT`.
 pub fn selected_by(command: &Command, args: &Args<'_>) -> Option<Database> {
-    if command.name == "select" { parse_database(args[1]).ok() } else { None }
+    if command.id == CommandId::Select { parse_database(args[1]).ok() } else { None }
 }
 
 /// The partition of a command's keys, if all are in one and the command needs no others.

@@ -67,12 +67,14 @@ pub enum Declined {
     LeaseExpired = 5,
     /// The attempt that the request belongs to has already failed.
     Aborted = 6,
+    /// The key's row must be loaded from the database first (rule G1, where rows are loaded).
+    NeedsLoad = 7,
 }
 
 impl Declined {
     pub(super) fn from_number(number: i64) -> Option<Self> {
-        use Declined::{Aborted, Conflict, LeaseExpired, NeedsOtherPartitions, NotNow, TooLarge};
-        let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted];
+        use Declined::{Aborted, Conflict, LeaseExpired, NeedsLoad, NeedsOtherPartitions, NotNow, TooLarge};
+        let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted, NeedsLoad];
         all.into_iter().find(|reason| *reason as i64 == number)
     }
 
@@ -82,6 +84,9 @@ impl Declined {
             Self::TooLarge => {
                 "ERR this command was skipped, because earlier commands in its transaction read or rewrote too much \
                  data; send it separately"
+            }
+            Self::NeedsLoad => {
+                "NOTLOADED the row is not in the cache; load it first with GET or MGET, outside of MULTI and scripts"
             }
             _ => "UNAVAILABLE not executed: the keys are in use or moving to another node; try again",
         }
@@ -115,6 +120,19 @@ impl Reply {
             Self::Declined(reason) => Some(reason.text()),
             _ => None,
         }
+    }
+
+    /// Whether a read has missed a row that the client's node can load.
+    #[inline]
+    pub fn needs_load(&self) -> bool {
+        matches!(self, Self::Declined(Declined::NeedsLoad))
+    }
+
+    /// Turns [`Declined::NeedsLoad`] into an ordinary error, for a step of a transaction, script or task. No row is
+    /// loaded there.
+    #[must_use]
+    pub fn without_loading(self) -> Self {
+        if self.needs_load() { Self::error(Declined::NeedsLoad.text()) } else { self }
     }
 
     /// Whether this is an error with this prefix.

@@ -5,7 +5,8 @@
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Access, Database, MAX_WORK, command_table,
+        Access, Database, MAX_WORK,
+        command_table::CommandId,
         request::{KeySet, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
         undoes_request,
@@ -132,13 +133,11 @@ impl ExecutionBudget {
         }
         // Each command needs its own random number.
         cx.random = mix(cx.random);
-        if command.is_mget()
-            && let Some(get) = command_table::find(b"get")
-        {
+        if command.id == CommandId::Mget {
             // Read the keys one by one, because the command may name a long value many times.
             let mut values = Vec::with_capacity(args.len() - 1);
             for key in &args[1..] {
-                let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
+                let one = RoutedCommand { command: CommandId::Get.row(), args: &[&b"get"[..], *key], ..routed };
                 match self.execute_step(replica, runner, one, cx)? {
                     reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
                     // After any other error, such as `NOTLOADED`, the key may exist.
@@ -158,7 +157,7 @@ impl ExecutionBudget {
             self.written_bytes += done.written.max(size_of_args(args));
         }
         self.reply_bytes += done.reply.size_hint();
-        Ok(done.reply)
+        Ok(done.reply.without_loading())
     }
 }
 

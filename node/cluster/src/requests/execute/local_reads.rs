@@ -3,7 +3,7 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::{self, Lookup, loaded::is_unusable_row},
+    commands::{self, Lookup, command_table::CommandId, loaded::is_unusable_row},
     entries::{Key, LookupHint},
     partition::Partition,
     resp::ReplyWriter,
@@ -28,7 +28,7 @@ pub(crate) fn try_local_get(
     writer: &mut ReplyWriter<'_>,
     shared: &Shared,
 ) -> bool {
-    let ([_, key], true) = (routed.args, routed.command.is_get() && routed.database.is_default()) else {
+    let ([_, key], true) = (routed.args, routed.command.id == CommandId::Get && routed.database.is_default()) else {
         return false;
     };
     let map = &shared.partitions.default_map;

@@ -22,7 +22,7 @@ use mizuya_store::{
     clock::Millis,
     commands::{
         self, Access, CommandOutcome, Context, Lookup, borrow_args,
-        command_table::{self, Cost},
+        command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
         request::KeySet,
     },
@@ -154,7 +154,7 @@ impl CommandRunner<'_> {
         replica.store.no_touch = self.no_touch.applies_to(self.origin) || routed.command.ignores_values();
         routed.keys().for_each(|key| replica.record_hit(map, key));
         replica.store.no_touch = false;
-        if let ([_, key], true, Some(writer)) = (routed.args, routed.command.is_get(), &mut writer)
+        if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
             && commands::write_value(&mut replica.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
         {
             replica.counts.count_read(true);
@@ -185,7 +185,7 @@ impl CommandRunner<'_> {
             }
             cx.schedule_replication(replica);
             if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
-                || command.name == "del" && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
+                || command.id == CommandId::Del && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
             {
                 return Some(reply);
             }
@@ -197,7 +197,7 @@ impl CommandRunner<'_> {
             Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
             Access::Write => replica.answer_write(origin, reply, replica.last().sequence, clock.now),
             // A `wait` reply reveals nothing about the value, so it needs no confirmation.
-            Access::Read if command.is_fetch() && commands::is_wait_reply(&reply) => Some(reply),
+            Access::Read if command.id == CommandId::Fetch && commands::is_wait_reply(&reply) => Some(reply),
             Access::Read if replica.can_read_locally() || are_keys_clean(replica, routed, clock.now, cx.shared) => {
                 Some(reply)
             }
@@ -249,7 +249,7 @@ impl CommandRunner<'_> {
             samples: &protection.samples,
         };
         let mut outcome = CommandOutcome::default();
-        replica.store.no_touch = self.no_touch.applies_to(origin) && command.name != "touch";
+        replica.store.no_touch = self.no_touch.applies_to(origin) && command.id != CommandId::Touch;
         let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut outcome);
         replica.store.no_touch = false;
         replica.counts.count(&outcome);

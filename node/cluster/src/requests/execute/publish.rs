@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::{Access, redis::pubsub::check_publish},
+    commands::{Access, command_table::CommandId, redis::pubsub::check_publish},
     resp::Reply,
 };
 
@@ -77,7 +77,7 @@ pub(super) fn publish(
     let message = Event::Message(Publication {
         channel: Bytes::copy_from_slice(args[1]),
         payload: Bytes::copy_from_slice(args[2]),
-        is_sharded: command.name == "spublish",
+        is_sharded: command.id == CommandId::Spublish,
         key: None,
     });
     // The commit addresses the message again, so an attempt keeps it even without a subscriber.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::Access,
+    commands::{Access, command_table::CommandId},
     partition::Partition,
     resp::{DecodeError, Reply},
 };
@@ -109,7 +109,7 @@ impl OutcomeHandler<'_> {
         self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), |found| {
             each(found.map(|(batch, index)| {
                 let entry = &batch.commands.entries[index];
-                if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.is_get()) {
+                if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get) {
                     self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
                 }
                 (entry.request_id, entry.partition)

@@ -9,7 +9,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::{Database, command_table::Command, copy_request, request::Request},
+    commands::{
+        Database,
+        command_table::{Command, CommandId},
+        copy_request,
+        request::Request,
+    },
     partition::Partition,
     version::PartitionEpoch,
 };
@@ -149,7 +154,7 @@ impl OpenBatch {
         let entry = self.remove_from_batch(index).then(|| &self.commands.entries[index])?;
         Some(Open {
             since: entry.since,
-            read: self.for_near_cache(index).filter(|_| entry.command.is_get()),
+            read: self.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get),
             reply_credit: credit_for(entry.command, self.reply_credit),
             request: self.commands.envelope(index),
             via: self.commands.primary.clone(),

@@ -30,7 +30,10 @@ use std::{
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::{Access, command_table::Command},
+    commands::{
+        Access,
+        command_table::{Command, CommandId},
+    },
     loaded_keys::Template,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -193,7 +196,11 @@ impl NearCache {
         let RoutedCommand { command, partition, args, source, .. } = routed;
         let [_, key] = args else { return NearCacheLookup::Cold };
         // A queued request may be a write of the same client.
-        if !self.is_on() || !command.is_get() || source != ReadSource::NearCache || !queues.is_empty(partition) {
+        if !self.is_on()
+            || command.id != CommandId::Get
+            || source != ReadSource::NearCache
+            || !queues.is_empty(partition)
+        {
             return NearCacheLookup::Cold;
         }
         let topology = routing.topology.as_ref().filter(|topology| topology.live.read_quorum <= 1);
@@ -255,7 +262,7 @@ impl NearCache {
         args: &[impl AsRef<[u8]>],
         sent: ForwardedRead,
     ) -> Option<ForwardedRead> {
-        if command.is_get() {
+        if command.id == CommandId::Get {
             return Some(sent);
         }
         for key in command.affected_keys(args).filter(|_| !mutant!("near_cache_survives_a_write_through_its_node")) {
@@ -362,7 +369,7 @@ impl NearCache {
     ) -> u64 {
         let [_, key] = routed.args else { return 0 };
         let Origin::Peer { name, .. } = origin else { return 0 };
-        if !self.is_on() || !routed.command.is_get() || !replica.can_read_locally() {
+        if !self.is_on() || routed.command.id != CommandId::Get || !replica.can_read_locally() {
             return 0;
         }
         let entry = replica.store.peek(&cx.shared.partitions.default_map, *key, cx.now());

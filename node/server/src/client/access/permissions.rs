@@ -6,15 +6,12 @@ use mizuya_settings::permissions::{self, Commands, Rule};
 use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, asks_for_long_lease,
-        command_table::{self, Command, KeyAccess},
+        command_table::{self, Command, CommandId, KeyAccess},
         glob, parse_database,
         readable_keys::acl_name,
     },
     resp::Reply,
 };
-
-const FILL: usize = command_table::position("fill");
-const FLUSHALL: usize = command_table::position("flushall");
 
 #[derive(Debug)]
 pub(in crate::client) struct Permissions {
@@ -134,10 +131,12 @@ impl Permissions {
         {
             return Some(Refusal::Database(other.number().to_string()));
         }
-        let refused_channel = match command.name {
-            "publish" | "spublish" => args[1..2].iter().find(|channel| !self.allows_channel(channel)),
-            "subscribe" | "ssubscribe" => args[1..].iter().find(|channel| !self.allows_channel(channel)),
-            "psubscribe" => args[1..].iter().find(|pattern| !self.allows_channel_pattern(pattern)),
+        let refused_channel = match command.id {
+            CommandId::Publish | CommandId::Spublish => args[1..2].iter().find(|channel| !self.allows_channel(channel)),
+            CommandId::Subscribe | CommandId::Ssubscribe => {
+                args[1..].iter().find(|channel| !self.allows_channel(channel))
+            }
+            CommandId::Psubscribe => args[1..].iter().find(|pattern| !self.allows_channel_pattern(pattern)),
             _ => None,
         };
         if let Some(channel) = refused_channel {
@@ -151,8 +150,8 @@ impl Permissions {
             let allows = |pattern: &&KeyPattern| (pattern.reads || !reads) && (pattern.writes || !writes);
             self.keys.iter().filter(allows).any(|pattern| glob::matches(pattern.pattern.as_bytes(), key))
         };
-        if command.is_fetch() && asks_for_long_lease(args) {
-            let fill = self.refuse(&command_table::all()[FILL], &[b"fill", args[1], b"", b""], database, default_map);
+        if command.id == CommandId::Fetch && asks_for_long_lease(args) {
+            let fill = self.refuse(CommandId::Fill.row(), &[b"fill", args[1], b"", b""], database, default_map);
             if fill.is_some() {
                 return fill;
             }
@@ -163,9 +162,9 @@ impl Permissions {
             return Some(Refusal::Key(prefix));
         }
         // Every key has the empty prefix, and every tagged key has the empty tag.
-        if matches!(command.name, "invalidateprefix" | "invalidatetag")
+        if matches!(command.id, CommandId::Invalidateprefix | CommandId::Invalidatetag)
             && args[1].is_empty()
-            && !self.commands[FLUSHALL]
+            && !self.commands[CommandId::Flushall as usize]
         {
             return Some(Refusal::AllKeys);
         }
@@ -206,11 +205,11 @@ impl Permissions {
 /// Whether the reply may contain the names or values of arbitrary keys.
 fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
     let has_subcommand = |name: &[u8]| args.get(1).is_some_and(|given| given.eq_ignore_ascii_case(name));
-    match command.name {
+    match command.id {
         // `STATS` lists the maps, and their names are part of their keys' names.
-        "activity" | "monitor" | "stats" => true,
-        "hotkeys" | "slowlog" => has_subcommand(b"get"),
-        "acl" => has_subcommand(b"log"),
+        CommandId::Activity | CommandId::Monitor | CommandId::Stats => true,
+        CommandId::Hotkeys | CommandId::Slowlog => has_subcommand(b"get"),
+        CommandId::Acl => has_subcommand(b"log"),
         _ => false,
     }
 }
@@ -219,15 +218,19 @@ fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
 /// command fails anyway.
 fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<Database> {
     let and_selected = |other: Option<Database>| other.into_iter().chain([selected]).collect();
-    match command.name {
-        "select" => parse_database(args[1]).into_iter().collect(),
-        "move" => and_selected(parse_database(args[2]).ok()),
-        "copy" => and_selected(CopyOptions::parse(&args[3..], selected).ok().map(|options| options.database)),
-        "flushall" | "invalidate" | "invalidateprefix" | "invalidatetag" => Database::all().collect(),
-        "publish" | "spublish" => Vec::new(),
+    match command.id {
+        CommandId::Select => parse_database(args[1]).into_iter().collect(),
+        CommandId::Move => and_selected(parse_database(args[2]).ok()),
+        CommandId::Copy => and_selected(CopyOptions::parse(&args[3..], selected).ok().map(|options| options.database)),
+        CommandId::Flushall | CommandId::Invalidate | CommandId::Invalidateprefix | CommandId::Invalidatetag => {
+            Database::all().collect()
+        }
+        CommandId::Publish | CommandId::Spublish => Vec::new(),
         // Named maps count as database 0.
         _ if command.names_map() => vec![Database::default()],
-        _ if command.is_for_scripts() || command.is_watch() || command.is_fetch() => vec![selected],
+        _ if command.is_for_scripts() || command.id == CommandId::Watch || command.id == CommandId::Fetch => {
+            vec![selected]
+        }
         _ => Vec::new(),
     }
 }

@@ -17,7 +17,11 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Args, Database, cluster_disabled, command_table::Command, parse_database, refused_command, script},
+    commands::{
+        Args, Database, cluster_disabled,
+        command_table::{Command, CommandId},
+        parse_database, refused_command, script,
+    },
     resp::{Protocol, Reply, integer},
 };
 use mizuya_wire::admin::{ActivityRequest, CacheActivity};
@@ -117,50 +121,61 @@ impl Answer {
 
 /// Whether [`answer`] may return [`Answer::OfNodes`].
 pub(super) fn may_ask_all_nodes(command: &Command, args: &Args<'_>) -> bool {
-    match command.name {
-        "activity" | "hotkeys" | "info" | "latency" | "slowlog" | "stats" => true,
-        "client" => [b"kill", b"list"].iter().any(|name| args[1].eq_ignore_ascii_case(*name)),
+    match command.id {
+        CommandId::Activity
+        | CommandId::Hotkeys
+        | CommandId::Info
+        | CommandId::Latency
+        | CommandId::Slowlog
+        | CommandId::Stats => true,
+        CommandId::Client => [b"kill", b"list"].iter().any(|name| args[1].eq_ignore_ascii_case(*name)),
         _ => false,
     }
 }
 
 /// Answers a command that was found in the command table, which also checked the number of its arguments.
 pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Answer {
-    match command.name {
-        "activity" => activity::activity(),
-        "client" if subcommand(args) == "kill" => client::kill(&args[2..], context).unwrap_or_else(Answer::from),
-        "client" if subcommand(args) == "list" => client::list(&args[2..]).unwrap_or_else(Answer::from),
-        "hotkeys" => activity::hot_keys(args, context.engine.clock().wall),
-        "info" => info::answer(args, context),
-        "latency" => activity::latency(args),
-        "slowlog" => activity::slow_log(args),
-        "stats" => olric::stats(args, context),
+    match command.id {
+        CommandId::Activity => activity::activity(),
+        CommandId::Client if subcommand(args) == "kill" => {
+            client::kill(&args[2..], context).unwrap_or_else(Answer::from)
+        }
+        CommandId::Client if subcommand(args) == "list" => client::list(&args[2..]).unwrap_or_else(Answer::from),
+        CommandId::Hotkeys => activity::hot_keys(args, context.engine.clock().wall),
+        CommandId::Info => info::answer(args, context),
+        CommandId::Latency => activity::latency(args),
+        CommandId::Slowlog => activity::slow_log(args),
+        CommandId::Stats => olric::stats(args, context),
         _ => answer_alone(command, args, context).into(),
     }
 }
 
 /// Answers a command that needs no other node.
 fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
-    match command.name {
-        "acl" => acl::answer(args, context),
-        "asking" | "cluster" | "readonly" | "readwrite" if !context.is_redis_cluster() => cluster_disabled(),
-        "auth" => hello::auth(args, context),
-        "client" => client::answer(args, context),
-        "cluster" => cluster::answer(args, context),
-        "cluster.members" => olric::members(context),
-        "cluster.routingtable" => olric::routing_table(context),
-        "command" => command::answer(args),
-        "config" => config::answer(args, context),
-        "echo" => Reply::Bulk(args[1].clone()),
-        "hello" => hello::hello(args, context),
-        "ping" => ping(args),
-        "pubsub" => pubsub::answer(args, context),
-        "quit" => {
+    match command.id {
+        CommandId::Acl => acl::answer(args, context),
+        CommandId::Asking | CommandId::Cluster | CommandId::Readonly | CommandId::Readwrite
+            if !context.is_redis_cluster() =>
+        {
+            cluster_disabled()
+        }
+        CommandId::Auth => hello::auth(args, context),
+        CommandId::Client => client::answer(args, context),
+        CommandId::Cluster => cluster::answer(args, context),
+        CommandId::ClusterMembers => olric::members(context),
+        CommandId::ClusterRoutingtable => olric::routing_table(context),
+        CommandId::Command => command::answer(args),
+        CommandId::Config => config::answer(args, context),
+        CommandId::Echo => Reply::Bulk(args[1].clone()),
+        CommandId::Hello => hello::hello(args, context),
+        CommandId::Ping => ping(args),
+        CommandId::Pubsub => pubsub::answer(args, context),
+        CommandId::Quit => {
             context.is_closing = true;
             Reply::OK
         }
-        "asking" | "readonly" | "readwrite" | "unwatch" => Reply::OK,
-        "reset" => {
+        CommandId::Asking | CommandId::Readonly | CommandId::Readwrite | CommandId::Unwatch => Reply::OK,
+        CommandId::Reset => {
             context.set_protocol(Protocol::Resp2);
             context.select(Database::default());
             context.set_no_touch(false);
@@ -170,11 +185,11 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
             context.show_user();
             Reply::Simple("RESET")
         }
-        "role" => Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
-        "select" => select(args, context),
-        "time" => script::time(context.engine.node().task_resources().time_in_micros(context.engine.clock())),
-        "wait" => wait(args, context.engine),
-        name => Reply::error(format!("ERR '{name}' is not supported by this server")),
+        CommandId::Role => Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
+        CommandId::Select => select(args, context),
+        CommandId::Time => script::time(context.engine.node().task_resources().time_in_micros(context.engine.clock())),
+        CommandId::Wait => wait(args, context.engine),
+        _ => Reply::error(format!("ERR '{}' is not supported by this server", command.name)),
     }
 }
 

@@ -11,10 +11,8 @@ use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
-        command_table::{self, Command},
-        copy_args, http_keys,
-        loaded::is_not_loaded,
-        partition,
+        command_table::{self, Command, CommandId},
+        copy_args, http_keys, partition,
         request::size_of_args,
         transaction::only_partition,
     },
@@ -27,13 +25,13 @@ use super::{
     Dispatch, Session,
     confirmation::{Confirmation, InterestReply},
     loads,
-    long_list::{MGET, MgetParts, is_long_list},
+    long_list::{MgetParts, is_long_list},
     outbox::CloseState,
     parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
     subscriptions::{publish_weight, reply_for_subscriber},
     tasks::script_request,
     tracking::{self, is_tracked, is_tracking_command},
-    transactions::{TransactionAction, TransactionState, is_control},
+    transactions::{TransactionAction, TransactionState},
     waits::Wait,
 };
 use crate::{
@@ -176,7 +174,7 @@ impl Session {
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
         let is_long_list = is_long_list(command, args.len());
-        if command.is_mget() && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
+        if command.id == CommandId::Mget && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
         }
         if self.is_strict() && self.needs_isolation(command, args) {
@@ -188,85 +186,117 @@ impl Session {
             self.start(batch, Task::long_list(self.task_context().0, args));
             return Dispatch::Accepted;
         }
-        if command.is_watch()
+        if command.id == CommandId::Watch
             && let Err(error) = self.transaction.check_watch(args, &self.port.memory)
         {
             self.answer(error);
             return Dispatch::Accepted;
         }
-        if command.is_mget() && batch.has_loads {
+        if command.id == CommandId::Mget && batch.has_loads {
             return self.execute_list(batch, args, ReplyMerge::InOrder).unwrap_or_else(|error| {
                 self.answer(error);
                 Dispatch::Accepted
             });
         }
         match commands::route(command, args, self.port.engine.partitions()) {
-            Err(error) => self.answer(error),
-            Ok(Route::Connection) if is_control(command) => self.control_transaction(batch, command, args),
-            Ok(Route::Connection) if is_tracking_command(command, args) => {
+            Ok(route) if self.awaits_earlier_commands(command, args, &route) => Dispatch::MustWait,
+            Ok(route) => self.execute_routed(batch, command, args, route),
+            Err(error) => {
+                self.answer(error);
+                Dispatch::Accepted
+            }
+        }
+    }
+
+    /// Whether a command must wait until earlier commands of the connection are answered.
+    fn awaits_earlier_commands(&self, command: &Command, args: &Args<'_>, route: &Route<'_>) -> bool {
+        let queue = self.outbox.queue();
+        match route {
+            // `WAIT` covers earlier writes, and earlier commands must still see the old subscriptions. Statistics of
+            // all nodes must reflect every earlier command.
+            Route::Connection => {
+                (command.id == CommandId::Wait || command.changes_subscriptions()) && !queue.awaited().is_empty()
+                    || may_ask_all_nodes(command, args) && !queue.is_empty()
+            }
+            // Subscribers must see the connection's earlier writes (rule P2, order after writes).
+            Route::Partition(partition) => command.is_publish() && !queue.awaited().has_only(*partition),
+            Route::Script => self.would_script_overtake(command, args),
+            Route::Split(..) | Route::CrossSlot(_) | Route::AllPartitions(_) | Route::Scan(_) => false,
+        }
+    }
+
+    /// Executes a command directly if its route allows that, and otherwise as a task.
+    fn execute_routed(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        args: &Args<'_>,
+        route: Route<'_>,
+    ) -> Dispatch {
+        if command.needs_task {
+            return self.execute_as_task(batch, command, args, route);
+        }
+        match route {
+            Route::Connection => {
+                self.execute_in_session(batch, command, args);
+                Dispatch::Accepted
+            }
+            Route::Partition(partition) => {
+                self.execute_on_partition(batch, KeyCommand { command, partition, hint: None }, args)
+            }
+            Route::Split(parts, merge) if command.id == CommandId::Mget || args.len() <= MAX_KEYS_AT_ONCE => {
+                let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
+                self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part])
+            }
+            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted
+            // user's `RANDOMKEY`, whose task hides keys that the user may not read.
+            Route::AllPartitions(merge)
+                if command.access == Access::Read
+                    && (command.id != CommandId::Randomkey || self.login.is_unrestricted()) =>
+            {
+                let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
+                self.execute_in_parts(batch, command, &all, merge, |_| args)
+            }
+            Route::Script if self.try_local_script(batch, command, args) => Dispatch::Accepted,
+            route => self.execute_as_task(batch, command, args, route),
+        }
+    }
+
+    fn execute_as_task(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        args: &Args<'_>,
+        route: Route<'_>,
+    ) -> Dispatch {
+        let (context, caller) = self.task_context();
+        self.start(batch, Task::command(context, caller, command, args, route));
+        Dispatch::Accepted
+    }
+
+    /// Executes a command that needs no partition.
+    fn execute_in_session(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
+        match command.id {
+            CommandId::Multi | CommandId::Exec | CommandId::Discard => self.control_transaction(batch, command, args),
+            CommandId::Client if is_tracking_command(command, args) => {
                 let protocol = self.outbox.protocol();
                 let reply = self.pushes.execute_tracking_command(&self.port, &self.client, protocol, batch, args);
                 self.answer_interest_change(reply);
             }
-            Ok(Route::Connection) if command.name == "monitor" => {
+            CommandId::Monitor => {
                 let reply = self.pushes.begin_monitor(&self.port, &self.client, batch);
                 self.answer_interest_change(reply);
             }
-            Ok(Route::Connection) if command.name == "config" && args[1].eq_ignore_ascii_case(b"set") => {
-                self.set_config(batch, &args[2..]);
-            }
-            Ok(Route::Connection) if command.name == "wait" && !self.outbox.queue().awaited().is_empty() => {
-                return Dispatch::MustWait;
-            }
-            // The connection's earlier commands must still see the old subscriptions.
-            Ok(Route::Connection) if command.changes_subscriptions() && !self.outbox.queue().awaited().is_empty() => {
-                return Dispatch::MustWait;
-            }
-            Ok(Route::Connection) if command.changes_subscriptions() => {
+            CommandId::Config if args[1].eq_ignore_ascii_case(b"set") => self.set_config(batch, &args[2..]),
+            _ if command.changes_subscriptions() => {
                 let reply = self.pushes.change_subscriptions(&self.port, &self.client, batch, command, args);
                 self.answer_interest_change(reply);
             }
-            // Subscribers must see the connection's earlier writes (rule P2, order after writes).
-            Ok(Route::Partition(partition))
-                if command.is_publish() && !self.outbox.queue().awaited().has_only(partition) =>
-            {
-                return Dispatch::MustWait;
-            }
-            // The reply must reflect all earlier commands.
-            Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.outbox.queue().is_empty() => {
-                return Dispatch::MustWait;
-            }
-            Ok(Route::Connection) if command.name != "script" => {
-                match self.execute_on_connection(command, &copy_args(args)) {
-                    Answer::Ready(reply) => self.answer(reply),
-                    Answer::OfNodes(query) => self.ask_all_nodes(batch, *query),
-                }
-            }
-            Ok(Route::Partition(partition)) if !command.is_watch() && !command.is_olric_lock() => {
-                return self.execute_on_partition(batch, KeyCommand { command, partition, hint: None }, args);
-            }
-            Ok(Route::Split(parts, merge))
-                if command.is_mget() || args.len() <= MAX_KEYS_AT_ONCE && !command.is_watch() =>
-            {
-                let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
-                return self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part]);
-            }
-            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted
-            // user's `RANDOMKEY`, whose task hides keys that the user may not read.
-            Ok(Route::AllPartitions(merge))
-                if command.access == Access::Read && (!command.is_random_key() || self.login.is_unrestricted()) =>
-            {
-                let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
-                return self.execute_in_parts(batch, command, &all, merge, |_| args);
-            }
-            Ok(Route::Script) if self.would_script_overtake(command, args) => return Dispatch::MustWait,
-            Ok(Route::Script) if self.try_local_script(batch, command, args) => {}
-            Ok(route) => {
-                let (context, caller) = self.task_context();
-                self.start(batch, Task::command(context, caller, command, args, route));
-            }
+            _ => match self.execute_on_connection(command, &copy_args(args)) {
+                Answer::Ready(reply) => self.answer(reply),
+                Answer::OfNodes(query) => self.ask_all_nodes(batch, *query),
+            },
         }
-        Dispatch::Accepted
     }
 
     #[inline]
@@ -279,7 +309,8 @@ impl Session {
     fn needs_isolation(&self, command: &Command, args: &Args<'_>) -> bool {
         let engine = &self.port.engine;
         command.is_isolated_when_strict()
-            && !(command.is_mget() && args[1..].iter().all(|key| loads::is_loaded(engine, self.database, key)))
+            && !(command.id == CommandId::Mget
+                && args[1..].iter().all(|key| loads::is_loadable(engine, self.database, key)))
             && (is_long_list(command, args.len())
                 || matches!(commands::route(command, args, engine.partitions()), Ok(Route::Split(..))))
     }
@@ -359,16 +390,16 @@ impl Session {
         let reply = connection_commands::answer(command, args, &mut context);
         self.outbox.set_protocol(context.protocol);
         self.database = context.database;
-        if matches!(command.name, "reset" | "unwatch") {
+        if matches!(command.id, CommandId::Reset | CommandId::Unwatch) {
             self.transaction = TransactionState::default();
         }
         if context.is_closing {
             self.end_after_reply();
         }
-        if command.name == "reset" {
+        if command.id == CommandId::Reset {
             self.pushes.end(&self.port, &self.client);
         }
-        if matches!(command.name, "client" | "hello" | "reset") {
+        if matches!(command.id, CommandId::Client | CommandId::Hello | CommandId::Reset) {
             let labels = self.client.labels.lock();
             self.label_bytes = (labels.name.len() + labels.library.0.len() + labels.library.1.len()) as u16;
         }
@@ -467,7 +498,7 @@ impl Session {
         // Only the reply to the oldest command can be written directly.
         let writer = self.outbox.queue().is_empty().then_some(self.outbox.writer());
         let mut reply = self.port.engine.submit_in_batch(batch, request_id, request, writer);
-        if let Some(reply) = reply.take_if(|reply| !is_not_loaded(reply)) {
+        if let Some(reply) = reply.take_if(|reply| !reply.needs_load()) {
             self.answer(reply);
         } else {
             if batch.has_loads {
@@ -513,7 +544,7 @@ impl Session {
         args: &Args<'_>,
         merge: fn(Vec<Vec<usize>>) -> ReplyMerge,
     ) -> Result<Dispatch, Reply> {
-        let command = &command_table::all()[MGET];
+        let command = CommandId::Mget.row();
         let MgetParts { partitions, requests, positions } = MgetParts::split(&self.port.engine, self.database, args)?;
         Ok(self.execute_in_parts(batch, command, &partitions, merge(positions), |part| &requests[part]))
     }
@@ -544,7 +575,7 @@ impl Session {
         let mut replies: SmallVec<[Option<Reply>; 1]> = partitions.iter().enumerate().map(submit).collect();
         let mut misses = Vec::new();
         for (part, reply) in replies.iter_mut().enumerate() {
-            misses.extend(reply.take_if(|reply| is_not_loaded(reply)).map(|miss| (self.request_id(part as u32), miss)));
+            misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (self.request_id(part as u32), miss)));
             if reply.is_none() && batch.has_loads {
                 let request_id = self.request_id(part as u32);
                 self.loads.expect_miss(&self.port.engine, request_id, self.database, command, args(part));

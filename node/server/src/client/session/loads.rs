@@ -1,6 +1,6 @@
 //! Reads of keys whose rows the node loads from the database (rule G1, where rows are loaded).
 //!
-//! These reads take the normal path, so hits cost nothing extra. A part that returns `NOTLOADED` is held back. Once all
+//! These reads take the normal path, so hits cost nothing extra. A part that needs a load is held back. Once all
 //! parts have returned, the missed keys go to the loader together, and the loaded rows answer them. Meanwhile the
 //! connection executes later commands.
 
@@ -11,9 +11,9 @@ use mizuya_cluster::protocol::origin::RequestId;
 use mizuya_store::{
     commands::{
         Args, Database, borrow_args,
-        command_table::Command,
+        command_table::{Command, CommandId},
         copy_request,
-        loaded::{check_client_command, is_not_loaded, loads_rows, reply_with_rows},
+        loaded::{check_client_command, loads_rows, reply_with_rows},
     },
     resp::Reply,
 };
@@ -85,7 +85,7 @@ impl PendingLoads {
         let read = reads.get_mut(&id.request).filter(|_| !matches!(reply, LateReply::Close));
         let Some(read) = read else { return Some(reply) };
         let Some(args) = read.unanswered.remove(&id.part) else { return Some(reply) };
-        let is_miss = matches!(&reply, LateReply::Whole(reply) if is_not_loaded(reply));
+        let is_miss = matches!(&reply, LateReply::Whole(reply) if reply.needs_load());
         if is_miss {
             read.missed.push(MissedPart { id, args });
         }
@@ -106,7 +106,7 @@ impl PendingLoads {
 }
 
 /// Whether the key matches a template of `spec.postgres.loads`. Says nothing about whether its row is cached.
-pub(super) fn is_loaded(engine: &Engine, database: Database, key: &[u8]) -> bool {
+pub(super) fn is_loadable(engine: &Engine, database: Database, key: &[u8]) -> bool {
     database.is_default() && engine.node().protection().rules().loads().contains(key)
 }
 
@@ -146,7 +146,7 @@ pub(super) fn check_command(
 async fn load(port: Arc<PortContext>, Read { command, missed, .. }: Read) {
     let keys = missed.iter().flat_map(|part| command.keys_in(&part.args).cloned()).collect();
     let loader = &port.loads.loader;
-    let rows = if command.is_prefetch() { loader.prefetch(keys).await } else { loader.load(keys).await };
+    let rows = if command.id == CommandId::Prefetch { loader.prefetch(keys).await } else { loader.load(keys).await };
     let mut rows = rows.map(Vec::into_iter);
     for MissedPart { id, args } in missed {
         let reply = match &mut rows {

@@ -5,21 +5,19 @@ use std::{collections::BTreeMap, iter};
 use mizuya_store::{
     commands::{
         self, Args, Database, MAX_KEYS_AT_ONCE,
-        command_table::{self, Command},
+        command_table::{Command, CommandId},
     },
     partition::Partition,
     resp::Reply,
 };
 
-use super::loads::is_loaded;
+use super::loads::is_loadable;
 use crate::engine::Engine;
-
-pub(super) const MGET: usize = command_table::position("mget");
 
 /// Whether an `MGET` is long enough to be read in steps. Its values may be in memory twice, so it continues only after
 /// the client has read the first ones.
 pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
-    args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
+    args > MAX_KEYS_AT_ONCE + 1 && command.id == CommandId::Mget
 }
 
 /// The parts of an `MGET`. Each field has one item per part.
@@ -39,7 +37,7 @@ impl<'a> MgetParts<'a> {
         let mut parts: BTreeMap<(Partition, bool), Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
             let partition = commands::partition(key, engine.partitions())?;
-            parts.entry((partition, is_loaded(engine, database, key))).or_default().push(position);
+            parts.entry((partition, is_loadable(engine, database, key))).or_default().push(position);
         }
         let request =
             |positions: &Vec<usize>| iter::once(args[0]).chain(positions.iter().map(|at| keys[*at])).collect();

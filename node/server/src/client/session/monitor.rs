@@ -4,7 +4,7 @@ use mizuya_cluster::protocol::event::{Event, Interest, InterestKind};
 use mizuya_store::{
     commands::{
         Database, borrow_args,
-        command_table::{self, Command},
+        command_table::{self, CommandId},
     },
     resp::Reply,
 };
@@ -18,8 +18,6 @@ use crate::{
     engine::Batch,
 };
 
-const MONITOR: usize = command_table::position("monitor");
-
 /// Returns the interest that makes all members report their commands to this node.
 pub(super) fn interest() -> [Interest; 1] {
     [Interest::new(InterestKind::Monitor, b"")]
@@ -28,7 +26,7 @@ pub(super) fn interest() -> [Interest; 1] {
 /// Writes a line to a monitor. An error, such as a lost permission, closes the connection.
 pub(super) fn write_line(line: &Reply, login: &Login, database: Database, outbox: &mut Outbox) {
     // Permissions may have changed since `MONITOR`.
-    let command: &Command = &command_table::all()[MONITOR];
+    let command = CommandId::Monitor.row();
     let refusal = login.check_acl(command, &[b"monitor"], database, b"");
     let refusal = refusal.map(|refusal| refusal.reply_to(command.name));
     let line = refusal.as_ref().unwrap_or(line);

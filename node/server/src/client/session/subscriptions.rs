@@ -8,7 +8,11 @@ use std::{
 use bytes::Bytes;
 use mizuya_cluster::protocol::event::{Interest, InterestKind, InterestTicket};
 use mizuya_store::{
-    commands::{Args, command_table::Command, redis::pubsub::check_name},
+    commands::{
+        Args,
+        command_table::{Command, CommandId},
+        redis::pubsub::check_name,
+    },
     resp::{Protocol, Reply},
 };
 
@@ -64,7 +68,7 @@ impl Subscriptions {
         interests: Vec<Interest>,
     ) -> InterestReply {
         let was_subscribed = !self.is_empty();
-        let changed = if command.name.ends_with("unsubscribe") {
+        let changed = if command.ends_subscriptions() {
             Ok(self.unsubscribe(port, mailbox.connection, batch, command, interests))
         } else {
             self.subscribe(port, mailbox, batch, command, interests)
@@ -146,9 +150,9 @@ impl Subscriptions {
 }
 
 fn kind_of(command: &Command) -> InterestKind {
-    match command.name {
-        "psubscribe" | "punsubscribe" => InterestKind::Pattern,
-        "ssubscribe" | "sunsubscribe" => InterestKind::ShardChannel,
+    match command.id {
+        CommandId::Psubscribe | CommandId::Punsubscribe => InterestKind::Pattern,
+        CommandId::Ssubscribe | CommandId::Sunsubscribe => InterestKind::ShardChannel,
         _ => InterestKind::Channel,
     }
 }
@@ -169,7 +173,7 @@ pub(super) fn parse_interests(command: &Command, args: &Args<'_>) -> Result<Vec<
 /// order, so a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
 #[cold]
 pub(super) fn publish_weight(engine: &Engine, command: &Command, args: &Args<'_>) -> u32 {
-    if command.name == "spublish" {
+    if command.id == CommandId::Spublish {
         return 1;
     }
     1 + (engine.node().events().matching_work(args[1]) / STEPS_PER_REQUEST) as u32
@@ -185,19 +189,20 @@ pub(super) fn reply_for_subscriber(
     args: &Args<'_>,
 ) -> Option<Reply> {
     let is_subscribed = subscriptions.is_some_and(|subscriptions| !subscriptions.is_empty());
-    let reply = match (command.name, args) {
+    let reply = match (command.id, args) {
         _ if command.changes_subscriptions() && transaction.is_open() => {
             Reply::error("ERR Command not allowed inside a transaction")
         }
         _ if protocol == Protocol::Resp3 || !is_subscribed || command.changes_subscriptions() => {
             return None;
         }
-        ("ping", [_] | [_, _]) => {
+        (CommandId::Ping, [_] | [_, _]) => {
             let text = args.get(1).map(|text| Bytes::copy_from_slice(text)).unwrap_or_default();
             Reply::Array(vec![Reply::text("pong"), Reply::Bulk(text)])
         }
-        ("ping" | "quit" | "reset", _) => return None,
-        (name, _) => {
+        (CommandId::Ping | CommandId::Quit | CommandId::Reset, _) => return None,
+        _ => {
+            let name = command.name;
             let subcommand = args.get(1).filter(|_| !command.subcommands.is_empty());
             let subcommand = subcommand.map(|sub| format!("|{}", String::from_utf8_lossy(sub).to_lowercase()));
             Reply::error(format!(

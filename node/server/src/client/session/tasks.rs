@@ -11,14 +11,17 @@ use mizuya_cluster::{
     protocol::origin::RequestId,
 };
 use mizuya_store::{
-    commands::{Access, Args, ReplyMerge, borrow_args, command_table, transaction::CommandQueue},
+    commands::{
+        Access, Args, ReplyMerge, borrow_args,
+        command_table::{self, CommandId},
+        transaction::CommandQueue,
+    },
     partition::Partition,
     resp::Reply,
 };
 
 use super::{
     Dispatch, Session,
-    long_list::MGET,
     outbox::CloseState,
     waits::{OF_TASK, Wait, advance},
 };
@@ -203,7 +206,7 @@ impl Session {
     /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
     /// first keys.
     fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Dispatch {
-        let command = &command_table::all()[MGET];
+        let command = CommandId::Mget.row();
         if !self.outbox.queue().is_empty() {
             return Dispatch::MustWait;
         }

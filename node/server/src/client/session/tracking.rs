@@ -5,7 +5,11 @@ use std::sync::Arc;
 
 use mizuya_cluster::protocol::event::InterestTicket;
 use mizuya_store::{
-    commands::{Access, Args, Database, MAX_KEY_BYTES, command_table::Command, transaction::CommandQueue},
+    commands::{
+        Access, Args, Database, MAX_KEY_BYTES,
+        command_table::{Command, CommandId},
+        transaction::CommandQueue,
+    },
     resp::Reply,
 };
 
@@ -112,7 +116,7 @@ impl ClientTracking {
 }
 
 fn is_client_subcommand(command: &Command, args: &Args<'_>, names: &[&str]) -> bool {
-    command.name == "client" && names.iter().any(|name| args[1].eq_ignore_ascii_case(name.as_bytes()))
+    command.id == CommandId::Client && names.iter().any(|name| args[1].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Whether the command is `CLIENT TRACKING` or one of its relatives.
@@ -123,9 +127,9 @@ pub(super) fn is_tracking_command(command: &Command, args: &Args<'_>) -> bool {
 /// Whether [`ClientTracking::track`] applies to the command.
 pub(super) fn is_tracked(command: &Command, transaction: &TransactionState) -> bool {
     // `EXEC` is tracked with its commands. The others keep the effect of `CLIENT CACHING`, as in Redis.
-    match command.name {
-        "client" | "multi" => false,
-        "exec" => !transaction.is_open(),
+    match command.id {
+        CommandId::Client | CommandId::Multi => false,
+        CommandId::Exec => !transaction.is_open(),
         _ => true,
     }
 }
@@ -138,10 +142,11 @@ pub(super) fn check_command(
     args: &Args<'_>,
 ) -> Result<(), Reply> {
     // `EXEC` runs `CLIENT` and `MONITOR` after the commands with keys, so the new mode would come too late.
-    let changes_mode = command.name == "monitor" || is_client_subcommand(command, args, &["caching", "tracking"]);
+    let changes_mode =
+        command.id == CommandId::Monitor || is_client_subcommand(command, args, &["caching", "tracking"]);
     let error = if changes_mode && transaction.is_open() {
         "ERR CLIENT TRACKING, CLIENT CACHING and MONITOR are not allowed inside MULTI; send them before it"
-    } else if command.name == "hello" && matches!(args, [_, b"2", ..]) && tracking.is_some() {
+    } else if command.id == CommandId::Hello && matches!(args, [_, b"2", ..]) && tracking.is_some() {
         "ERR RESP2 does not support invalidation messages; send CLIENT TRACKING OFF first"
     } else {
         return Ok(());

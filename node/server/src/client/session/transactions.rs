@@ -10,7 +10,7 @@ use mizuya_cluster::multi::Watched;
 use mizuya_store::{
     commands::{
         Args, Database,
-        command_table::Command,
+        command_table::{Command, CommandId},
         transaction::{CommandQueue, selected_by},
     },
     resp::Reply,
@@ -88,7 +88,8 @@ impl TransactionState {
     #[cold]
     pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>, max_request: usize) -> Option<Reply> {
         let Transaction { queue, is_refused, database } = self.open.as_deref_mut()?;
-        if is_control(command) || command.is_watch() || matches!(command.name, "quit" | "reset") {
+        use CommandId::{Discard, Exec, Multi, Quit, Reset, Watch};
+        if matches!(command.id, Multi | Exec | Discard | Watch | Quit | Reset) {
             return None;
         }
         if !*is_refused {
@@ -137,23 +138,23 @@ impl TransactionState {
 
     /// Handles `MULTI`, `EXEC` and `DISCARD`.
     pub(super) fn control(&mut self, command: &Command, args: &Args<'_>) -> TransactionAction {
-        let ends = command.name != "multi" && self.is_open();
+        let ends = command.id != CommandId::Multi && self.is_open();
         let watched = self.watched.take_if(|_| ends);
-        let error = match (command.name, self.open.take()) {
-            ("exec", Some(_)) if args.len() > 1 => {
+        let error = match (command.id, self.open.take()) {
+            (CommandId::Exec, Some(_)) if args.len() > 1 => {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
             }
-            ("exec", None) if args.len() > 1 => "ERR wrong number of arguments for 'exec' command",
-            ("multi", None) => {
+            (CommandId::Exec, None) if args.len() > 1 => "ERR wrong number of arguments for 'exec' command",
+            (CommandId::Multi, None) => {
                 self.open = Some(Box::default());
                 return TransactionAction::Answer(Reply::OK);
             }
-            ("multi", open) => {
+            (CommandId::Multi, open) => {
                 self.open = open;
                 "ERR MULTI calls can not be nested"
             }
-            ("discard", Some(_)) => return TransactionAction::Answer(Reply::OK),
-            ("discard", None) => "ERR DISCARD without MULTI",
+            (CommandId::Discard, Some(_)) => return TransactionAction::Answer(Reply::OK),
+            (CommandId::Discard, None) => "ERR DISCARD without MULTI",
             (_, Some(transaction)) if transaction.is_refused => {
                 "EXECABORT Transaction discarded because of previous errors."
             }
@@ -168,8 +169,4 @@ impl TransactionState {
         };
         TransactionAction::Answer(Reply::error(error))
     }
-}
-
-pub(super) fn is_control(command: &Command) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard")
 }

@@ -6,8 +6,6 @@
 
 mod name_index;
 
-use std::ptr;
-
 use self::name_index::NameIndex;
 use super::{
     Access, Args,
@@ -24,7 +22,9 @@ use crate::resp::{Reply, integer};
 
 /// A row of the command table.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent columns of the table")]
 pub struct Command {
+    pub id: CommandId,
     /// Name in lower case.
     pub name: &'static str,
     /// Number of arguments, or the minimum if it is negative.
@@ -45,6 +45,16 @@ pub struct Command {
     dialect: Dialect,
     /// The reply or the effect depends on state that only the primary has, such as exact deadlines.
     needs_primary: bool,
+    /// The command stores in one key what it removes from another.
+    pub moves_data: bool,
+    /// The client's node runs the command in several steps, however its keys are routed.
+    pub needs_task: bool,
+    /// Even `isolation: strict` splits the command by key. `WATCH` is checked at `EXEC`, and `INVALIDATE` and
+    /// `PREFETCH` must not be refused for their size.
+    is_always_split: bool,
+    /// In the ACL category `@dangerous`, besides its own.
+    is_dangerous: bool,
+    carries_password: bool,
 }
 
 /// The server whose clients a command is meant for.
@@ -66,9 +76,8 @@ pub enum Cost {
 }
 
 impl PartialEq for Command {
-    /// Compares addresses, since each command exists once.
     fn eq(&self, other: &Self) -> bool {
-        ptr::eq(self, other)
+        self.id == other.id
     }
 }
 
@@ -173,35 +182,14 @@ pub enum CrossSlot {
 }
 
 impl Command {
-    /// Whether this is `MGET`.
-    #[inline]
-    pub fn is_mget(&self) -> bool {
-        ptr::eq(self, &raw const ALL[MGET])
-    }
-
     /// Returns the number of items in the reply of `MGET` or `FETCH`, and `None` for other commands. `args` counts the
     /// arguments, including the name.
     pub fn values_in_reply(&self, args: usize) -> Option<usize> {
-        let is_fetch = self.is_fetch();
-        if self.is_mget() { Some(args - 1) } else { is_fetch.then_some(4) }
-    }
-
-    /// Whether this is `GET`.
-    #[inline]
-    pub fn is_get(&self) -> bool {
-        ptr::eq(self, &raw const ALL[GET])
-    }
-
-    /// Whether this is `PREFETCH`.
-    #[inline]
-    pub fn is_prefetch(&self) -> bool {
-        ptr::eq(self, &raw const ALL[PREFETCH])
-    }
-
-    /// Whether this is `FETCH`.
-    #[inline]
-    pub fn is_fetch(&self) -> bool {
-        ptr::eq(self, &raw const ALL[FETCH])
+        match self.id {
+            CommandId::Mget => Some(args - 1),
+            CommandId::Fetch => Some(4),
+            _ => None,
+        }
     }
 
     /// Whether the client's node can pass a long reply on to the client in pieces, without decoding it. If so, a
@@ -237,20 +225,9 @@ impl Command {
         self.access == Access::Write && self.flags.contains(&"denyoom")
     }
 
-    /// Whether the command stores in one key what it removes from another.
-    pub fn moves_data(&self) -> bool {
-        matches!(self.name, "lmove" | "move" | "rename" | "renamenx" | "rpoplpush" | "smove")
-    }
-
     /// Whether the command is a write that needs no memory of its own, such as `LPOP`, `DEL` or `LMOVE`.
     pub fn may_free_memory(&self) -> bool {
-        self.access == Access::Write && !self.is_publish() && (!self.needs_memory() || self.moves_data())
-    }
-
-    /// Whether this is `WATCH`.
-    #[inline]
-    pub fn is_watch(&self) -> bool {
-        ptr::eq(self, &raw const ALL[WATCH])
+        self.access == Access::Write && !self.is_publish() && (!self.needs_memory() || self.moves_data)
     }
 
     /// Whether the command is split into several steps if its keys span partitions: see [`CrossSlot`].
@@ -259,10 +236,9 @@ impl Command {
     }
 
     /// Whether `isolation: strict` makes the command atomic, although it could be split by key, as `MGET` and `DEL`
-    /// can. `WATCH` is checked at `EXEC`, and `INVALIDATE` and `PREFETCH` must not be refused for their size.
+    /// can.
     pub fn is_isolated_when_strict(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::EachKey(..))
-            && !matches!(self.name, "watch" | "invalidate" | "prefetch")
+        matches!(self.request_policy, RequestPolicy::EachKey(..)) && !self.is_always_split
     }
 
     /// Whether this is `PUBLISH` or `SPUBLISH`.
@@ -273,7 +249,13 @@ impl Command {
 
     /// Whether this is `SUBSCRIBE`, `UNSUBSCRIBE` or a relative.
     pub fn changes_subscriptions(&self) -> bool {
-        self.name.ends_with("subscribe")
+        use CommandId::{Psubscribe, Ssubscribe, Subscribe};
+        matches!(self.id, Subscribe | Psubscribe | Ssubscribe) || self.ends_subscriptions()
+    }
+
+    /// Whether this is `UNSUBSCRIBE` or a relative.
+    pub fn ends_subscriptions(&self) -> bool {
+        matches!(self.id, CommandId::Unsubscribe | CommandId::Punsubscribe | CommandId::Sunsubscribe)
     }
 
     /// Whether it may change any key, as `FLUSHDB` does.
@@ -284,9 +266,9 @@ impl Command {
 
     /// First key, last key and step for `COMMAND`, where shard channels count as keys.
     pub fn keys_in_redis(&self) -> [i64; 3] {
-        match self.name {
-            "spublish" => ONE_KEY.in_redis(),
-            "ssubscribe" | "sunsubscribe" => ALL_KEYS.in_redis(),
+        match self.id {
+            CommandId::Spublish => ONE_KEY.in_redis(),
+            CommandId::Ssubscribe | CommandId::Sunsubscribe => ALL_KEYS.in_redis(),
             _ => self.keys.in_redis(),
         }
     }
@@ -298,14 +280,14 @@ impl Command {
 
     /// Whether this is `EVALSHA` or `EVALSHA_RO`.
     pub fn names_script(&self) -> bool {
-        self.name.starts_with("evalsha")
+        matches!(self.id, CommandId::Evalsha | CommandId::EvalshaRo)
     }
 
     /// Whether a script can run the command on a partition's entries.
     pub fn is_for_scripts(&self) -> bool {
         !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
-            && !self.is_fetch()
-            && !self.is_watch()
+            && self.id != CommandId::Fetch
+            && self.id != CommandId::Watch
     }
 
     /// Whether the command accesses only the keys in its arguments.
@@ -337,41 +319,18 @@ impl Command {
         args.get(index).filter(|_| self.names_map()).map(AsRef::as_ref)
     }
 
-    /// Whether this is `DM.GET`.
-    pub fn is_olric_get(&self) -> bool {
-        ptr::eq(self, &raw const ALL[OLRIC_GET])
-    }
-
-    /// Whether this is `DM.LOCK`.
-    pub fn is_olric_lock(&self) -> bool {
-        ptr::eq(self, &raw const ALL[OLRIC_LOCK])
-    }
-
-    /// Whether this is `RANDOMKEY`.
-    pub fn is_random_key(&self) -> bool {
-        ptr::eq(self, &raw const ALL[RANDOM_KEY])
-    }
-
-    /// Whether this is `SCAN`.
-    pub fn is_scan(&self) -> bool {
-        ptr::eq(self, scan())
-    }
-
     /// Returns the command's index in [`all`].
     #[inline]
     pub fn index(&self) -> usize {
-        let distance = ptr::from_ref(self).addr().wrapping_sub(ALL.as_ptr().addr());
-        distance / size_of::<Self>()
+        self.id as usize
     }
 
     /// The ACL categories of the command, or of this subcommand, without `@`, in the order of Redis.
     pub fn categories(&self, subcommand: &str) -> impl Iterator<Item = &'static str> {
         let has = |flag| self.flags.contains(&flag);
         let is_admin = self.category == "admin" && !matches!(subcommand, "cat" | "help" | "whoami")
-            || matches!((self.name, subcommand), ("client", "kill" | "list" | "no-evict"));
-        let is_dangerous = is_admin
-            || self.category == "dangerous"
-            || matches!(self.name, "dm.destroy" | "flushall" | "flushdb" | "keys" | "restore");
+            || self.id == CommandId::Client && matches!(subcommand, "kill" | "list" | "no-evict");
+        let is_dangerous = is_admin || self.category == "dangerous" || self.is_dangerous;
         let own = |category| self.category == category;
         [
             (own("keyspace"), "keyspace"),
@@ -405,7 +364,7 @@ impl Command {
 
     /// Whether the arguments may contain a password, so that logs and monitors must not show them.
     pub fn may_carry_password(&self) -> bool {
-        self.is_for_login() || matches!(self.name, "acl" | "config")
+        self.is_for_login() || self.carries_password
     }
 
     /// Each key of a request, with what the request does to its data.
@@ -438,9 +397,9 @@ impl Command {
     /// Returns the prefix or tag that selects the keys that a request changes, if any. ACL permission for a key prefix
     /// also covers the tags with that prefix.
     pub fn prefix_in<'a>(&self, args: &Args<'a>) -> Option<&'a [u8]> {
-        match self.name {
-            "invalidateprefix" | "invalidatetag" => args.get(1).copied(),
-            "dm.destroy" => Some(b""),
+        match self.id {
+            CommandId::Invalidateprefix | CommandId::Invalidatetag => args.get(1).copied(),
+            CommandId::DmDestroy => Some(b""),
             _ => None,
         }
     }
@@ -505,16 +464,12 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     NAMES.find(name).and_then(|index| ALL.get(index))
 }
 
-/// Returns a command's index in [`all`]. Panics on an unknown name, which is a compile error in a `const`.
-pub const fn position(name: &str) -> usize {
-    match INDEX.find(name.as_bytes()) {
-        Some(index) => index,
-        None => panic!("no command has this name"),
+impl CommandId {
+    /// Returns the command's row.
+    #[inline]
+    pub fn row(self) -> &'static Command {
+        &ALL[self as usize]
     }
-}
-
-pub fn scan() -> &'static Command {
-    &ALL[SCAN]
 }
 
 /// Finds a request's command and checks the number of its arguments. Otherwise returns the error for the client.
@@ -561,6 +516,8 @@ const fn access(flags: &[&str]) -> Access {
 const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'static str) -> Command {
     let each_key = if matches!(access(flags), Access::Write) { READS_AND_WRITES } else { READS };
     Command {
+        // `commands!` replaces the id.
+        id: CommandId::Acl,
         name,
         arity,
         flags,
@@ -573,6 +530,11 @@ const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'sta
         key_use: KeyUse { first: each_key, others: each_key, also_reads_if: None },
         dialect: Dialect::Redis,
         needs_primary: false,
+        moves_data: false,
+        needs_task: false,
+        is_always_split: false,
+        is_dangerous: false,
+        carries_password: false,
     }
 }
 
@@ -590,6 +552,30 @@ impl Command {
         Self { needs_primary: true, ..self }
     }
 
+    const fn moving(self) -> Self {
+        Self { moves_data: true, ..self }
+    }
+
+    const fn as_task(self) -> Self {
+        Self { needs_task: true, ..self }
+    }
+
+    const fn split_when_strict(self) -> Self {
+        Self { is_always_split: true, ..self }
+    }
+
+    const fn dangerous(self) -> Self {
+        Self { is_dangerous: true, ..self }
+    }
+
+    const fn with_passwords(self) -> Self {
+        Self { carries_password: true, ..self }
+    }
+
+    const fn with_subcommands(self, subcommands: &'static [Subcommand]) -> Self {
+        Self { subcommands, ..self }
+    }
+
     const fn uses(self, each_key: KeyAccess) -> Self {
         self.uses_each(each_key, each_key)
     }
@@ -605,7 +591,7 @@ impl Command {
 
 /// A command that has subcommands.
 const fn parent(name: &'static str, arity: i8, category: &'static str, subcommands: &'static [Subcommand]) -> Command {
-    Command { subcommands, ..connection(name, arity, INFORMATION, category) }
+    connection(name, arity, INFORMATION, category).with_subcommands(subcommands)
 }
 
 const fn string(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
@@ -667,6 +653,11 @@ const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
 const fn publishing(name: &'static str) -> Command {
     let row = connection(name, 3, &["pubsub", "loading", "stale", "fast"], "pubsub");
     Command { access: Access::Write, request_policy: RequestPolicy::Channel, ..row }
+}
+
+const fn watching(name: &'static str, handler: Handler) -> Command {
+    let request_policy = RequestPolicy::EachKey(handler, ResponsePolicy::InOrder);
+    Command { keys: ALL_KEYS, request_policy, ..connection(name, -2, TRANSACTION, "transaction").on_primary() }
 }
 
 const fn subscribing(name: &'static str) -> Command {
@@ -740,7 +731,6 @@ const PUBSUB: &[Subcommand] = &[
 const SLOWLOG: &[Subcommand] = &[sub("get", -2), sub("help", 2), sub("len", 2), sub("reset", 2)];
 const CONFIG: &[Subcommand] = &[sub("get", -3), sub("help", 2), sub("set", -4)];
 
-/// A static, so that each command has one address by which [`Command`]s are compared.
 static ALL: &[Command] = COMMANDS;
 static NAMES: NameIndex<{ COMMANDS.len() }> = INDEX;
 const INDEX: NameIndex<{ COMMANDS.len() }> = {
@@ -752,46 +742,52 @@ const INDEX: NameIndex<{ COMMANDS.len() }> = {
     }
     NameIndex::new(names)
 };
-const GET: usize = position("get");
-const MGET: usize = position("mget");
-const FETCH: usize = position("fetch");
-const PREFETCH: usize = position("prefetch");
-const SCAN: usize = position("scan");
-const OLRIC_GET: usize = position("dm.get");
-const OLRIC_LOCK: usize = position("dm.lock");
-const RANDOM_KEY: usize = position("randomkey");
-const WATCH: usize = position("watch");
 
-/// Sorted by name.
-const COMMANDS: &[Command] = &[
-    parent("acl", -2, "admin", ACL),
-    connection("activity", 1, INFORMATION, "admin"),
-    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly().uses(WRITES),
-    connection("asking", 1, &["fast"], "connection"),
-    connection("auth", -2, HANDSHAKE, "connection"),
-    of_key("bitcount", -2, READ, "bitmap", bits::bitcount).costly(),
-    of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bitfield).costly(),
-    of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
-    combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bitop),
-    of_key("bitpos", -3, READ, "bitmap", bits::bitpos).costly(),
-    parent("client", -2, "connection", CLIENT),
-    parent("cluster", -2, "keyspace", CLUSTER),
-    connection("cluster.members", 1, INFORMATION, "connection").of_olric(),
-    connection("cluster.routingtable", 1, INFORMATION, "connection").of_olric(),
-    parent("command", -1, "connection", COMMAND),
-    parent("config", -2, "admin", CONFIG),
-    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy)
+/// Defines [`CommandId`] and the table from one list, so that an id is the index of its row.
+macro_rules! commands {
+    ($($id:ident = $row:expr,)*) => {
+        /// Identifies a command. Code that treats one command specially matches on its id, never on its name.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum CommandId {
+            $($id,)*
+        }
+
+        const COMMANDS: &[Command] = &[$(Command { id: CommandId::$id, ..$row },)*];
+    };
+}
+
+// Sorted by name.
+commands![
+    Acl = parent("acl", -2, "admin", ACL).with_passwords(),
+    Activity = connection("activity", 1, INFORMATION, "admin"),
+    Append = string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append))
+        .costly()
+        .uses(WRITES),
+    Asking = connection("asking", 1, &["fast"], "connection"),
+    Auth = connection("auth", -2, HANDSHAKE, "connection"),
+    Bitcount = of_key("bitcount", -2, READ, "bitmap", bits::bitcount).costly(),
+    Bitfield = of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bitfield).costly(),
+    BitfieldRo = of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
+    Bitop = combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bitop),
+    Bitpos = of_key("bitpos", -3, READ, "bitmap", bits::bitpos).costly(),
+    Client = parent("client", -2, "connection", CLIENT),
+    Cluster = parent("cluster", -2, "keyspace", CLUSTER),
+    ClusterMembers = connection("cluster.members", 1, INFORMATION, "connection").of_olric(),
+    ClusterRoutingtable = connection("cluster.routingtable", 1, INFORMATION, "connection").of_olric(),
+    Command = parent("command", -1, "connection", COMMAND),
+    Config = parent("config", -2, "admin", CONFIG).with_passwords(),
+    Copy = of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy)
         .costly()
         .uses_each(READS, WRITES),
-    key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::dbsize, ResponsePolicy::Sum)),
-    string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
-    string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decrby)),
-    key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges)).uses(WRITES),
-    string("delex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::delex)),
-    connection("discard", 1, TRANSACTION, "transaction"),
-    olric_key("dm.cas", -5, WRITE_MEMORY, "string", olric::entries::compare_and_swap),
-    olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", olric::counters::decr),
-    string(
+    Dbsize = key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::dbsize, ResponsePolicy::Sum)),
+    Decr = string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
+    Decrby = string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decrby)),
+    Del = key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges)).uses(WRITES),
+    Delex = string("delex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::delex)),
+    Discard = connection("discard", 1, TRANSACTION, "transaction"),
+    DmCas = olric_key("dm.cas", -5, WRITE_MEMORY, "string", olric::entries::compare_and_swap),
+    DmDecr = olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", olric::counters::decr),
+    DmDel = string(
         "dm.del",
         -3,
         WRITE,
@@ -800,240 +796,279 @@ const COMMANDS: &[Command] = &[
     )
     .uses(WRITES)
     .of_olric(),
-    key("dm.destroy", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(olric::maps::destroy, ResponsePolicy::AllOk))
-        .of_olric(),
-    olric_key("dm.expire", 4, WRITE_FAST, "keyspace", olric::entries::expire).uses(WRITES),
-    olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
-    olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
-    olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr),
-    olric_key("dm.incrbyfloat", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr_by_float),
+    DmDestroy =
+        key("dm.destroy", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(olric::maps::destroy, ResponsePolicy::AllOk))
+            .of_olric()
+            .dangerous(),
+    DmExpire = olric_key("dm.expire", 4, WRITE_FAST, "keyspace", olric::entries::expire).uses(WRITES),
+    DmGet = olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
+    DmGetput = olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
+    DmIncr = olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr),
+    DmIncrbyfloat = olric_key("dm.incrbyfloat", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr_by_float),
     // Not `SingleKey`, because the client's node retries this command while the lock is busy.
-    of_keys("dm.lock", -4, WRITE_MEMORY, "string", SECOND_IS_KEY, olric::locks::lock, CrossSlot::Combine).of_olric(),
-    olric_key("dm.locklease", 5, WRITE_FAST, "string", olric::locks::lease_in_seconds),
-    olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
-    olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
-    olric_key("dm.put", -4, WRITE_MEMORY, "string", olric::entries::put).uses(WRITES),
-    key("dm.scan", -4, READ, NO_KEYS, RequestPolicy::Scan(olric::maps::scan)).of_olric(),
-    olric_key("dm.unlock", 4, WRITE_FAST, "string", olric::locks::unlock),
-    key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly().on_primary(),
-    connection("echo", 2, &["loading", "stale", "fast"], "connection"),
-    script("eval", Access::Write, SCRIPTS),
-    script("eval_ro", Access::Read, READING_SCRIPTS),
-    script("evalsha", Access::Write, SCRIPTS),
-    script("evalsha_ro", Access::Read, READING_SCRIPTS),
+    DmLock = of_keys("dm.lock", -4, WRITE_MEMORY, "string", SECOND_IS_KEY, olric::locks::lock, CrossSlot::Combine)
+        .of_olric()
+        .as_task(),
+    DmLocklease = olric_key("dm.locklease", 5, WRITE_FAST, "string", olric::locks::lease_in_seconds),
+    DmPexpire = olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
+    DmPlocklease = olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
+    DmPut = olric_key("dm.put", -4, WRITE_MEMORY, "string", olric::entries::put).uses(WRITES),
+    DmScan = key("dm.scan", -4, READ, NO_KEYS, RequestPolicy::Scan(olric::maps::scan)).of_olric(),
+    DmUnlock = olric_key("dm.unlock", 4, WRITE_FAST, "string", olric::locks::unlock),
+    Dump = key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly().on_primary(),
+    Echo = connection("echo", 2, &["loading", "stale", "fast"], "connection"),
+    Eval = script("eval", Access::Write, SCRIPTS),
+    EvalRo = script("eval_ro", Access::Read, READING_SCRIPTS),
+    Evalsha = script("evalsha", Access::Write, SCRIPTS),
+    EvalshaRo = script("evalsha_ro", Access::Read, READING_SCRIPTS),
     // Redis has the arity 1. The session checks the arity, because a wrong one also discards the transaction.
-    connection("exec", -1, EXECUTION, "transaction"),
-    key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)).uses(METADATA),
-    key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),
-    key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expireat)).uses(WRITES),
-    key("expiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expiretime)).on_primary(),
-    string("fetch", -2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fetch)).on_primary(),
-    string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fill)).uses(WRITES),
-    string("fillrenew", 4, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrenew)).uses(WRITES),
-    key("flushall", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushall, ResponsePolicy::AllOk)),
-    key("flushdb", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushdb, ResponsePolicy::AllOk)),
-    string("get", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get)),
-    of_key("getbit", 3, READ_FAST, "bitmap", bits::getbit),
-    string("getdel", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getdel)),
-    string("getex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getex)),
-    of_key("getrange", 4, READ, "string", strings::getrange),
-    string("getset", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getset)),
-    of_key("hdel", -3, WRITE_FAST, "hash", hashes::hdel).uses(WRITES),
-    connection("hello", -1, HANDSHAKE, "connection"),
-    of_key("hexists", 3, READ_FAST, "hash", hashes::hexists).uses(METADATA),
-    of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::hexpire).uses(WRITES),
-    of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::hexpireat).uses(WRITES),
-    of_key("hexpiretime", -5, READ_FAST, "hash", field_expiry::hexpiretime),
-    of_key("hget", 3, READ_FAST, "hash", hashes::hget),
-    of_key("hgetall", 2, READ, "hash", hashes::hgetall),
-    of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
-    of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex),
-    of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
-    of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
-    of_key("hkeys", 2, READ, "hash", hashes::hkeys),
-    of_key("hlen", 2, READ_FAST, "hash", hashes::hlen).uses(METADATA),
-    of_key("hmget", -3, READ_FAST, "hash", hashes::hmget),
-    of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::hmset).uses(WRITES),
-    parent("hotkeys", -2, "admin", HOTKEYS),
-    of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::hpersist).uses(WRITES),
-    of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::hpexpire).uses(WRITES),
-    of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::hpexpireat).uses(WRITES),
-    of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::hpexpiretime),
-    of_key("hpttl", -5, READ_FAST, "hash", field_expiry::hpttl),
-    of_key("hrandfield", -2, READ, "hash", hashes::hrandfield).costly(),
-    of_key("hscan", -3, READ, "hash", hashes::hscan).costly(),
-    of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::hset).uses(WRITES),
-    of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::hsetex).uses(WRITES),
-    of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::hsetnx).uses(WRITES),
-    of_key("hstrlen", 3, READ_FAST, "hash", hashes::hstrlen).uses(METADATA),
-    of_key("httl", -5, READ_FAST, "hash", field_expiry::httl),
-    of_key("hvals", 2, READ, "hash", hashes::hvals),
-    string("incr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr)),
-    string("incrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrby)),
-    string("incrbyfloat", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrbyfloat)),
-    connection("info", -1, INFORMATION, "dangerous"),
-    key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(fill::invalidate, ResponsePolicy::SumOfChanges))
-        .uses(WRITES),
-    key(
+    Exec = connection("exec", -1, EXECUTION, "transaction"),
+    Exists = key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum))
+        .uses(METADATA),
+    Expire = key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),
+    Expireat = key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expireat)).uses(WRITES),
+    Expiretime = key("expiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expiretime)).on_primary(),
+    Fetch = string("fetch", -2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fetch)).on_primary(),
+    Fill = string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fill)).uses(WRITES),
+    Fillrelease =
+        string("fillrelease", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrelease)).uses(WRITES),
+    Fillrenew = string("fillrenew", 4, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrenew)).uses(WRITES),
+    Flushall = key("flushall", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushall, ResponsePolicy::AllOk))
+        .dangerous(),
+    Flushdb = key("flushdb", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushdb, ResponsePolicy::AllOk))
+        .dangerous(),
+    Get = string("get", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get)),
+    Getbit = of_key("getbit", 3, READ_FAST, "bitmap", bits::getbit),
+    Getdel = string("getdel", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getdel)),
+    Getex = string("getex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getex)),
+    Getrange = of_key("getrange", 4, READ, "string", strings::getrange),
+    Getset = string("getset", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getset)),
+    Hdel = of_key("hdel", -3, WRITE_FAST, "hash", hashes::hdel).uses(WRITES),
+    Hello = connection("hello", -1, HANDSHAKE, "connection"),
+    Hexists = of_key("hexists", 3, READ_FAST, "hash", hashes::hexists).uses(METADATA),
+    Hexpire = of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::hexpire).uses(WRITES),
+    Hexpireat = of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::hexpireat).uses(WRITES),
+    Hexpiretime = of_key("hexpiretime", -5, READ_FAST, "hash", field_expiry::hexpiretime),
+    Hget = of_key("hget", 3, READ_FAST, "hash", hashes::hget),
+    Hgetall = of_key("hgetall", 2, READ, "hash", hashes::hgetall),
+    Hgetdel = of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
+    Hgetex = of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex),
+    Hincrby = of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
+    Hincrbyfloat = of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
+    Hkeys = of_key("hkeys", 2, READ, "hash", hashes::hkeys),
+    Hlen = of_key("hlen", 2, READ_FAST, "hash", hashes::hlen).uses(METADATA),
+    Hmget = of_key("hmget", -3, READ_FAST, "hash", hashes::hmget),
+    Hmset = of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::hmset).uses(WRITES),
+    Hotkeys = parent("hotkeys", -2, "admin", HOTKEYS),
+    Hpersist = of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::hpersist).uses(WRITES),
+    Hpexpire = of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::hpexpire).uses(WRITES),
+    Hpexpireat = of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::hpexpireat).uses(WRITES),
+    Hpexpiretime = of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::hpexpiretime),
+    Hpttl = of_key("hpttl", -5, READ_FAST, "hash", field_expiry::hpttl),
+    Hrandfield = of_key("hrandfield", -2, READ, "hash", hashes::hrandfield).costly(),
+    Hscan = of_key("hscan", -3, READ, "hash", hashes::hscan).costly(),
+    Hset = of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::hset).uses(WRITES),
+    Hsetex = of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::hsetex).uses(WRITES),
+    Hsetnx = of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::hsetnx).uses(WRITES),
+    Hstrlen = of_key("hstrlen", 3, READ_FAST, "hash", hashes::hstrlen).uses(METADATA),
+    Httl = of_key("httl", -5, READ_FAST, "hash", field_expiry::httl),
+    Hvals = of_key("hvals", 2, READ, "hash", hashes::hvals),
+    Incr = string("incr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr)),
+    Incrby = string("incrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrby)),
+    Incrbyfloat = string("incrbyfloat", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrbyfloat)),
+    Info = connection("info", -1, INFORMATION, "dangerous"),
+    Invalidate =
+        key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(fill::invalidate, ResponsePolicy::SumOfChanges))
+            .uses(WRITES)
+            .split_when_strict(),
+    Invalidateprefix = key(
         "invalidateprefix",
         2,
         WRITE,
         NO_KEYS,
         RequestPolicy::AllPartitions(fill::invalidateprefix, ResponsePolicy::AllOk),
     ),
-    key("invalidatetag", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(fill::invalidatetag, ResponsePolicy::AllOk)),
-    key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)),
-    parent("latency", -2, "admin", LATENCY),
-    of_key("lindex", 3, READ, "list", lists::lindex),
-    of_key("linsert", 5, WRITE_MEMORY, "list", lists::linsert).costly().uses(WRITES),
-    of_key("llen", 2, READ_FAST, "list", lists::llen).uses(METADATA),
-    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::lmove, CrossSlot::MoveItem)
-        .uses_each(READS_AND_WRITES, WRITES),
-    of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::lmpop, CrossSlot::PopFirst),
-    of_key("lpop", -2, WRITE_FAST, "list", lists::lpop),
-    of_key("lpos", -3, READ, "list", lists::lpos).costly(),
-    of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::lpush).uses(WRITES),
-    of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::lpushx).uses(WRITES),
-    of_key("lrange", 4, READ, "list", lists::lrange),
-    of_key("lrem", 4, WRITE, "list", lists::lrem).uses(WRITES),
-    of_key("lset", 4, WRITE_MEMORY, "list", lists::lset).uses(WRITES),
-    of_key("ltrim", 4, WRITE, "list", lists::ltrim).uses(WRITES),
-    Command {
-        subcommands: MEMORY,
-        ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Combine).uses(METADATA)
-    },
-    string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::mget, ResponsePolicy::InOrder)),
-    connection("monitor", 1, &["admin", "noscript", "loading", "stale"], "admin"),
-    key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly(),
-    string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::mset, ResponsePolicy::AllOk)).uses(WRITES),
-    of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
-    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
-    connection("multi", 1, TRANSACTION, "transaction"),
-    Command {
-        subcommands: OBJECT,
-        ..of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine).uses(METADATA)
-    },
-    key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
-    key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpire)).uses(WRITES),
-    key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpireat)).uses(WRITES),
-    key("pexpiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpiretime)).on_primary(),
-    of_key("pfadd", -2, WRITE_MEMORY_FAST, "hyperloglog", hyperloglog::pfadd).uses(WRITES),
-    combine("pfcount", -2, READ, "hyperloglog", ALL_KEYS, hyperloglog::pfcount),
-    combine("pfmerge", -2, WRITE_MEMORY, "hyperloglog", ALL_KEYS, hyperloglog::pfmerge)
+    Invalidatetag = key(
+        "invalidatetag",
+        2,
+        WRITE,
+        NO_KEYS,
+        RequestPolicy::AllPartitions(fill::invalidatetag, ResponsePolicy::AllOk)
+    ),
+    Keys = key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)).dangerous(),
+    Latency = parent("latency", -2, "admin", LATENCY),
+    Lindex = of_key("lindex", 3, READ, "list", lists::lindex),
+    Linsert = of_key("linsert", 5, WRITE_MEMORY, "list", lists::linsert).costly().uses(WRITES),
+    Llen = of_key("llen", 2, READ_FAST, "list", lists::llen).uses(METADATA),
+    Lmove = of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::lmove, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES)
+        .moving(),
+    Lmpop = of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::lmpop, CrossSlot::PopFirst),
+    Lpop = of_key("lpop", -2, WRITE_FAST, "list", lists::lpop),
+    Lpos = of_key("lpos", -3, READ, "list", lists::lpos).costly(),
+    Lpush = of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::lpush).uses(WRITES),
+    Lpushx = of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::lpushx).uses(WRITES),
+    Lrange = of_key("lrange", 4, READ, "list", lists::lrange),
+    Lrem = of_key("lrem", 4, WRITE, "list", lists::lrem).uses(WRITES),
+    Lset = of_key("lset", 4, WRITE_MEMORY, "list", lists::lset).uses(WRITES),
+    Ltrim = of_key("ltrim", 4, WRITE, "list", lists::ltrim).uses(WRITES),
+    Memory = of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Combine)
+        .uses(METADATA)
+        .with_subcommands(MEMORY),
+    Mget = string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::mget, ResponsePolicy::InOrder)),
+    Monitor = connection("monitor", 1, &["admin", "noscript", "loading", "stale"], "admin"),
+    Move = key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly().moving(),
+    Mset = string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::mset, ResponsePolicy::AllOk))
+        .uses(WRITES),
+    Msetex = of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::mset_all, CrossSlot::SetAll)
+        .uses(WRITES),
+    Msetnx = of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
+    Multi = connection("multi", 1, TRANSACTION, "transaction"),
+    Object = of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine)
+        .uses(METADATA)
+        .with_subcommands(OBJECT),
+    Persist = key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
+    Pexpire = key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpire)).uses(WRITES),
+    Pexpireat = key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpireat)).uses(WRITES),
+    Pexpiretime = key("pexpiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpiretime)).on_primary(),
+    Pfadd = of_key("pfadd", -2, WRITE_MEMORY_FAST, "hyperloglog", hyperloglog::pfadd).uses(WRITES),
+    Pfcount = combine("pfcount", -2, READ, "hyperloglog", ALL_KEYS, hyperloglog::pfcount),
+    Pfmerge = combine("pfmerge", -2, WRITE_MEMORY, "hyperloglog", ALL_KEYS, hyperloglog::pfmerge)
         .uses_each(READS_AND_WRITES, READS),
-    connection("ping", -1, &["fast"], "connection"),
-    string("prefetch", -2, READ, ALL_KEYS, RequestPolicy::EachKey(fill::loader_steps::prefetch, ResponsePolicy::Sum))
-        .on_primary(),
-    string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::psetex)).uses(WRITES),
-    subscribing("psubscribe"),
-    key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pttl)).on_primary(),
-    publishing("publish"),
-    parent("pubsub", -2, "pubsub", PUBSUB),
-    unsubscribing("punsubscribe"),
-    connection("quit", -1, HANDSHAKE, "connection"),
-    key("randomkey", 1, READ, NO_KEYS, RequestPolicy::AllPartitions(keys::randomkey, ResponsePolicy::Lowest)).costly(),
-    connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
-    connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
-    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename)
+    Ping = connection("ping", -1, &["fast"], "connection"),
+    Prefetch = string(
+        "prefetch",
+        -2,
+        READ,
+        ALL_KEYS,
+        RequestPolicy::EachKey(fill::loader_steps::prefetch, ResponsePolicy::Sum)
+    )
+    .on_primary()
+    .split_when_strict(),
+    Psetex = string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::psetex)).uses(WRITES),
+    Psubscribe = subscribing("psubscribe"),
+    Pttl = key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pttl)).on_primary(),
+    Publish = publishing("publish"),
+    Pubsub = parent("pubsub", -2, "pubsub", PUBSUB),
+    Punsubscribe = unsubscribing("punsubscribe"),
+    Quit = connection("quit", -1, HANDSHAKE, "connection"),
+    Randomkey =
+        key("randomkey", 1, READ, NO_KEYS, RequestPolicy::AllPartitions(keys::randomkey, ResponsePolicy::Lowest))
+            .costly(),
+    Readonly = connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
+    Readwrite = connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
+    Rename = of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename)
         .costly()
-        .uses_each(READS_AND_WRITES, WRITES),
-    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::renamenx, CrossSlot::Rename)
+        .uses_each(READS_AND_WRITES, WRITES)
+        .moving(),
+    Renamenx = of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::renamenx, CrossSlot::Rename)
         .costly()
-        .uses_each(READS_AND_WRITES, WRITES),
-    connection("reset", 1, HANDSHAKE, "connection"),
-    key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES),
-    connection("role", 1, &["noscript", "loading", "stale", "fast"], "admin"),
-    of_key("rpop", -2, WRITE_FAST, "list", lists::rpop),
-    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::rpoplpush, CrossSlot::MoveItem)
-        .uses_each(READS_AND_WRITES, WRITES),
-    of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::rpush).uses(WRITES),
-    of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::rpushx).uses(WRITES),
-    of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::sadd).uses(WRITES),
-    key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
-    of_key("scard", 2, READ_FAST, "set", sets::scard).uses(METADATA),
-    parent("script", -2, "scripting", SCRIPT),
-    combine("sdiff", -2, READ, "set", ALL_KEYS, sets::sdiff),
-    combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sdiffstore),
-    connection("select", 2, &["loading", "stale", "fast"], "connection"),
-    string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set))
+        .uses_each(READS_AND_WRITES, WRITES)
+        .moving(),
+    Reset = connection("reset", 1, HANDSHAKE, "connection"),
+    Restore =
+        key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES).dangerous(),
+    Role = connection("role", 1, &["noscript", "loading", "stale", "fast"], "admin"),
+    Rpop = of_key("rpop", -2, WRITE_FAST, "list", lists::rpop),
+    Rpoplpush = of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::rpoplpush, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES)
+        .moving(),
+    Rpush = of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::rpush).uses(WRITES),
+    Rpushx = of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::rpushx).uses(WRITES),
+    Sadd = of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::sadd).uses(WRITES),
+    Scan = key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
+    Scard = of_key("scard", 2, READ_FAST, "set", sets::scard).uses(METADATA),
+    Script = parent("script", -2, "scripting", SCRIPT).as_task(),
+    Sdiff = combine("sdiff", -2, READ, "set", ALL_KEYS, sets::sdiff),
+    Sdiffstore = combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sdiffstore),
+    Select = connection("select", 2, &["loading", "stale", "fast"], "connection"),
+    Set = string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set))
         .uses(WRITES)
         .also_reads_if(strings::set_reads),
-    of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::setbit).costly(),
-    string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::setex)).uses(WRITES),
-    string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::setnx)).uses(WRITES),
-    of_key("setrange", 4, WRITE_MEMORY, "string", strings::setrange).costly().uses(WRITES),
-    combine("sinter", -2, READ, "set", ALL_KEYS, sets::sinter),
-    combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::sintercard),
-    combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sinterstore),
-    of_key("sismember", 3, READ_FAST, "set", sets::sismember).uses(METADATA),
-    parent("slowlog", -2, "admin", SLOWLOG),
-    of_key("smembers", 2, READ, "set", sets::smembers),
-    of_key("smismember", -3, READ_FAST, "set", sets::smismember),
-    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::smove, CrossSlot::MoveMember)
-        .uses_each(READS_AND_WRITES, WRITES),
-    of_key("spop", -2, WRITE_FAST, "set", sets::spop),
-    publishing("spublish"),
-    of_key("srandmember", -2, READ, "set", sets::srandmember).costly(),
-    of_key("srem", -3, WRITE_FAST, "set", sets::srem).uses(WRITES),
-    of_key("sscan", -3, READ, "set", sets::sscan).costly(),
-    subscribing("ssubscribe"),
-    connection("stats", -1, INFORMATION, "dangerous").of_olric(),
-    string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::strlen)).uses(METADATA),
-    subscribing("subscribe"),
-    of_key("substr", 4, READ, "string", strings::getrange),
-    combine("sunion", -2, READ, "set", ALL_KEYS, sets::sunion),
-    combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sunionstore),
-    unsubscribing("sunsubscribe"),
-    connection("time", 1, &["loading", "stale", "fast"], ""),
-    key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum))
+    Setbit = of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::setbit).costly(),
+    Setex = string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::setex)).uses(WRITES),
+    Setnx = string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::setnx)).uses(WRITES),
+    Setrange = of_key("setrange", 4, WRITE_MEMORY, "string", strings::setrange).costly().uses(WRITES),
+    Sinter = combine("sinter", -2, READ, "set", ALL_KEYS, sets::sinter),
+    Sintercard = combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::sintercard),
+    Sinterstore = combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sinterstore),
+    Sismember = of_key("sismember", 3, READ_FAST, "set", sets::sismember).uses(METADATA),
+    Slowlog = parent("slowlog", -2, "admin", SLOWLOG),
+    Smembers = of_key("smembers", 2, READ, "set", sets::smembers),
+    Smismember = of_key("smismember", -3, READ_FAST, "set", sets::smismember),
+    Smove = of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::smove, CrossSlot::MoveMember)
+        .uses_each(READS_AND_WRITES, WRITES)
+        .moving(),
+    Spop = of_key("spop", -2, WRITE_FAST, "set", sets::spop),
+    Spublish = publishing("spublish"),
+    Srandmember = of_key("srandmember", -2, READ, "set", sets::srandmember).costly(),
+    Srem = of_key("srem", -3, WRITE_FAST, "set", sets::srem).uses(WRITES),
+    Sscan = of_key("sscan", -3, READ, "set", sets::sscan).costly(),
+    Ssubscribe = subscribing("ssubscribe"),
+    Stats = connection("stats", -1, INFORMATION, "dangerous").of_olric(),
+    Strlen = string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::strlen)).uses(METADATA),
+    Subscribe = subscribing("subscribe"),
+    Substr = of_key("substr", 4, READ, "string", strings::getrange),
+    Sunion = combine("sunion", -2, READ, "set", ALL_KEYS, sets::sunion),
+    Sunionstore = combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sunionstore),
+    Sunsubscribe = unsubscribing("sunsubscribe"),
+    Time = connection("time", 1, &["loading", "stale", "fast"], ""),
+    Touch = key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum))
         .uses(METADATA)
         .on_primary(),
-    key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)).on_primary(),
-    key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)).uses(METADATA),
-    key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges))
+    Ttl = key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)).on_primary(),
+    Type = key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)).uses(METADATA),
+    Unlink = key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges))
         .uses(WRITES),
-    unsubscribing("unsubscribe"),
-    connection("unwatch", 1, TRANSACTION, "transaction"),
-    connection("wait", 3, &["blocking"], "connection"),
-    Command {
-        keys: ALL_KEYS,
-        request_policy: RequestPolicy::EachKey(keys::watch, ResponsePolicy::InOrder),
-        ..connection("watch", -2, TRANSACTION, "transaction").on_primary()
-    },
-    of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
-    of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
-    of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),
-    combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zdiff),
-    combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zdiffstore),
-    of_key("zincrby", 4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zincrby),
-    combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zinter),
-    combine("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zintercard),
-    combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zinterstore),
-    of_key("zlexcount", 4, READ_FAST, "sortedset", sorted_sets::zlexcount),
-    of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::zmpop, CrossSlot::PopFirst),
-    of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::zmscore),
-    of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmax),
-    of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmin),
-    of_key("zrandmember", -2, READ, "sortedset", sorted_sets::zrandmember).costly(),
-    of_key("zrange", -4, READ, "sortedset", sorted_sets::zrange),
-    of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::zrangebylex),
-    of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::zrangebyscore),
-    of_keys("zrangestore", -5, WRITE_MEMORY, "sortedset", TWO_KEYS, sorted_sets::zrangestore, CrossSlot::StoreRange)
-        .costly()
-        .uses_each(WRITES, READS),
-    of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::zrank),
-    of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::zrem).uses(WRITES),
-    of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::zremrangebylex).uses(WRITES),
-    of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::zremrangebyrank).uses(WRITES),
-    of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::zremrangebyscore).uses(WRITES),
-    of_key("zrevrange", -4, READ, "sortedset", sorted_sets::zrevrange),
-    of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::zrevrangebylex),
-    of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::zrevrangebyscore),
-    of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::zrevrank),
-    of_key("zscan", -3, READ, "sortedset", sorted_sets::zscan).costly(),
-    of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::zscore),
-    combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zunion),
-    combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zunionstore),
+    Unsubscribe = unsubscribing("unsubscribe"),
+    Unwatch = connection("unwatch", 1, TRANSACTION, "transaction"),
+    Wait = connection("wait", 3, &["blocking"], "connection"),
+    Watch = watching("watch", keys::watch).split_when_strict().as_task(),
+    Zadd = of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
+    Zcard = of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
+    Zcount = of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),
+    Zdiff = combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zdiff),
+    Zdiffstore =
+        combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zdiffstore),
+    Zincrby = of_key("zincrby", 4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zincrby),
+    Zinter = combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zinter),
+    Zintercard = combine("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zintercard),
+    Zinterstore =
+        combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zinterstore),
+    Zlexcount = of_key("zlexcount", 4, READ_FAST, "sortedset", sorted_sets::zlexcount),
+    Zmpop = of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::zmpop, CrossSlot::PopFirst),
+    Zmscore = of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::zmscore),
+    Zpopmax = of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmax),
+    Zpopmin = of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmin),
+    Zrandmember = of_key("zrandmember", -2, READ, "sortedset", sorted_sets::zrandmember).costly(),
+    Zrange = of_key("zrange", -4, READ, "sortedset", sorted_sets::zrange),
+    Zrangebylex = of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::zrangebylex),
+    Zrangebyscore = of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::zrangebyscore),
+    Zrangestore = of_keys(
+        "zrangestore",
+        -5,
+        WRITE_MEMORY,
+        "sortedset",
+        TWO_KEYS,
+        sorted_sets::zrangestore,
+        CrossSlot::StoreRange
+    )
+    .costly()
+    .uses_each(WRITES, READS),
+    Zrank = of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::zrank),
+    Zrem = of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::zrem).uses(WRITES),
+    Zremrangebylex = of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::zremrangebylex).uses(WRITES),
+    Zremrangebyrank = of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::zremrangebyrank).uses(WRITES),
+    Zremrangebyscore = of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::zremrangebyscore).uses(WRITES),
+    Zrevrange = of_key("zrevrange", -4, READ, "sortedset", sorted_sets::zrevrange),
+    Zrevrangebylex = of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::zrevrangebylex),
+    Zrevrangebyscore = of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::zrevrangebyscore),
+    Zrevrank = of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::zrevrank),
+    Zscan = of_key("zscan", -3, READ, "sortedset", sorted_sets::zscan).costly(),
+    Zscore = of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::zscore),
+    Zunion = combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zunion),
+    Zunionstore =
+        combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zunionstore),
 ];
 
 #[cfg(test)]
@@ -1045,7 +1080,8 @@ mod tests {
         assert!(COMMANDS.is_sorted_by(|a, b| a.name < b.name));
         for command in all() {
             assert_eq!(find(command.name.to_ascii_uppercase().as_bytes()).map(|found| found.name), Some(command.name));
-            assert!(ptr::eq(&raw const ALL[command.index()], command));
+            assert_eq!(command.id.row().name, command.name);
+            assert_eq!(format!("{:?}", command.id).to_lowercase(), command.name.replace(['.', '_'], ""));
             let is_script = command.is_script() && !command.flags.contains(&"readonly");
             let is_write = command.flags.contains(&"write") || is_script || command.is_publish();
             assert_eq!(command.access == Access::Write, is_write, "{}", command.name);
@@ -1058,6 +1094,6 @@ mod tests {
             assert!(find(other).is_none(), "{other:?}");
         }
         assert!(find(b"cluster.rXXXingtable").is_none());
-        assert!(find(b"gEt").is_some_and(Command::is_get) && !find(b"set").unwrap().is_get());
+        assert_eq!(find(b"gEt").map(|found| found.id), Some(CommandId::Get));
     }
 }

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use mizuya_wire::fill::{FetchReply, KeyState, ReaderRole};
 
-use super::{Marker, OldValue, Role, fetch_reply, parse_lease, parse_token};
+use super::{Marker, OldValue, Role, decode_fetch_reply, fetch_reply, parse_lease};
 use crate::{
     commands::{
         Args,
@@ -25,7 +26,7 @@ pub const MAX_SMALL_ROW: usize = 16 << 10;
 pub(in crate::commands) const LOADER: &[u8] = b"loader";
 
 /// A request of a node's loader to a key's primary. Clients can't send it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoaderStep {
     /// Returns the fresh row, or else a token with this lease.
     Claim(Duration),
@@ -34,22 +35,19 @@ pub enum LoaderStep {
     /// Returns the fresh or stale row, and never a token.
     Peek,
     PeekLarge,
-    /// Releases a fill lease, and keeps the stale row.
-    Release(Bytes),
 }
 
 impl LoaderStep {
-    /// Returns the arguments of `FETCH` that follow the key.
-    pub fn encode(&self) -> Vec<Bytes> {
-        let millis = |lease: &Duration| Bytes::from(lease.as_millis().to_string());
+    /// Returns the command's name and its arguments.
+    pub fn encode(self, key: Bytes) -> Vec<Bytes> {
+        let millis = |lease: Duration| Bytes::from(lease.as_millis().to_string());
         let (name, argument) = match self {
             Self::Claim(lease) => ("claim", Some(millis(lease))),
             Self::Compare(lease) => ("compare", Some(millis(lease))),
             Self::Peek => ("peek", None),
             Self::PeekLarge => ("peeklarge", None),
-            Self::Release(token) => ("release", Some(token.clone())),
         };
-        [Bytes::from_static(LOADER), Bytes::from(name)].into_iter().chain(argument).collect()
+        ["fetch".into(), key, LOADER.into(), name.into()].into_iter().chain(argument).collect()
     }
 
     pub(in crate::commands) fn parse(args: &Args<'_>) -> Result<Self, Reply> {
@@ -58,7 +56,6 @@ impl LoaderStep {
             [b"compare", lease] => Self::Compare(parse_lease(lease)?),
             [b"peek"] => Self::Peek,
             [b"peeklarge"] => Self::PeekLarge,
-            [b"release", token] => Self::Release(Bytes::copy_from_slice(token)),
             _ => return Err(errors::syntax()),
         })
     }
@@ -80,24 +77,22 @@ pub enum LoaderReply {
 }
 
 impl LoaderReply {
-    /// Decodes the reply to a step. `Err` holds any reply that is not an array, such as an error.
+    /// Decodes the reply to a step. `Err` holds any other reply, such as an error.
     pub fn decode(reply: Reply) -> Result<Self, Reply> {
-        let Reply::Array(parts) = &reply else { return Err(reply) };
-        let part = |at: usize| if let Some(Reply::Bulk(part)) = parts.get(at) { Some(part.clone()) } else { None };
-        Ok(match (part(0).as_deref(), part(1).as_deref(), part(3)) {
-            (_, Some(b"refresh"), _) => Self::Query(part(2)),
-            (Some(b"fresh"), _, Some(row)) => Self::Fresh(row),
-            (Some(b"stale"), _, Some(row)) => Self::Stale(row),
-            (Some(b"fresh" | b"stale"), _, None) => Self::Large,
-            (Some(b"negative"), ..) => Self::NoRow,
-            _ => Self::Wait,
+        let Some(FetchReply { state, role, token, value }) = decode_fetch_reply(&reply) else { return Err(reply) };
+        Ok(match (role, state) {
+            (ReaderRole::Refresh, _) => Self::Query(token),
+            (_, KeyState::Fresh) => value.map_or(Self::Large, Self::Fresh),
+            (_, KeyState::Stale) => value.map_or(Self::Large, Self::Stale),
+            (_, KeyState::Negative) => Self::NoRow,
+            (_, KeyState::Absent) => Self::Wait,
         })
     }
 }
 
 /// Returns a client's reply to `FETCH` of a loaded key, which never has a token.
 pub(in crate::commands) fn served_fetch_reply(row: Option<Bytes>) -> Reply {
-    fetch_reply(if row.is_some() { "fresh" } else { "negative" }, "serve", None, row)
+    fetch_reply(if row.is_some() { KeyState::Fresh } else { KeyState::Negative }, ReaderRole::Serve, None, row)
 }
 
 /// `PREFETCH key [key ...]`: loads the rows that are missing, and replies how many of the keys have a row.
@@ -107,11 +102,11 @@ pub(in crate::commands) fn prefetch(call: &mut CommandCall<'_, '_>) -> CommandRe
     Ok(Reply::Integer(keys.iter().filter(|key| call.cached_row(key).is_some()).count() as i64))
 }
 
-pub(in crate::commands) fn check_prefetch(keys: &Args<'_>, is_loaded: impl Fn(&[u8]) -> bool) -> Result<(), Reply> {
+pub(in crate::commands) fn check_prefetch(keys: &Args<'_>, is_loadable: impl Fn(&[u8]) -> bool) -> Result<(), Reply> {
     if keys.len() > MAX_PREFETCHED {
         return Err(Reply::error(format!("ERR PREFETCH takes at most {MAX_PREFETCHED} keys; send them in parts")));
     }
-    if !keys.iter().all(|key| is_loaded(key)) {
+    if !keys.iter().all(|key| is_loadable(key)) {
         return Err(Reply::error("ERR PREFETCH takes only keys that match a template of 'loads', in database 0"));
     }
     Ok(())
@@ -144,7 +139,6 @@ impl<'a> CommandCall<'a, '_> {
         let usable = template.filter(|template| self.now() < template.usable_until());
         let is_visible = self.context.rules.visibility(self.map, key) == Visibility::Visible;
         Ok(match (step, usable) {
-            (LoaderStep::Release(token), _) => self.release(key, parse_token(&token)),
             (LoaderStep::Claim(lease), Some(_)) => self.claim_row(key, lease),
             (LoaderStep::Claim(_), None) => {
                 self.count(false);
@@ -188,7 +182,12 @@ impl<'a> CommandCall<'a, '_> {
             return matches!(self.marker(key), Some(Marker::Absent)).then(|| served_fetch_reply(None));
         };
         let found = (length <= max_bytes).then(|| self.lookup_read(key)).flatten();
-        Some(fetch_reply("fresh", "serve", None, found.and_then(|found| found.string().ok().cloned())))
+        Some(fetch_reply(
+            KeyState::Fresh,
+            ReaderRole::Serve,
+            None,
+            found.and_then(|found| found.string().ok().cloned()),
+        ))
     }
 
     fn peek_row(&mut self, key: &'a [u8], template: &Template, max_bytes: usize) -> Reply {
@@ -199,24 +198,16 @@ impl<'a> CommandCall<'a, '_> {
         let Some(row) = self.stale_value(key).filter(|_| !template.promises_age()) else { return nothing_reply() };
         let row = Some(row).filter(|row| row.len() <= max_bytes);
         self.outcome.stale += u32::from(row.is_some());
-        fetch_reply("stale", "serve", None, row)
-    }
-
-    fn release(&mut self, key: &'a [u8], token: Option<u64>) -> Reply {
-        let is_current = matches!(self.marker(key), Some(Marker::Refill(refill)) if Some(refill.token) == token);
-        if is_current && self.context.fills.is_some() {
-            self.end_refill(key);
-        }
-        nothing_reply()
+        fetch_reply(KeyState::Stale, ReaderRole::Serve, None, row)
     }
 }
 
 fn query_reply(token: Option<u64>) -> Reply {
-    fetch_reply("absent", "refresh", token, None)
+    fetch_reply(KeyState::Absent, ReaderRole::Refresh, token, None)
 }
 
 /// Decodes as [`LoaderReply::Wait`]. The role is `serve`, because a reply with the role `wait` is sent before the
 /// step's changes have reached the replicas.
 fn nothing_reply() -> Reply {
-    fetch_reply("absent", "serve", None, None)
+    fetch_reply(KeyState::Absent, ReaderRole::Serve, None, None)
 }

@@ -7,8 +7,8 @@
 //! `INVALIDATE` expires values early, with the same protection.
 //!
 //! A fill lease is an entry in the map [`Database::refills`]. So the lease is replicated before the reader gets its
-//! reply, moves with the partition, and expires unless `FILLRENEW` extends it. Any change of the key revokes the lease,
-//! and a later `FILL` is refused.
+//! reply, moves with the partition, and expires unless `FILLRENEW` extends it. `FILLRELEASE` or any change of the key
+//! ends the lease, and a later `FILL` is refused.
 
 pub(super) mod budget;
 pub(super) mod loader_steps;
@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mizuya_settings::{DEFAULT_LEASE, MAX_LEASE, invalidation::MAX_PREFIX};
-use mizuya_wire::fill::Fetched;
+use mizuya_wire::fill::{FetchReply, KeyState, ReaderRole};
 use smallvec::SmallVec;
 
 use self::budget::Fill;
@@ -166,24 +166,29 @@ pub fn asks_for_long_lease(args: &Args<'_>) -> bool {
 }
 
 /// Decodes a reply of `FETCH`. Returns `None` for any other reply, such as an error.
-pub fn decode_fetch_reply(reply: &Reply) -> Option<Fetched> {
+pub fn decode_fetch_reply(reply: &Reply) -> Option<FetchReply> {
     let Reply::Array(parts) = reply else { return None };
-    Fetched::decode(std::array::from_fn(|at| match parts.get(at) {
+    FetchReply::decode(std::array::from_fn(|at| match parts.get(at) {
         Some(Reply::Bulk(part)) => Some(part.clone()),
         _ => None,
     }))
 }
 
-fn fetch_reply(state: &'static str, role: &'static str, token: Option<u64>, value: Option<Bytes>) -> Reply {
+/// Whether the reply to `FILL`, `FILLRENEW` or `FILLRELEASE` says that the lease was still valid.
+pub fn was_lease_valid(reply: &Reply) -> bool {
+    matches!(reply, Reply::Simple(_) | Reply::Status(_) | Reply::Integer(1))
+}
+
+fn fetch_reply(state: KeyState, role: ReaderRole, token: Option<u64>, value: Option<Bytes>) -> Reply {
     let token = token.map(|token| Bytes::from(format!("{token:016x}")));
     let text = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
     let optional = |bytes: Option<Bytes>| bytes.map_or(Reply::Nil, Reply::Bulk);
-    Reply::Array(vec![text(state), text(role), optional(token), optional(value)])
+    Reply::Array(vec![text(state.into()), text(role.into()), optional(token), optional(value)])
 }
 
 /// Returns the reply of `FETCH` while another client fills a key that has no stale value.
 pub fn wait_reply() -> Reply {
-    fetch_reply("absent", "wait", None, None)
+    fetch_reply(KeyState::Absent, ReaderRole::Wait, None, None)
 }
 
 /// Whether this reply of `FETCH` is [`wait_reply`].
@@ -204,13 +209,18 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let may_write = visibility != Visibility::Off && call.lookup_write(key).is_none();
         let role = may_write.then(|| call.claim(key, OldValue::Missing, lease));
         let token = if let Some(Role::Refresh(token)) = role { token } else { None };
-        return reply("absent", "refresh", token, None);
+        return reply(KeyState::Absent, ReaderRole::Refresh, token, None);
     }
     if let Some(found) = call.lookup_sampled(key) {
         let value = found.string()?.clone();
         call.outcome.hits += 1;
         let token = call.begin_comparison(key, lease);
-        return reply("fresh", if token.is_some() { "refresh" } else { "serve" }, token, Some(value));
+        return reply(
+            KeyState::Fresh,
+            if token.is_some() { ReaderRole::Refresh } else { ReaderRole::Serve },
+            token,
+            Some(value),
+        );
     }
     if let Some(value) = call.stale_value(key) {
         let role = call.claim(key, OldValue::Served, lease);
@@ -218,16 +228,16 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.count(is_served);
         call.outcome.stale += u32::from(is_served);
         return match role {
-            Role::Refresh(Some(token)) => reply("stale", "refresh", Some(token), Some(value)),
-            Role::Refresh(None) | Role::Wait => reply("stale", "serve", None, Some(value)),
+            Role::Refresh(Some(token)) => reply(KeyState::Stale, ReaderRole::Refresh, Some(token), Some(value)),
+            Role::Refresh(None) | Role::Wait => reply(KeyState::Stale, ReaderRole::Serve, None, Some(value)),
         };
     }
     call.outcome.misses += 1;
     if matches!(call.marker(key), Some(Marker::Absent)) {
-        return reply("negative", "serve", None, None);
+        return reply(KeyState::Negative, ReaderRole::Serve, None, None);
     }
     match call.claim(key, OldValue::Missing, lease) {
-        Role::Refresh(token) => reply("absent", "refresh", token, None),
+        Role::Refresh(token) => reply(KeyState::Absent, ReaderRole::Refresh, token, None),
         Role::Wait => Ok(wait_reply()),
     }
 }
@@ -270,7 +280,6 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let ttl = call.context.rules.negative_ttl(call.map, key).unwrap_or(ABSENT_TTL);
         match unix.map_or(Some(call.now() + ttl), |unix| call.deadline(key, unix)) {
             Some(deadline) => call.mark(key, options.tags, Bytes::new(), deadline),
-            // The deadline has passed: the client has given up, so another client may fill the key.
             None => call.end_refill(key),
         }
     } else {
@@ -288,16 +297,30 @@ pub(super) fn fillrenew(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let token = parse_token(call.arg(2));
     let ends = call.now() + parse_lease(call.arg(3))?;
-    let refill = match call.marker(key) {
-        Some(Marker::Refill(refill)) if Some(refill.token) == token => refill,
-        _ => return Ok(Reply::Integer(0)),
-    };
+    let Some(refill) = call.lease_with(key, token) else { return Ok(Reply::Integer(0)) };
     if let Some(fills) = call.context.fills {
         fills.extend(refill.token, call.place_ends(key, ends), call.context.rules.fill_limit(key));
     }
     let begun = call.refill_begun(key).filter(|_| !mutant!("renewal_forgets_when_the_fill_began"));
     call.mark(key, Tags::default(), Refill { begun, ..refill }.encode(), ends);
     Ok(Reply::Integer(1))
+}
+
+/// `FILLRELEASE key token`: ends the fill lease, so that another client can fill the key. A stale value stays. Replies
+/// 0 if the lease has expired or was revoked.
+pub(super) fn fillrelease(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let key = call.arg(1);
+    let token = parse_token(call.arg(2));
+    if let (Some(fills), Some(token)) = (call.context.fills, token) {
+        fills.end(token);
+    }
+    let is_held = call.lease_with(key, token).is_some();
+    if is_held {
+        // The key doesn't change, so its sampled comparisons stay valid.
+        call.is_up_to_date = true;
+        call.end_refill(key);
+    }
+    Ok(Reply::Integer(is_held.into()))
 }
 
 /// `INVALIDATE key [key ...]`: expires the keys now, in all databases. Rules may allow serving the stale values until
@@ -513,6 +536,12 @@ impl<'a> CommandCall<'a, '_> {
             Marker::Refill(refill) => Some(refill.begun.unwrap_or_else(|| entry.version())),
             Marker::Absent => None,
         }
+    }
+
+    /// Returns the key's fill lease, if it has this token.
+    fn lease_with(&self, key: &[u8], token: Option<u64>) -> Option<Refill> {
+        let Marker::Refill(refill) = self.marker(key)? else { return None };
+        (Some(refill.token) == token).then_some(refill)
     }
 
     fn marker(&self, key: &[u8]) -> Option<Marker> {

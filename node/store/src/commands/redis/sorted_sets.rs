@@ -12,6 +12,7 @@ use super::{
 use crate::{
     commands::{
         call::{CommandCall, CommandResult, FoundCollection, check_elements_at_once, check_range_at_once},
+        command_table::CommandId,
         errors,
     },
     entries::collection::{CollectionView, Edit, Element, Kind, Order, pack},
@@ -450,7 +451,7 @@ fn bounded<'a>(
     select: impl FnOnce(&'a [u8], &'a [u8]) -> Result<Selection<'a>, Reply>,
 ) -> CommandResult {
     let options = RangeOptions::parse(&call.args[4..])?;
-    let is_by_name = call.name.ends_with("lex");
+    let is_by_name = matches!(call.id, CommandId::Zrangebylex | CommandId::Zrevrangebylex);
     if options.by_score || options.by_name || options.order == Order::Descending || options.with_scores && is_by_name {
         return Err(errors::syntax());
     }

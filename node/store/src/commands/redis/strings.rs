@@ -10,6 +10,7 @@ use crate::{
     commands::{
         Args,
         call::{CommandCall, CommandResult, STEP_OF, StoredValue},
+        command_table::CommandId,
         errors,
     },
     entries::{DELETED, NewValue},
@@ -201,10 +202,9 @@ pub struct MultiSet<'a> {
 }
 
 impl<'a> MultiSet<'a> {
-    /// `name` is the command's name in lower case.
-    pub fn parse(name: &str, args: &'a Args<'a>) -> Result<Self, Reply> {
-        if name == "msetnx" {
-            let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity(name)) };
+    pub fn parse(id: CommandId, args: &'a Args<'a>) -> Result<Self, Reply> {
+        if id == CommandId::Msetnx {
+            let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity(id.row().name)) };
             return Ok(Self { pairs, must_exist: Some(false), expiry: Vec::new() });
         }
         let count = integer::parse(args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
@@ -223,7 +223,7 @@ impl<'a> MultiSet<'a> {
 
 /// `MSETNX` and `MSETEX`: see [`MultiSet`].
 pub(crate) fn mset_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let MultiSet { pairs, must_exist, .. } = MultiSet::parse(call.name, call.args)?;
+    let MultiSet { pairs, must_exist, .. } = MultiSet::parse(call.id, call.args)?;
     let options = call.args.get(2 + 2 * pairs.len()..).unwrap_or_default();
     let expiry = Options::parse(options, OptionsOf::MSetEx)?.expiry;
     let unix = if let Expiry::At(time) = &expiry { Some(time.to_unix(call)?) } else { None };
