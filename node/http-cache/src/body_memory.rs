@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::origin::{Body, Collected, Error, SOCKET_BUFFER, collect, collect_while, passed_on};
+use super::origin::{Body, BufferedBody, Error, SOCKET_BUFFER, collect, collect_while, passed_on};
 
 /// Longer bodies are not cached.
 pub(crate) const MAX_BODY: usize = 8 << 20;
@@ -45,7 +45,7 @@ impl BodyMemory {
         Some(Reservation(Some(permit)))
     }
 
-    /// Reads a body of at most `limit` bytes. If no memory is free, a shorter one is returned as [`Collected::Long`]
+    /// Reads a body of at most `limit` bytes. If no memory is free, a shorter one is returned as [`BufferedBody::Long`]
     /// too.
     pub(crate) async fn read(
         &self,
@@ -53,15 +53,15 @@ impl BodyMemory {
         limit: usize,
         idle_timeout: Duration,
         held: &Reservation,
-    ) -> Result<(Collected, Reservation), Error> {
+    ) -> Result<(BufferedBody, Reservation), Error> {
         let content_length = body.size_hint().lower() as usize;
         // Many bodies have no Content-Length, and most of those are short.
         let rest = match collect(body, SHORT_BODY.min(limit), idle_timeout).await? {
-            Collected::Long(rest) if content_length <= limit => rest,
+            BufferedBody::Long(rest) if content_length <= limit => rest,
             short_or_too_long => return Ok((short_or_too_long, Reservation::default())),
         };
         let Some(mut reservation) = self.reserve(content_length.max(SHORT_BODY + 1), held).await else {
-            return Ok((Collected::Long(rest), Reservation::default()));
+            return Ok((BufferedBody::Long(rest), Reservation::default()));
         };
         let body = collect_while(rest, |length| length <= limit && reservation.try_grow(length), idle_timeout).await?;
         Ok((body, reservation))
@@ -73,9 +73,9 @@ impl BodyMemory {
         &self,
         body: Incoming,
         idle_timeout: Duration,
-    ) -> Result<(Collected, Reservation), Error> {
+    ) -> Result<(BufferedBody, Reservation), Error> {
         if body.size_hint().lower() > MAX_BODY as u64 {
-            return Ok((Collected::Long(passed_on(body)), Reservation::default()));
+            return Ok((BufferedBody::Long(passed_on(body)), Reservation::default()));
         }
         let mut reservation = Reservation::default();
         let fits = |length| length <= SHORT_BODY || length <= MAX_BODY && self.try_spare(&mut reservation, length);

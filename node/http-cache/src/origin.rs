@@ -77,7 +77,7 @@ impl Origin {
         &self,
         parts: &request::Parts,
         headers: HeaderMap,
-        body: Collected,
+        body: BufferedBody,
     ) -> Result<Response<Incoming>, Error> {
         let may_upgrade = headers.contains_key(header::UPGRADE);
         let mut request = Request::new(());
@@ -89,8 +89,8 @@ impl Origin {
             request.headers_mut().remove(name);
         }
         let mut answer = match body {
-            Collected::Whole(body) => timeout(self.timeout, self.send(request, body)).await??,
-            Collected::Long(body) => self.stream(request, body).await?,
+            BufferedBody::Whole(body) => timeout(self.timeout, self.send(request, body)).await??,
+            BufferedBody::Long(body) => self.stream(request, body).await?,
         };
         match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS if may_upgrade => hop_by_hop::remove_except_upgrade(answer.headers_mut()),
@@ -175,14 +175,14 @@ where
 }
 
 /// A body that was buffered completely, or up to a limit.
-pub(crate) enum Collected {
+pub(crate) enum BufferedBody {
     Whole(Bytes),
     /// The limit was exceeded. Streams the buffered part, followed by the rest.
     Long(Body),
 }
 
 /// Buffers a body of at most `limit` bytes. Fails if nothing arrives for `idle_timeout`.
-pub(crate) async fn collect(body: Incoming, limit: usize, idle_timeout: Duration) -> Result<Collected, Error> {
+pub(crate) async fn collect(body: Incoming, limit: usize, idle_timeout: Duration) -> Result<BufferedBody, Error> {
     collect_while(body, |length| length <= limit, idle_timeout).await
 }
 
@@ -191,13 +191,13 @@ pub(crate) async fn collect_while<B>(
     mut body: B,
     mut fits: impl FnMut(usize) -> bool,
     idle_timeout: Duration,
-) -> Result<Collected, Error>
+) -> Result<BufferedBody, Error>
 where
     B: hyper::body::Body<Data = Bytes> + Send + Sync + Unpin + 'static,
     B::Error: Into<Error>,
 {
     if !fits(body.size_hint().lower() as usize) {
-        return Ok(Collected::Long(passed_on(body)));
+        return Ok(BufferedBody::Long(passed_on(body)));
     }
     let mut read = BytesMut::with_capacity(body.size_hint().lower() as usize);
     while let Some(frame) = timeout(idle_timeout, body.frame()).await? {
@@ -207,8 +207,8 @@ where
         if !fits(read.len()) {
             let read = stream::once(async { Ok(Frame::data(read.freeze())) });
             let rest = BodyDataStream::new(passed_on(body)).map_ok(Frame::data);
-            return Ok(Collected::Long(BodyExt::boxed(StreamBody::new(read.chain(rest)))));
+            return Ok(BufferedBody::Long(BodyExt::boxed(StreamBody::new(read.chain(rest)))));
         }
     }
-    Ok(Collected::Whole(read.freeze()))
+    Ok(BufferedBody::Whole(read.freeze()))
 }

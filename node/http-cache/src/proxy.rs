@@ -25,7 +25,7 @@ use super::{
     forwarded::{self, PublicAddress},
     hop_by_hop, json_hash,
     load::Busy,
-    origin::{Body, Collected, Error},
+    origin::{Body, BufferedBody, Error},
     request::{CacheableRequest, Permits},
     request_key,
     response::{failed, from_fallback, joined, refused},
@@ -103,7 +103,7 @@ impl Proxy {
             Err(response) => return response,
         };
         let public = PublicAddress::of(&parts.headers);
-        let mut response = if let Collected::Whole(body) = &body
+        let mut response = if let BufferedBody::Whole(body) = &body
             && let Some(key) = self.key(&parts, body)
         {
             self.respond_from_cache(CacheableRequest::new(key, parts, body.clone(), permits)).await
@@ -121,9 +121,9 @@ impl Proxy {
         parts: &mut request::Parts,
         body: Incoming,
         permits: &mut Permits,
-    ) -> Result<Collected, Response<Body>> {
+    ) -> Result<BufferedBody, Response<Body>> {
         if body.is_end_stream() {
-            return Ok(Collected::Whole(Bytes::new()));
+            return Ok(BufferedBody::Whole(Bytes::new()));
         }
         let announced = body.size_hint().exact();
         let (body, reservation) = match self.upstream.memory.read_upload(body, CLIENT_TIMEOUT).await {
@@ -135,7 +135,7 @@ impl Proxy {
         };
         permits.body_memory = reservation;
         // WSGI and CGI applications would take a chunked body for an empty one.
-        let length = if let Collected::Whole(body) = &body { Some(body.len() as u64) } else { announced };
+        let length = if let BufferedBody::Whole(body) = &body { Some(body.len() as u64) } else { announced };
         let too_long = || refused(StatusCode::LENGTH_REQUIRED, "the body is too long to buffer; send a Content-Length");
         parts.headers.insert(header::CONTENT_LENGTH, length.ok_or_else(too_long)?.into());
         Ok(body)
@@ -158,7 +158,7 @@ impl Proxy {
 
     /// Forwards a request uncached. Runs in its own task, so that a write invalidates its URL even if the client
     /// disconnects.
-    async fn bypass(&self, parts: request::Parts, body: Collected, permits: Permits) -> Response<Body> {
+    async fn bypass(&self, parts: request::Parts, body: BufferedBody, permits: Permits) -> Response<Body> {
         let upstream = self.upstream.clone();
         let task = tokio::spawn(async move {
             let response = upstream.bypass(&parts, body).await;

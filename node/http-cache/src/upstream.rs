@@ -22,7 +22,7 @@ use super::{
     freshness::has_directive,
     invalidations::{Invalidations, delete_response},
     load::{Load, MAX_QUEUE_WAIT},
-    origin::{Body, Collected, Error, Origin, passed_on},
+    origin::{Body, BufferedBody, Error, Origin, passed_on},
     request_headers::HeaderRules,
     request_key,
     response::{failed, not_cached, with_status},
@@ -99,7 +99,7 @@ impl Upstream {
         &self,
         parts: &request::Parts,
         headers: HeaderMap,
-        body: Collected,
+        body: BufferedBody,
         arrived: Instant,
     ) -> Result<Response<Incoming>, Error> {
         let place = self.load.enter(self.cluster.nodes(), arrived).await?;
@@ -134,7 +134,7 @@ impl Upstream {
     }
 
     /// Forwards a request unchanged, and streams the response without caching it.
-    pub(crate) async fn bypass(&self, parts: &request::Parts, body: Collected) -> Response<Body> {
+    pub(crate) async fn bypass(&self, parts: &request::Parts, body: BufferedBody) -> Response<Body> {
         if parts.method.is_safe() && has_directive(&parts.headers, "only-if-cached") {
             return not_cached();
         }

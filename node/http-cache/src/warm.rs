@@ -15,7 +15,7 @@ use hyper::{
 use mizuya_settings::Origin as Settings;
 use tokio::sync::Semaphore;
 
-use super::origin::{Collected, Origin, only};
+use super::origin::{BufferedBody, Origin, only};
 
 /// Marks a request as a prefetch, for which no client waits.
 pub(crate) const PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
@@ -58,7 +58,7 @@ impl OtherCache {
         tokio::spawn(async move {
             let _place = place;
             let Ok(_turn) = cache.running.acquire().await else { return };
-            let result = cache.origin.ask(&parts, parts.headers.clone(), Collected::Whole(Bytes::new())).await;
+            let result = cache.origin.ask(&parts, parts.headers.clone(), BufferedBody::Whole(Bytes::new())).await;
             let had_failed = cache.fails.swap(result.is_err(), Ordering::Relaxed);
             match result {
                 Err(error) if !had_failed => {

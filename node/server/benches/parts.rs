@@ -13,8 +13,8 @@ use mizuya_cluster::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     protocol::{
         codec::{from_wire, to_wire},
-        flat::{Append, AppendsWriter, write_record},
         message::Message,
+        replication::{Append, AppendsWriter, write_record},
     },
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,

@@ -1,11 +1,11 @@
 //! Named bugs that can be switched on, for mutation testing.
 //!
 //! `mutant!("no_lease_needed")` is `false`, and the compiler removes it. Only `make sim-mutants` builds with
-//! `--cfg mutants`: then it is `true` in a process whose environment has `MUTANT=no_lease_needed`. So a condition shows
-//! beside the right behaviour what a mistake would look like:
+//! `--cfg mutants`: then it is `true` in a process whose environment has `MUTANT=no_lease_needed`. Write the rule as a
+//! plain named condition, and put the mutant beside it:
 //!
 //! ```text
-//! quorum <= 1 || mutant!("no_lease_needed")
+//! has_lease || mutant!("no_lease_needed")
 //! mutant!("oldest_copy_is_restored", copies.max(), copies.min())
 //! ```
 //!

@@ -5,12 +5,15 @@ use mizuya_cluster::{
     BatchContext, Node, ReadSource, RoutedCommand,
     effects::{Effects, LongReply},
     membership::member::Generation,
-    protocol::{message::Message, origin::RequestId},
+    protocol::{
+        message::Message,
+        origin::{RequestId, RequestOptions},
+    },
 };
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Database, borrow_args,
+        borrow_args,
         command_table::{self, CommandId},
     },
     partition::Partition,
@@ -300,7 +303,7 @@ fn submit(
     let mut output = BytesMut::new();
     let writer = ReplyWriter { sink: &mut output, protocol: Protocol::Resp3 };
     let hint = command.key_of_default_map(args).map(|key| node.requests().lookup_hint(key));
-    let command = RoutedCommand { command, partition, database: Database::default(), args, hint, source };
+    let command = RoutedCommand { command, partition, options: RequestOptions::default(), args, hint, source };
     let reply = node.requests().submit_in_batch(batch, id, command, Some(writer), effects)?;
     let written = (reply == Reply::Written).then(|| Reply::from_resp3(&output.freeze()).expect("a complete reply"));
     Some(written.unwrap_or(reply))

@@ -7,11 +7,11 @@ use mizuya_cluster::{
     LocalScript, ReadSource, RoutedCommand,
     effects::{Effects, LongReply},
     multi::{Caller, Output, Task, TaskProgress},
-    protocol::origin::RequestId,
+    protocol::origin::{RequestId, RequestOptions},
 };
 use mizuya_store::{
     commands::{
-        Args, Database, Route, borrow_args,
+        Args, Route, borrow_args,
         command_table::{self, CommandId},
         route,
         transaction::{CommandQueue, only_partition},
@@ -39,8 +39,13 @@ impl Cluster {
         }
         let Some(process) = self.nodes.process_mut(host) else { return false };
         let number = OF_TASK | (process.tasks.started + 1);
-        let mut context =
-            || process.node.requests().task_context(RequestId { request: number, ..client }, self.world.rng.random());
+        let mut context = || {
+            process.node.requests().task_context(
+                RequestId { request: number, ..client },
+                RequestOptions::default(),
+                self.world.rng.random(),
+            )
+        };
         let task = if args[0] == b"MULTI" {
             let mut queue = CommandQueue::default();
             args[1..].split(|word| word == b";").for_each(|command| queue.push(command));
@@ -67,8 +72,8 @@ impl Cluster {
         };
         let Some(partition) = only_partition(command, args, self.spec.partitions) else { return false };
         let Some(process) = self.nodes.process(host) else { return false };
-        let database = Database::default();
-        let routed = RoutedCommand { command, partition, database, args, hint: None, source: ReadSource::Primary };
+        let options = RequestOptions::default();
+        let routed = RoutedCommand { command, partition, options, args, hint: None, source: ReadSource::Primary };
         let mut batch =
             process.node.requests().begin_batch(process.clock.read(self.world.now), self.world.rng.random());
         let mut effects = Effects::default();

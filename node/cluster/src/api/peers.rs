@@ -213,7 +213,7 @@ impl PeersApi<'_> {
             Message::Replies(replies) => self.node.requests.receive_replies(&replies, cx),
             Message::Forward(forward) => self.node.requests.receive_forward(from, forward, cx),
             Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, cx),
-            Message::Fetch { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
+            Message::ReadReply { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
             Message::NearCacheInvalidation { partition, key } => {
                 self.node.requests.invalidate_near_cache(partition, key.as_ref(), cx)
             }

@@ -10,7 +10,7 @@ use crate::{
     call::CallContext,
     effects::Level,
     membership::member::{MemberId, MemberName},
-    protocol::flat::{Append, Appends, AppendsReader, Confirms, ConfirmsWriter, Malformed, VersionedChange},
+    protocol::replication::{Append, Appends, AppendsReader, Confirms, ConfirmsWriter, Malformed, VersionedChange},
     replica::send_queue::SendQueue,
 };
 
@@ -114,7 +114,7 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
     let mut reader = appends.reader(cx.now());
     let mut group = Group::default();
     // Most records have more bytes than this, so that a small message needs no large allocation.
-    group.changes.reserve(GROUP.min(appends.flat.len() / 16));
+    group.changes.reserve(GROUP.min(appends.encoded.len() / 16));
     while !reader.is_at_end() {
         if let Err(malformed) = group.read(&mut reader) {
             return log_malformed_once(from, malformed, cx);

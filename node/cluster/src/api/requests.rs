@@ -12,7 +12,7 @@ use crate::{
     Node,
     effects::Effects,
     multi::{Task, TaskContext, TaskProgress},
-    protocol::origin::RequestId,
+    protocol::origin::{RequestId, RequestOptions},
     replica::ServingState,
     requests::{BatchContext, ListPart, RoutedCommand, execute::scripts::LocalScript},
 };
@@ -102,8 +102,9 @@ impl RequestsApi<'_> {
     }
 
     /// Returns the context for a new [`Task`]. The task's requests differ from `id` only in their part number.
-    pub fn task_context(self, id: RequestId, random: u64) -> TaskContext {
+    pub fn task_context(self, id: RequestId, options: RequestOptions, random: u64) -> TaskContext {
         TaskContext {
+            options,
             task_resources: self.node.shared.task_resources.clone(),
             rules: self.node.protection().shared_rules(),
             id,
@@ -139,11 +140,6 @@ impl RequestsApi<'_> {
     /// Answers the `FETCH … WAIT` of a client that has closed its input, and so could not fill the key.
     pub fn unblock_fetches_of(self, connection: u64, clock: Clock, effects: &mut Effects) {
         self.node.requests.delayed.unblock_fetches_of(connection, &mut self.node.call(clock, 0, effects));
-    }
-
-    /// Sets `CLIENT NO-TOUCH`, with which a connection's reads don't affect the eviction order.
-    pub fn set_no_touch(self, connection: u64, is_on: bool) {
-        self.node.requests.no_touch.set(connection, is_on);
     }
 
     /// Discards the replies that other members buffer for a closed connection.

@@ -71,7 +71,8 @@ impl Absences {
         let silent = topology.voters().filter(is_silent).count();
         let members = topology.members.iter().filter(|member| member.state != MemberState::Joining);
         let present = members.filter(|member| !is_silent(member)).count();
-        let are_most = present * 2 > topology.size() || mutant!("half_of_the_members_go_on");
+        let are_most = present * 2 > topology.size();
+        let are_most = are_most || mutant!("half_of_the_members_go_on");
         let may_go_on = !has_quorum && silent < quorum && are_most;
         self.waiting_since = if may_go_on { self.waiting_since.or(Some(now)) } else { None };
     }

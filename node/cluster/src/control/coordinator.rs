@@ -363,8 +363,8 @@ impl Coordinator {
         }
         // The lost voters may have committed topologies without this member, so skip the counters that they may have
         // used.
-        let unknown =
-            base.epoch.counter + mutant!("counters_of_a_forgotten_majority_are_used_again", FORGOTTEN_COUNTERS, 0);
+        let skipped = mutant!("counters_of_a_forgotten_majority_are_used_again", FORGOTTEN_COUNTERS, 0);
+        let unknown = base.epoch.counter + skipped;
         if asked.counter < unknown {
             self.highest_seen = self.highest_seen.max(unknown);
         }

@@ -32,8 +32,8 @@ pub(crate) fn stamp(now: Millis, generation: Generation) -> u64 {
 
 /// Returns the send time in a stamp, or `None` if another generation sent the heartbeat.
 pub(crate) fn sent_at(stamp: u64, generation: Generation) -> Option<Millis> {
-    (stamp & !TIME == generation.0 << TIME_BITS || mutant!("answer_to_a_former_process_extends_the_lease"))
-        .then_some(Millis(stamp & TIME))
+    let is_own = stamp & !TIME == generation.0 << TIME_BITS;
+    (is_own || mutant!("answer_to_a_former_process_extends_the_lease")).then_some(Millis(stamp & TIME))
 }
 
 /// A peer's state, from its heartbeats and from its acknowledgements of this member's heartbeats.
@@ -243,8 +243,8 @@ pub(super) fn quorum_confirmed(
     me: &MemberName,
     sent: impl Fn(&Member) -> Option<Millis>,
 ) -> Option<Millis> {
-    let others =
-        topology.quorum as usize - usize::from(topology.has_vote(me) || mutant!("member_without_a_vote_counts_itself"));
+    let counts_itself = mutant!("member_without_a_vote_counts_itself", topology.has_vote(me), true);
+    let others = topology.quorum as usize - usize::from(counts_itself);
     let voters = topology.voters().filter(|member| member.name != *me && member.state.is_live());
     let mut confirmed: Vec<Millis> = voters.filter_map(sent).collect();
     confirmed.sort_unstable_by(|a, b| b.cmp(a));

@@ -263,7 +263,7 @@ impl Control {
             | Message::Replies(_)
             | Message::Forward(_)
             | Message::Forwarded { .. }
-            | Message::Fetch { .. }
+            | Message::ReadReply { .. }
             | Message::NearCacheInvalidation { .. }
             | Message::Inquiry { .. }
             | Message::Interests(_)

@@ -58,7 +58,8 @@ impl ReadLeases {
     pub(super) fn until(&self, topology: &Topology, me: &MemberName, lease: Duration) -> Option<Millis> {
         let sent = |voter: &Member| {
             let (counter, sent) = self.confirmed.get(&(voter.name.clone(), voter.generation))?;
-            (*counter == topology.epoch.counter || mutant!("read_lease_outlives_its_topology")).then_some(*sent)
+            let is_current = *counter == topology.epoch.counter;
+            (is_current || mutant!("read_lease_outlives_its_topology")).then_some(*sent)
         };
         quorum_confirmed(topology, me, sent).map(|sent| sent + lease)
     }

@@ -79,8 +79,8 @@ impl Transition<'_> {
                     || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
             };
             cx.shared.partitions.accounted(&mut replica, |replica| replica.change_role(&change, cx.now(), &mut due));
-            let goes_on = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
-            restored.count(recovered.filter(|_| goes_on), former);
+            let has_kept_entries = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
+            restored.count(recovered.filter(|_| has_kept_entries), former);
             replica.release_replies(&mut due);
             cx.schedule_replication(&mut replica);
             if let Some(successor) = replica.usage_recipient() {

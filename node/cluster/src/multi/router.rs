@@ -30,7 +30,7 @@ use super::{
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
 };
 use crate::{
-    protocol::origin::RequestId,
+    protocol::origin::{RequestId, RequestOptions},
     task_resources::{
         TaskResources,
         attempts::{Commit, CommitOutcome},
@@ -52,6 +52,7 @@ pub(super) type CommandResult = Result<Reply, Reply>;
 
 /// The node's state that a task needs. Created by [`RequestsApi::task_context`](crate::api::RequestsApi::task_context).
 pub struct TaskContext {
+    pub(crate) options: RequestOptions,
     pub(crate) task_resources: Arc<TaskResources>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) id: RequestId,
@@ -94,7 +95,8 @@ pub(super) struct Router {
 
 impl Router {
     pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
-        let TaskContext { task_resources, rules, random, permissions, isolation, has_keyspace_events, id } = context;
+        let TaskContext { task_resources, rules, random, permissions, isolation, has_keyspace_events, id, .. } =
+            context;
         let memory = Reservation::new(task_resources.memory.clone());
         Self {
             task_resources,

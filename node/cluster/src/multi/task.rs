@@ -34,7 +34,10 @@ use super::{
     transaction::{self, Watched},
 };
 use crate::{
-    call::CallContext, effects::LongReply, protocol::origin::RequestId, requests::Requests,
+    call::CallContext,
+    effects::LongReply,
+    protocol::origin::{RequestId, RequestOptions},
+    requests::Requests,
     task_resources::TaskResources,
 };
 
@@ -63,6 +66,7 @@ pub struct Task {
     mailbox: Arc<Mutex<Mailbox>>,
     waker: Waker,
     id: RequestId,
+    options: RequestOptions,
     random: u64,
     /// The task's partition, if the task is expected to send just one request there, immediately. Later commands of the
     /// pipeline then need not wait for the task.
@@ -89,7 +93,7 @@ impl Task {
     where
         F: Future<Output = FinalReply> + Send + 'static,
     {
-        let TaskContext { id, random, .. } = context;
+        let TaskContext { id, options, random, .. } = context;
         let waker = Arc::new(WakeByReply(context.task_resources.clone(), RequestId { part: WAKE_UP, ..id })).into();
         let mailbox = Arc::new(Mutex::new(Mailbox::default()));
         let future = Box::pin(command(Router::new(context, mailbox.clone())));
@@ -98,6 +102,7 @@ impl Task {
             mailbox,
             waker,
             id,
+            options,
             random,
             pipelined_to: None,
             request_bytes,
@@ -300,9 +305,13 @@ impl Task {
                 REQUEST_WORK + if let Request::Command(args) = &request { ARG_WORK * args.len() } else { 0 };
             self.random = mix(self.random.wrapping_add(1));
             cx.random = self.random;
-            if let Some(reply) =
-                requests.submit_request(RequestId { part, ..self.id }, partition, database, request, cx)
-            {
+            if let Some(reply) = requests.submit_request(
+                RequestId { part, ..self.id },
+                partition,
+                self.options.in_database(database),
+                request,
+                cx,
+            ) {
                 mailbox.receive(part, reply);
             }
         }

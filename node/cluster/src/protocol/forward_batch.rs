@@ -1,15 +1,16 @@
 //! The wire formats of batched commands and of their replies (rule F4, batches).
 //!
-//! Both are flat: one allocation holds a whole batch, and the receiver reads it in place. Integers are little-endian.
+//! Both are compact: one allocation holds a whole batch, and the receiver reads it in place. Integers are little-endian.
 //!
 //! ```text
 //! command = partition:u16  request:u64  count:u16  (length:u16  argument){count}
 //! reply   = id:u64  length:u16  reply in RESP3
 //! ```
 
+use super::origin::RequestOptions;
 use bytes::{Buf, Bytes};
 use mizuya_store::{
-    commands::{Args, Database},
+    commands::Args,
     partition::Partition,
     resp::{OutputBuffer, Reply},
 };
@@ -34,13 +35,11 @@ pub struct ForwardBatch {
     pub first_id: u64,
     /// Counter of the sender's topology.
     pub epoch: u64,
-    pub database: Database,
+    pub options: RequestOptions,
     /// Bytes that the sender has reserved for each reply that it can fetch in pieces (rule M1, long replies).
     pub reply_credit: u32,
     /// Identifies the client's connection in the whole cluster.
     pub connection: u64,
-    /// `CLIENT NO-TOUCH`.
-    pub no_touch: bool,
     /// The encoded commands. Decode them with [`BatchedCommand::read`].
     pub commands: Bytes,
 }

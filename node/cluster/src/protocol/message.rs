@@ -13,7 +13,7 @@
 //! | requests to the coordinator | `Request` |
 //! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | access statistics for a primary | `Usage`, `Hits` |
-//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
+//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply`, `NearCacheInvalidation` |
 //! | ending an isolated command | `Inquiry` |
 //! | pub/sub and other events | `Interests`, `Events` |
 //! | passing a broken link | `RelayWanted`, `RelayOffered`, [`Relayed`] |
@@ -22,10 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{
-        Database,
-        request::{AttemptId, Request},
-    },
+    commands::request::{AttemptId, Request},
     entries::{BucketUsage, Op, Piece, RangeDigest, Record, statistics::miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
@@ -34,8 +31,9 @@ use mizuya_wire::admin::Totals;
 
 use super::{
     event::{EventBatch, InterestUpdate},
-    flat::{Appends, Confirms},
     forward_batch::{ForwardBatch, ReplyBatch},
+    origin::RequestOptions,
+    replication::{Appends, Confirms},
 };
 use crate::{
     membership::member::{Generation, MemberId, MemberName, MemberState, ProtocolRange},
@@ -74,8 +72,8 @@ pub struct Hello {
     pub protocols: ProtocolRange,
     /// The state that earlier generations saved on the sender's volume.
     pub saved: SavedState,
-    /// The age of the sender's cluster, in milliseconds. 0 if the sender has no topology, or runs an older version that
-    /// omits the field (rule V4, two clusters of one name).
+    /// The age of the sender's cluster, in milliseconds. 0 if the sender has no topology (rule V4, two clusters of
+    /// one name).
     pub cluster_age: u64,
     /// The sender could answer commands in the last seconds.
     pub served_lately: bool,
@@ -174,7 +172,7 @@ pub struct Forward {
     /// The number of hops so far, including this one.
     pub hops: u8,
     pub partition: Partition,
-    pub database: Database,
+    pub options: RequestOptions,
     pub body: Request,
     /// The sender wants to keep the value in its near cache (rule C4, near cache).
     pub wants_near_cache: bool,
@@ -184,8 +182,6 @@ pub struct Forward {
     pub request: u64,
     /// The cluster-wide id of the client's connection, whose requests keep their order (rule X6, waiters).
     pub connection: u64,
-    /// `CLIENT NO-TOUCH`: the command's reads don't affect the eviction order.
-    pub no_touch: bool,
 }
 
 /// Outcome of a [`Forward`].
@@ -201,7 +197,7 @@ pub enum Forwarded {
     /// The command was certainly not executed. The sender should retry once it has the topology with this counter.
     NotExecuted(u64),
     /// The command was executed. Its reply has this many bytes, more than the reply credit, so the sender has to
-    /// `Fetch` them.
+    /// request them with `ReadReply`.
     Buffered(u64),
     /// The next bytes of a buffered reply, in RESP3.
     Piece(Bytes),
@@ -302,7 +298,7 @@ pub enum Message {
         outcome: Forwarded,
     },
     /// Requests the next `bytes` of a buffered reply. With 0, the rest of the reply is discarded.
-    Fetch {
+    ReadReply {
         /// The id of the forward.
         id: u64,
         bytes: u64,
@@ -386,7 +382,7 @@ impl Message {
                 | Self::Replies(_)
                 | Self::Forward(_)
                 | Self::Forwarded { .. }
-                | Self::Fetch { .. }
+                | Self::ReadReply { .. }
                 | Self::RelayWanted(_)
                 | Self::RelayOffered(_)
                 | Self::Relayed(_)
@@ -399,7 +395,7 @@ impl Message {
         const FIXED: usize = 48;
         let op = |op: &Op| FIXED + op.size();
         let bytes = match self {
-            Self::Appends(appends) => appends.flat.len() + appends.long_data.iter().map(Bytes::len).sum::<usize>(),
+            Self::Appends(appends) => appends.encoded.len() + appends.long_data.iter().map(Bytes::len).sum::<usize>(),
             Self::Chunk(chunk) => chunk.entries.iter().map(|record| op(&record.op)).sum(),
             Self::Digests(digests) => digests.ranges.len() * 20,
             Self::Usage { buckets, .. } => {

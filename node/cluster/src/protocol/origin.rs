@@ -1,8 +1,8 @@
-//! Identifies the sender of a request, for routing its reply.
+//! Identifies the sender of a request, for routing its reply, and carries the options of its connection.
 
 use std::sync::Arc;
 
-use mizuya_store::{entries::mix, resp::Reply};
+use mizuya_store::{commands::Database, entries::mix, resp::Reply};
 use parking_lot::Mutex;
 
 use crate::membership::member::{Generation, MemberName};
@@ -15,6 +15,22 @@ pub struct RequestId {
     pub request: u64,
     /// Distinguishes the parts of a request that was split over partitions.
     pub part: u32,
+}
+
+/// The settings of a client's connection that travel with each of its requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestOptions {
+    pub database: Database,
+    /// `CLIENT NO-TOUCH`: reads don't count as uses, so that a tool which reads all keys doesn't distort the eviction
+    /// order.
+    pub no_touch: bool,
+}
+
+impl RequestOptions {
+    /// The options for a step of a transaction, script or task that works on another database.
+    pub(crate) fn in_database(self, database: Database) -> Self {
+        Self { database, ..self }
+    }
 }
 
 /// The reply credit of a request whose reply must be sent whole, never in pieces. No memory is reserved for it.
@@ -60,14 +76,12 @@ pub enum Origin {
         hops: u8,
         /// The member asks whether it may keep the value in its near cache.
         wants_near_cache: bool,
-        /// The member's reply credit: the bytes of the reply that it accepts without a `Fetch`, or `WHOLE_REPLY`.
+        /// The member's reply credit: the bytes of the reply that it accepts without a `ReadReply`, or `WHOLE_REPLY`.
         reply_credit: u32,
         /// Identifies the command. Unchanged when the command is resent.
         request: u64,
         /// The cluster-wide id of the client's connection.
         connection: u64,
-        /// The connection's reads don't affect the eviction order (`CLIENT NO-TOUCH`).
-        no_touch: bool,
     },
 }
 

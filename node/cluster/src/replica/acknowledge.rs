@@ -222,9 +222,8 @@ impl Replica {
     /// reply.
     pub fn answer_write(&mut self, origin: &Origin, reply: Reply, sequence: u64, now: Millis) -> Option<Reply> {
         let Role::Primary(primary) = &mut self.role else { return Some(reply) };
-        if primary.writes.is_empty() && primary.can_acknowledge(sequence)
-            || mutant!("write_is_acknowledged_before_replication")
-        {
+        let is_replicated = primary.writes.is_empty() && primary.can_acknowledge(sequence);
+        if is_replicated || mutant!("write_is_acknowledged_before_replication") {
             primary.acknowledged = primary.acknowledged.max(sequence);
             return Some(reply);
         }

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     budget::fullness::Fullness,
     membership::member::{MemberId, MemberName},
-    protocol::flat::{Confirm, ReadGrant},
+    protocol::replication::{Confirm, ReadGrant},
     topology::{
         Copy,
         copy_report::{CopyId, Demotion},

@@ -17,7 +17,7 @@ use mizuya_store::clock::Millis;
 
 use super::RANGES;
 use crate::{
-    protocol::flat::Confirm,
+    protocol::replication::Confirm,
     topology::{SyncState, copy_report::Demotion},
 };
 

@@ -16,8 +16,8 @@ use super::{MAX_LOG_BYTES, Replica, Role, Victims, hits::Hits};
 use crate::{
     membership::member::MemberName,
     protocol::{
-        flat::{Append, Confirm, ReadGrant, VersionedChange},
         message::{Chunk, Digests, Message},
+        replication::{Append, Confirm, ReadGrant, VersionedChange},
     },
     topology::SyncState,
 };

@@ -1,11 +1,11 @@
-//! The changes of a partition that replicas may still need, encoded as they are sent (rule W14, flat batches).
+//! The changes of a partition that replicas may still need, encoded as they are sent (rule W14, compact batches).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use mizuya_store::{entries::Change, version::Version};
 
-use crate::protocol::flat::{Append, AppendsWriter, LONG_DATA, write_record};
+use crate::protocol::replication::{Append, AppendsWriter, LONG_DATA, write_record};
 
 /// Accounted bytes of a record in addition to its encoded bytes and its long data.
 pub(super) const RECORD_OVERHEAD: usize = 64;
@@ -23,16 +23,16 @@ pub(super) struct Log {
     base: Version,
     slots: VecDeque<Slot>,
     /// The encoded records, preceded by trimmed records that are not overwritten yet.
-    flat: Vec<u8>,
-    /// The offset of `flat[0]`. Offsets keep growing across compactions, so that slots need no update.
-    flat_offset: usize,
+    encoded: Vec<u8>,
+    /// The offset of `encoded[0]`. Offsets keep growing across compactions, so that slots need no update.
+    encoded_offset: usize,
     /// Accounted bytes of all records.
     bytes: usize,
     /// The first and last sequence of changes that a replica gets together or not at all.
     atomic_ranges: VecDeque<(u64, u64)>,
 }
 
-/// The index entry of one record in [`Log::flat`].
+/// The index entry of one record in [`Log::encoded`].
 struct Slot {
     version: Version,
     /// Offset of the encoded record.
@@ -91,7 +91,7 @@ impl Log {
     pub(super) fn restart(&mut self, base: Version) {
         self.base = base;
         self.slots.clear();
-        self.flat.clear();
+        self.encoded.clear();
         self.bytes = 0;
         self.atomic_ranges.clear();
     }
@@ -103,12 +103,12 @@ impl Log {
         let names = change.entry().map_or(0, |(map, key)| map.len() + key.len());
         let tags = if let Change::Put { tags, .. } = change { tags.as_bytes().len() } else { 0 };
         let needed = MAX_FIXED_BYTES + names + tags + change.value_len().min(LONG_DATA);
-        if self.flat.capacity() - self.flat.len() < needed {
+        if self.encoded.capacity() - self.encoded.len() < needed {
             self.reserve(needed);
         }
-        let start = self.flat.len();
-        let long_data = write_record(&mut self.flat, previous, version, change);
-        let slot = Slot { version, offset: self.flat_offset + start, length: self.flat.len() - start, long_data };
+        let start = self.encoded.len();
+        let long_data = write_record(&mut self.encoded, previous, version, change);
+        let slot = Slot { version, offset: self.encoded_offset + start, length: self.encoded.len() - start, long_data };
         self.bytes += slot.bytes();
         self.slots.push_back(slot);
     }
@@ -117,14 +117,14 @@ impl Log {
     #[cold]
     fn reserve(&mut self, needed: usize) {
         self.compact();
-        self.flat.reserve_exact(needed + (self.flat.len() / 4).max(SPARE_BYTES / 4));
+        self.encoded.reserve_exact(needed + (self.encoded.len() / 4).max(SPARE_BYTES / 4));
     }
 
     /// Moves the records to the front of their buffer.
     fn compact(&mut self) {
         if let Some(first) = self.slots.front() {
-            self.flat.drain(..first.offset - self.flat_offset);
-            self.flat_offset = first.offset;
+            self.encoded.drain(..first.offset - self.encoded_offset);
+            self.encoded_offset = first.offset;
         }
     }
 
@@ -134,11 +134,11 @@ impl Log {
         if self.slots.capacity() > SPARE_RECORDS && self.slots.len() < self.slots.capacity() / 4 {
             self.slots.shrink_to((2 * self.slots.len()).max(SPARE_RECORDS));
         }
-        if self.flat.capacity() > SPARE_BYTES {
-            let used = self.slots.front().map_or(0, |first| self.flat_offset + self.flat.len() - first.offset);
-            if used < self.flat.capacity() / 2 {
+        if self.encoded.capacity() > SPARE_BYTES {
+            let used = self.slots.front().map_or(0, |first| self.encoded_offset + self.encoded.len() - first.offset);
+            if used < self.encoded.capacity() / 2 {
                 self.compact();
-                self.flat.shrink_to((used + used / 4).max(SPARE_BYTES));
+                self.encoded.shrink_to((used + used / 4).max(SPARE_BYTES));
             }
         }
     }
@@ -156,7 +156,7 @@ impl Log {
         }
         if self.slots.is_empty() {
             debug_assert_eq!(self.bytes, 0, "an empty log has bytes");
-            self.flat.clear();
+            self.encoded.clear();
         }
     }
 
@@ -164,7 +164,7 @@ impl Log {
     pub(super) fn truncate(&mut self, last: Version) {
         while let Some(slot) = self.slots.back().filter(|slot| slot.version.sequence > last.sequence) {
             self.bytes -= slot.bytes();
-            self.flat.truncate(slot.offset - self.flat_offset);
+            self.encoded.truncate(slot.offset - self.encoded_offset);
             self.slots.pop_back();
         }
         if self.slots.is_empty() {
@@ -212,8 +212,8 @@ impl Log {
         }
         let end = span.first + span.records;
         let last = &self.slots[end - 1];
-        let start = self.slots[span.first].offset - self.flat_offset;
-        let records = &self.flat[start..last.offset + last.length - self.flat_offset];
+        let start = self.slots[span.first].offset - self.encoded_offset;
+        let records = &self.encoded[start..last.offset + last.length - self.encoded_offset];
         if span.bytes == records.len() + span.records * RECORD_OVERHEAD {
             message.push(append, records, []);
         } else {
@@ -232,7 +232,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::flat::VersionedChange;
+    use crate::protocol::replication::VersionedChange;
 
     fn put(value: &[u8]) -> Change<'_> {
         Change::Put {
@@ -289,10 +289,14 @@ mod tests {
         for sequence in 1..=5_000 {
             log.push(version(sequence), &mut put(&[7; LONG_DATA - 1]));
             log.trim_to(sequence.saturating_sub(1_000));
-            assert!(log.flat.capacity() <= SPARE_BYTES + log.bytes() * 5 / 4, "{} at {sequence}", log.flat.capacity());
+            assert!(
+                log.encoded.capacity() <= SPARE_BYTES + log.bytes() * 5 / 4,
+                "{} at {sequence}",
+                log.encoded.capacity()
+            );
         }
         log.trim_to(4_999);
         log.shrink();
-        assert!(log.flat.capacity() <= SPARE_BYTES && log.slots.capacity() <= SPARE_RECORDS);
+        assert!(log.encoded.capacity() <= SPARE_BYTES && log.slots.capacity() <= SPARE_RECORDS);
     }
 }

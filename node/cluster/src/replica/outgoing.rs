@@ -4,8 +4,8 @@ use mizuya_store::clock::Millis;
 
 use super::log::{Log, Span};
 use crate::protocol::{
-    flat::{Append, AppendsWriter, Confirm, ConfirmsWriter},
     message::Message,
+    replication::{Append, AppendsWriter, Confirm, ConfirmsWriter},
 };
 
 /// The weight of an append without records, or of a confirmation. It exceeds their size, because each takes work to

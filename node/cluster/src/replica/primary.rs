@@ -76,11 +76,11 @@ impl Primary {
     /// Whether a change can be acknowledged: enough in-sync copies have it, and every copy that may be promoted (rule
     /// W2, acknowledged writes). A copy that is still being built doesn't count, because it would not be promoted.
     pub(super) fn can_acknowledge(&self, sequence: u64) -> bool {
-        let counts =
-            |copy: &&CopyProgress| copy.state.in_sync() || mutant!("incomplete_copies_count_for_the_write_quorum");
-        let holders = 1 + self.copies.iter().filter(counts).filter(|copy| copy.flow.has_confirmed(sequence)).count();
-        holders >= self.write_quorum
-            && (self.promotable_copies_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
+        let confirmed = || self.copies.iter().filter(|copy| copy.flow.has_confirmed(sequence));
+        let holders = 1 + confirmed().filter(|copy| copy.state.in_sync()).count();
+        let holders = mutant!("incomplete_copies_count_for_the_write_quorum", holders, 1 + confirmed().count());
+        let survives_failover = self.promotable_copies_have(sequence);
+        holders >= self.write_quorum && (survives_failover || mutant!("silent_copies_are_not_waited_for"))
     }
 
     /// Whether every copy that may be promoted has a change.
@@ -111,7 +111,7 @@ impl Primary {
             && (self.promotable_copies_have(sequence) || mutant!("read_returns_a_value_that_may_be_lost"))
     }
 
-    /// Returns [`Append::high_watermark`](crate::protocol::flat::Append::high_watermark). A sole replica needs no log, and all
+    /// Returns [`Append::high_watermark`](crate::protocol::replication::Append::high_watermark). A sole replica needs no log, and all
     /// of its changes are clean.
     pub(super) fn high_watermark_to_send(&self, last: u64) -> u64 {
         if self.copies.len() == 1 { last } else { self.high_watermark(last) }

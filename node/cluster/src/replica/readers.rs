@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     membership::member::MemberName,
-    protocol::{flat::ReadGrant, message::Message},
+    protocol::{message::Message, replication::ReadGrant},
 };
 
 /// How long replicas stay suspended after an isolated write, so that the next one needs no round trip for that.

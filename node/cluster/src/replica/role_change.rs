@@ -60,8 +60,8 @@ impl Replica {
         let mine = assignment.copies.iter().find(|copy| copy.member == change.me).copied();
         // A newer topology overrides `min_epoch`: this member may have been primary on the losing side of a split brain
         // (rule Q3, half the voters).
-        let outdated = change.counter >= self.min_epoch.0;
-        self.min_epoch = if outdated { assignment.epoch } else { self.min_epoch.max(assignment.epoch) };
+        let is_newer = change.counter >= self.min_epoch.0;
+        self.min_epoch = if is_newer { assignment.epoch } else { self.min_epoch.max(assignment.epoch) };
         let Some(mine) = mine else {
             let is_obsolete = (1..assignment.empty_since).contains(&self.last.epoch.0);
             if change.may_get_copy && !is_obsolete {
@@ -85,8 +85,8 @@ impl Replica {
         let leads = assignment.primary() == Some(change.me);
         // A primary also steps down if it keeps the role in a new epoch, because requests of the former epoch are never
         // confirmed.
-        let goes_on = leads && self.knows(assignment.epoch);
-        if matches!(self.role, Role::Primary(_)) && !goes_on {
+        let keeps_epoch = leads && self.knows(assignment.epoch);
+        if matches!(self.role, Role::Primary(_)) && !keeps_epoch {
             self.step_down(due);
         }
         if leads {
@@ -240,9 +240,9 @@ impl Replica {
                 );
             }
             let last_known = known.as_ref().and_then(CopyProgress::last_known);
-            let goes_on = known.filter(|known| known.copy_id.since == copy.since);
+            let same_build = known.filter(|known| known.copy_id.since == copy.since);
             let copy_id = CopyId { partition, epoch: primary.epoch, member: copy.member, since: copy.since };
-            let mut progress = goes_on.unwrap_or_else(|| CopyProgress::new(name, copy_id, now));
+            let mut progress = same_build.unwrap_or_else(|| CopyProgress::new(name, copy_id, now));
             progress.state.mark(copy.sync_state, last_known);
             primary.copies.push(progress);
         }

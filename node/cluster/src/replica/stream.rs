@@ -24,8 +24,8 @@ use crate::{
     effects::Effects,
     membership::member::{MemberId, MemberName},
     protocol::{
-        flat::{Append, Confirm},
         message::{Chunk, Digests, Message},
+        replication::{Append, Confirm},
     },
     topology::copy_report::{CopyId, Demotion},
 };

@@ -21,9 +21,9 @@ use super::{
 use crate::{
     membership::member::{MemberId, MemberName},
     protocol::{
-        flat::{Append, Confirm, ReadGrant, VersionedChange},
         message::{Chunk, Digests, Message},
         origin::{Origin, RequestId},
+        replication::{Append, Confirm, ReadGrant, VersionedChange},
     },
     topology::{Assignment, Copy, SyncState, copy_report::Demotion},
 };

@@ -21,34 +21,14 @@ use crate::{
 impl Requests {
     /// Handles a command that another member has forwarded.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward {
-            id,
-            epoch,
-            hops,
-            partition,
-            database,
-            body,
-            wants_near_cache,
-            reply_credit,
-            request,
-            connection,
-            no_touch,
-        } = forward;
-        let origin = Origin::Peer {
-            name: from.clone(),
-            id,
-            hops,
-            wants_near_cache,
-            reply_credit,
-            request,
-            connection,
-            no_touch,
-        };
+        let Forward { id, epoch, hops, partition, options, body, wants_near_cache, reply_credit, request, connection } =
+            forward;
+        let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection };
         let own_epoch = cx.shared.view.routing().epoch;
         if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
-        let request = Envelope { database, ..self.envelope(origin, partition, command_in(&body), body) };
+        let request = Envelope { options, ..self.envelope(origin, partition, command_in(&body), body) };
         // Earlier requests are being returned to the sender, and this request must not overtake them.
         if let Some(needed) = self.queues.needed_by(partition, from, epoch)
             && request.keeps_order()
@@ -72,7 +52,7 @@ impl Requests {
         batch: &ForwardBatch,
         cx: &mut CallContext<'_>,
     ) -> Option<ForwardBatch> {
-        let mut run = BatchRun::new(from, batch, &self.queues, &self.near_cache, &self.no_touch, cx);
+        let mut run = BatchRun::new(from, batch, &self.queues, &self.near_cache, cx);
         let rest = self.execute_batch(&mut run);
         run.send_replies();
         rest

@@ -29,7 +29,6 @@ pub mod execute;
 mod forward;
 mod from_peers;
 pub mod near_cache;
-mod no_touch;
 mod queue;
 mod serve;
 
@@ -43,7 +42,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        self, Access, Args, Database, borrow_args,
+        self, Access, Args, borrow_args,
         command_table::{self, Command, Cost},
         request::{Call, KeySet, Request},
     },
@@ -62,12 +61,11 @@ use self::{
     },
     forward::{
         Forwarder,
-        batch::{Collected, UnsentBatch, UnsentBatches},
+        batch::{AddResult, UnsentBatch, UnsentBatches},
         outcomes::OutcomeHandler,
         table::Forwards,
     },
     near_cache::{NearCache, NearCacheLookup},
-    no_touch::NoTouch,
     queue::{Queued, Queues},
 };
 use crate::{
@@ -75,7 +73,7 @@ use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
-    protocol::origin::{Origin, RequestId},
+    protocol::origin::{Origin, RequestId, RequestOptions},
     replica::MAX_QUEUE_WAIT,
     topology::Routing,
 };
@@ -95,7 +93,6 @@ pub(crate) struct Requests {
     pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
     pub(crate) near_cache: NearCache,
-    pub(crate) no_touch: NoTouch,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
 }
@@ -104,7 +101,7 @@ pub(crate) struct Requests {
 struct Envelope {
     origin: Origin,
     partition: Partition,
-    database: Database,
+    options: RequestOptions,
     /// `None` if the body is not a command, or this version doesn't know it. The primary may know it.
     command: Option<&'static Command>,
     body: Request,
@@ -124,7 +121,7 @@ impl Envelope {
         Self {
             origin,
             partition,
-            database: Database::default(),
+            options: RequestOptions::default(),
             command,
             body,
             accepts_long_reply: false,
@@ -167,7 +164,7 @@ pub struct RoutedCommand<'a> {
     pub command: &'static Command,
     /// The partition of the command's key.
     pub partition: Partition,
-    pub database: Database,
+    pub options: RequestOptions,
     /// The command's name and arguments.
     pub args: &'a Args<'a>,
     /// The key's position in the hash table, if known: see
@@ -279,7 +276,6 @@ impl Requests {
             delayed: Delayed::default(),
             forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.total_reply_credit)),
             near_cache: NearCache::new(config.near_cache, config.partitions),
-            no_touch: NoTouch::default(),
             next: AtomicU64::new(0),
         }
     }
@@ -303,25 +299,29 @@ impl Requests {
         let random = batch.next_random();
         let clock = batch.clock;
         let fetch_deadline = FetchDeadline::of(routed, clock.now);
-        let RoutedCommand { command, partition, database, args, .. } = routed;
+        let RoutedCommand { command, partition, options, args, .. } = routed;
         let to_envelope = |hot| {
             let body = Request::Command(commands::copy_request(command, args));
             let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
-            Envelope { database, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
+            Envelope { options, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
         let is_local = self.queues.can_execute_locally(&batch.routing, partition);
         let mut hot = false;
         if is_local {
             if let Some(writer) = &mut writer
-                && !self.no_touch.has(request_id.connection)
                 && try_local_get(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
-            match self.runner(&Origin::Client(request_id)).execute(routed, &self.near_cache, deadline, writer, &mut cx)
-            {
+            match CommandRunner::new(&Origin::Client(request_id)).execute(
+                routed,
+                &self.near_cache,
+                deadline,
+                writer,
+                &mut cx,
+            ) {
                 Execution::Answered { reply, .. }
                     if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
                 {
@@ -340,7 +340,9 @@ impl Requests {
             if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
                 let cx = &mut CallContext { shared, clock, random, effects };
                 let writer = writer.as_mut().map(ReplyWriter::reborrow);
-                if let Some(reply) = self.runner(&Origin::Client(request_id)).read_from_replica(routed, writer, cx) {
+                if let Some(reply) =
+                    CommandRunner::new(&Origin::Client(request_id)).read_from_replica(routed, writer, cx)
+                {
                     return Some(reply);
                 }
             }
@@ -378,12 +380,12 @@ impl Requests {
         &self,
         request_id: RequestId,
         partition: Partition,
-        database: Database,
+        options: RequestOptions,
         body: Request,
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
-        let request = Envelope { database, accepts_long_reply: true, ..request };
+        let request = Envelope { options, accepts_long_reply: true, ..request };
         let earlier = cx.effects.replies.len();
         self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
@@ -406,7 +408,7 @@ impl Requests {
                 let routed = RoutedCommand {
                     command,
                     partition,
-                    database: Database::default(),
+                    options: RequestOptions::default(),
                     args,
                     hint: None,
                     source: ReadSource::NearCache,
@@ -445,7 +447,7 @@ impl Requests {
         if shared.task_resources.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
             return LocalScript::NeedsTask;
         }
-        run_local_script(self.runner(&Origin::Client(request_id)), batch, routed, permissions, shared, effects)
+        run_local_script(CommandRunner::new(&Origin::Client(request_id)), batch, routed, permissions, shared, effects)
     }
 
     /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded
@@ -458,13 +460,13 @@ impl Requests {
         shared: &Shared,
         effects: &mut Effects,
     ) -> bool {
-        match batch.unsent.add(&batch.routing, request_id, routed, &self.no_touch, shared) {
-            Collected::Yes => true,
-            Collected::Displaced(earlier) => {
+        match batch.unsent.add(&batch.routing, request_id, routed, shared) {
+            AddResult::Added => true,
+            AddResult::Displaced(earlier) => {
                 self.send_batch(earlier, batch, shared, effects);
                 true
             }
-            Collected::No => false,
+            AddResult::NotBatchable => false,
         }
     }
 
@@ -503,7 +505,6 @@ impl Requests {
 
     pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {
         drop(self.delayed.take(connection));
-        self.no_touch.set(connection, false);
         self.forwards.lock().remote.discard_for(connection, shared, effects);
     }
 
@@ -530,13 +531,9 @@ impl Requests {
         Envelope::new(origin, partition, command, body, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn runner<'a>(&'a self, origin: &'a Origin) -> CommandRunner<'a> {
-        CommandRunner { origin, no_touch: &self.no_touch }
-    }
-
     fn forwarder(&self) -> Forwarder<'_> {
-        let Self { forwards, queues, near_cache, no_touch, .. } = self;
-        Forwarder { forwards, queues, near_cache, no_touch }
+        let Self { forwards, queues, near_cache, .. } = self;
+        Forwarder { forwards, queues, near_cache }
     }
 
     fn outcomes(&self) -> OutcomeHandler<'_> {

@@ -294,7 +294,6 @@ mod tests {
             reply_credit: u32::MAX,
             request: order,
             connection: 1,
-            no_touch: false,
         };
         let client = Origin::Client(RequestId { connection: 1, request: order, part: 0 });
         let origin = if from_peer { peer } else { client };

@@ -1,12 +1,15 @@
 //! How commands are grouped into messages (rule F4, batches). The simulation tests batches under faults.
 
-use mizuya_store::commands::{Database, command_table};
+use mizuya_store::commands::command_table;
 
 use super::*;
 use crate::{
     ReadSource, RoutedCommand,
     effects::LongReply,
-    protocol::forward_batch::{BatchedCommand, MAX_ITEM_BYTES},
+    protocol::{
+        forward_batch::{BatchedCommand, MAX_ITEM_BYTES},
+        origin::RequestOptions,
+    },
 };
 
 impl Net {
@@ -19,7 +22,7 @@ impl Net {
             let routed = RoutedCommand {
                 command: command_table::lookup(&args).unwrap(),
                 partition: *partition,
-                database: Database::default(),
+                options: RequestOptions::default(),
                 args: &args,
                 hint: None,
                 source: ReadSource::Primary,

@@ -59,7 +59,7 @@ fn forwarded_commands_with_long_values_do_not_hold_back_changes() {
     assert!(frames <= 2, "after {frames} frames");
 }
 
-/// Rule W14, flat batches.
+/// Rule W14, compact batches.
 #[test]
 fn writes_to_all_partitions_take_one_message_and_are_answered_by_one_confirmation() {
     let mut net = Net::new(2, MemberQuorum::Fixed(1));

@@ -1,7 +1,6 @@
 //! Forwarding when the primary can't be reached directly (rules F2 and F3, forwarding).
 
 use mizuya_store::{
-    commands::Database,
     commands::request::Request,
     entries::{Op, Tags},
     version::{PartitionEpoch, Version},
@@ -12,9 +11,9 @@ use crate::{
     effects::LongReply,
     membership::member::Intent,
     protocol::{
-        flat::{Append, Appends, AppendsWriter, Confirms, write_record},
         message::{Forward, Forwarded, Message},
-        origin::RequestId,
+        origin::{RequestId, RequestOptions},
+        replication::{Append, Appends, AppendsWriter, Confirms, write_record},
     },
     requests::MIN_PREFETCH_BATCH,
 };
@@ -182,10 +181,9 @@ fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
             epoch,
             hops: 1,
             partition,
-            database: Database::default(),
+            options: RequestOptions::default(),
             body: Request::Command(args),
             connection: 1,
-            no_touch: false,
             wants_near_cache: false,
             reply_credit: 1024,
             request: id,
@@ -375,10 +373,9 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         epoch: 0,
         hops: 1,
         partition,
-        database: Database::default(),
+        options: RequestOptions::default(),
         body: Request::Command(args),
         connection: 1,
-        no_touch: false,
         wants_near_cache: false,
         reply_credit: u32::MAX,
         request: 1,
@@ -398,7 +395,7 @@ fn malformed_appends_and_confirmations_are_dropped_and_logged_once() {
     let mut net = Net::new(2, MemberQuorum::Auto);
     let noise = Bytes::from_static(&[0, 0, 0x80]);
     let mut effects = Effects::default();
-    let appends = Appends { flat: noise.clone(), ..Appends::default() };
+    let appends = Appends { encoded: noise.clone(), ..Appends::default() };
     for message in [Message::Confirms(Confirms(noise)), Message::Appends(appends)] {
         net.nodes[0].0.peers().receive(&net.nodes[1].1, net.nodes[1].2, message, net.clock, 1, &mut effects);
     }

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use mizuya_store::commands::Database;
-
 use super::*;
 use crate::{
-    protocol::origin::RequestId,
+    protocol::origin::{RequestId, RequestOptions},
     requests::{ReadSource, RoutedCommand},
     topology::LiveSettings,
 };
@@ -218,8 +216,14 @@ fn a_client_with_a_pending_command_for_the_partition_bypasses_the_near_cache() {
     let (net, partition) = cached_after(0, &["SET", "key", "old"]);
     let args = [b"GET".as_slice(), b"key"];
     let command = mizuya_store::commands::command_table::lookup(&args).expect("a command");
-    let ask =
-        |source| RoutedCommand { command, partition, database: Database::default(), args: &args, hint: None, source };
+    let ask = |source| RoutedCommand {
+        command,
+        partition,
+        options: RequestOptions::default(),
+        args: &args,
+        hint: None,
+        source,
+    };
     let submit = |source| {
         let request_id = RequestId { connection: 4, request: 0, part: 0 };
         let batch = &mut net.nodes[0].0.requests().begin_batch(net.clock, 1);

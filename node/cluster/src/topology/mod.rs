@@ -365,8 +365,10 @@ impl Topology {
     pub fn wanted_quorum(&self, max_voters: MaxVoters) -> u32 {
         // During a vote transfer there is one extra voter, and a majority quorum must remain a majority.
         let majority = self.voters().count() as u32 / 2 + 1;
+        let is_pair = self.size() <= 2;
+        let is_pair = mutant!("auto_counts_voters", is_pair, self.voters().count() <= 2);
         match self.live.member_quorum {
-            MemberQuorum::Auto if mutant!("auto_counts_voters", self.size(), self.voters().count()) <= 2 => 1,
+            MemberQuorum::Auto if is_pair => 1,
             MemberQuorum::Fixed(members) if !self.some_vote_for_all(max_voters) => members.max(1),
             MemberQuorum::Fixed(members) if members as usize <= max_voters.0 / 2 => members,
             _ => majority,

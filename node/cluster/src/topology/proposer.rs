@@ -52,15 +52,17 @@ pub type Replaced = BTreeSet<MemberId>;
 
 /// Whether `answers` are a quorum of the topology's voters, or every member has answered or been replaced, so that none
 /// can remember a higher topology.
-pub fn enough(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
-    let has_voted = |id| answers.contains(&id) || (mutant!("restarted_voter_votes") && replaced.contains(&id));
-    let voted = topology.voters().filter(|member| has_voted(member.id)).count();
-    voted >= topology.quorum as usize - usize::from(mutant!("member_quorum_is_off_by_one"))
-        || (!answers.is_empty() && all(topology, answers, replaced))
+pub fn has_quorum(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
+    let votes = |ids: &BTreeSet<MemberId>| topology.voters().filter(|voter| ids.contains(&voter.id)).count();
+    let quorum = topology.quorum as usize;
+    let is_quorum = votes(answers) >= quorum;
+    let is_quorum = mutant!("restarted_voter_votes", is_quorum, votes(&(answers | replaced)) >= quorum);
+    let is_quorum = mutant!("member_quorum_is_off_by_one", is_quorum, votes(answers) + 1 >= quorum);
+    is_quorum || !answers.is_empty() && have_all_answered(topology, answers, replaced)
 }
 
 /// Whether every member that may remember topologies has answered or been replaced: the voters, and live non-voters.
-fn all(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
+fn have_all_answered(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
     let remembers =
         |member: &&Member| member.has_vote || (member.state.is_live() && member.state != MemberState::Joining);
     let mut members = topology.members.iter().filter(remembers);
@@ -100,7 +102,8 @@ impl Proposer {
             *highest = topology;
         }
         promises.insert(from);
-        enough(highest, promises, replaced).then(|| (highest.clone(), all(highest, promises, replaced)))
+        has_quorum(highest, promises, replaced)
+            .then(|| (highest.clone(), have_all_answered(highest, promises, replaced)))
     }
 
     /// Returns the members that have promised the epoch being prepared.
@@ -123,7 +126,7 @@ impl Proposer {
         let Self::Proposing { base, topology, accepts, .. } = self else { return None };
         let answers: BTreeSet<MemberId> = accepts.keys().copied().collect();
         let quorums = match base {
-            Some(base) => enough(base, &answers, replaced) && enough(topology, &answers, &Replaced::new()),
+            Some(base) => has_quorum(base, &answers, replaced) && has_quorum(topology, &answers, &Replaced::new()),
             // Every member must accept the first topology, so that no competing first topology can be committed.
             None => topology.live().all(|member| answers.contains(&member.id)),
         };
@@ -140,7 +143,7 @@ impl Proposer {
         // With a quorum of 1 each voter may have decided alone, so all of them must agree to a higher one (rule T3,
         // quorum changes).
         let raises_from_one = known.is_some_and(|known| known.quorum == 1 && topology.quorum > 1);
-        let all_agree = !raises_from_one || known.is_none_or(|known| all(known, &answers, replaced));
+        let all_agree = !raises_from_one || known.is_none_or(|known| have_all_answered(known, &answers, replaced));
         let all_agree = all_agree || mutant!("quorum_of_one_is_raised_without_all_voters");
         let both_accepted = both_accepted || mutant!("former_primary_is_not_waited_for");
         (quorums && both_accepted && all_stopped && all_agree)

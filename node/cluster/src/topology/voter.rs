@@ -71,7 +71,8 @@ impl Voter {
         }
         let first_of_cluster =
             self.committed.is_none() && self.accepted.as_ref().is_none_or(|known| known.cluster != topology.cluster);
-        if !first_of_cluster && topology.epoch < self.promised && !mutant!("promises_are_not_kept") {
+        let breaks_promise = !first_of_cluster && topology.epoch < self.promised;
+        if breaks_promise && !mutant!("promises_are_not_kept") {
             return Acceptance::Refused(self.promised);
         }
         debug_assert!(
@@ -103,9 +104,8 @@ impl Voter {
         if self.cluster().is_some_and(|cluster| cluster != topology.cluster) {
             return false;
         }
-        if self.committed.as_ref().is_some_and(|known| known.epoch >= topology.epoch)
-            && !mutant!("older_topology_is_applied")
-        {
+        let is_superseded = self.committed.as_ref().is_some_and(|known| known.epoch >= topology.epoch);
+        if is_superseded && !mutant!("older_topology_is_applied") {
             return false;
         }
         if self.accepted.as_ref().is_none_or(|known| known.cluster != topology.cluster || known.epoch < topology.epoch)

@@ -11,7 +11,7 @@ use super::{Exchange, Found};
 use crate::{
     freshness::Decision,
     load::is_failure,
-    origin::{Collected, only},
+    origin::{BufferedBody, only},
     request_headers::is_credential,
     request_key,
     storage::Comparison,
@@ -59,14 +59,15 @@ impl Exchange {
     async fn is_current(&self, request: &request::Parts, cached: &CachedResponse) -> Option<bool> {
         let upstream = &self.upstream;
         let conditions = cached.freshness.conditions(request);
-        let response = upstream.send(request, conditions, Collected::Whole(Bytes::new()), Instant::now()).await.ok()?;
+        let response =
+            upstream.send(request, conditions, BufferedBody::Whole(Bytes::new()), Instant::now()).await.ok()?;
         match response.status() {
             StatusCode::NOT_MODIFIED => return Some(true),
             status if is_failure(status) => return None,
             _ => {}
         }
         let read = self.read_body(response.into_body()).await;
-        let (Collected::Whole(body), _reservation) = read.ok()? else { return None };
+        let (BufferedBody::Whole(body), _reservation) = read.ok()? else { return None };
         Some(self.storage.get(request_key::of_body(&self.request.key, cached.id)).await.ok()?? == body)
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     cached_error::{self, MAX_ERROR_BODY},
     freshness::{Freshness, demands_revalidation, vary},
     load::{Busy, is_failure},
-    origin::{Body, Collected, Error, collect, full, passed_on},
+    origin::{Body, BufferedBody, Error, collect, full, passed_on},
     request_key,
     response::{buffered, gateway_error, with_status},
     storage::Unavailable,
@@ -105,7 +105,9 @@ impl Exchange {
 
     async fn send(&self, headers: HeaderMap) -> Result<Response<Incoming>, Error> {
         let request = &self.request;
-        self.upstream.send(&request.to_origin, headers, Collected::Whole(request.body.clone()), request.arrived).await
+        self.upstream
+            .send(&request.to_origin, headers, BufferedBody::Whole(request.body.clone()), request.arrived)
+            .await
     }
 
     /// Serves the stale response again after a 304, and stores it with its new lifetime.
@@ -149,8 +151,8 @@ impl Exchange {
         };
         let (body, reservation) = self.read_body(body).await?;
         let body = match body {
-            Collected::Whole(body) => body,
-            Collected::Long(body) => {
+            BufferedBody::Whole(body) => body,
+            BufferedBody::Long(body) => {
                 let response = Response::from_parts(parts, reservation.attach_to(body));
                 return Ok(self.stream_uncached(found, lease, response).await);
             }
@@ -189,8 +191,8 @@ impl Exchange {
         let settings = &self.upstream.settings;
         let error = match result.map(Response::into_parts) {
             Ok((parts, body)) => match collect(body, MAX_ERROR_BODY, settings.timeout).await {
-                Ok(Collected::Whole(body)) => Response::from_parts(parts, body),
-                Ok(Collected::Long(body)) => {
+                Ok(BufferedBody::Whole(body)) => Response::from_parts(parts, body),
+                Ok(BufferedBody::Long(body)) => {
                     self.end_fill(lease, Bytes::new(), UNSHARED_ERROR_TTL).await;
                     return Response::from_parts(parts, body);
                 }
@@ -341,7 +343,7 @@ impl Exchange {
         let _ = self.storage.expire(request_key::of_body(&self.request.key, id), REPLACED_BODY_TTL).await;
     }
 
-    pub(super) async fn read_body(&self, body: Incoming) -> Result<(Collected, Reservation), Error> {
+    pub(super) async fn read_body(&self, body: Incoming) -> Result<(BufferedBody, Reservation), Error> {
         let held = &self.request.permits.body_memory;
         self.upstream.memory.read(body, self.max_body(), self.upstream.settings.timeout, held).await
     }

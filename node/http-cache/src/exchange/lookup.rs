@@ -13,7 +13,7 @@ use crate::{
     cached_error,
     freshness::{Decision, demands_revalidation, has_directive},
     load::Busy,
-    origin::{Body, Collected},
+    origin::{Body, BufferedBody},
     request_key,
     response::{buffered, failed, joined, not_cached, with_status},
     storage::Unavailable,
@@ -203,6 +203,6 @@ impl Exchange {
     }
 
     async fn bypass(&self) -> Response<Body> {
-        self.upstream.bypass(&self.request.from_client, Collected::Whole(self.request.body.clone())).await
+        self.upstream.bypass(&self.request.from_client, BufferedBody::Whole(self.request.body.clone())).await
     }
 }

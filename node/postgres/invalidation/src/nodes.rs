@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, future::ready, path::PathBuf, time::Duration};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
@@ -89,12 +89,7 @@ impl Nodes {
             Some(client) => client,
             None => self.connect_to_any().await?,
         };
-        let tags = request.tags.len();
-        let reply = client.invalidate(request).await.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
-        ensure!(
-            reply.tags as usize == tags,
-            "a node runs an earlier version that doesn't support tags; update all nodes"
-        );
+        client.invalidate(request).await.map_err(|status| anyhow!("{}", status.message()))?;
         *connection = Some(client);
         Ok(())
     }

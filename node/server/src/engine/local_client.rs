@@ -12,10 +12,13 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc, future::join_all};
-use mizuya_cluster::{ReadSource, RoutedCommand, protocol::origin::RequestId};
+use mizuya_cluster::{
+    ReadSource, RoutedCommand,
+    protocol::origin::{RequestId, RequestOptions},
+};
 use mizuya_store::{
     commands::{
-        Database, borrow_args,
+        borrow_args,
         command_table::{self, CommandId},
     },
     partition::{Partition, partition_of},
@@ -75,9 +78,9 @@ impl LocalClient {
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(request, sender);
-        let database = Database::default();
+        let options = RequestOptions::default();
         let routed =
-            RoutedCommand { command, partition, database, args: &with_name, hint: None, source: ReadSource::NearCache };
+            RoutedCommand { command, partition, options, args: &with_name, hint: None, source: ReadSource::NearCache };
         let request_id = RequestId { connection: self.connection, request, part: 0 };
         let reply = match self.engine.submit(request_id, routed) {
             Some(reply) => reply,

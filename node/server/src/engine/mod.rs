@@ -273,11 +273,11 @@ impl Engine {
     }
 
     /// Mode `disabled`: every command works as on an empty cache, and nothing is kept.
-    fn execute_on_empty_store(&self, batch: &Batch, RoutedCommand { args, database, .. }: RoutedCommand<'_>) -> Reply {
+    fn execute_on_empty_store(&self, batch: &Batch, RoutedCommand { args, options, .. }: RoutedCommand<'_>) -> Reply {
         let mut scratch = Scratch {
             clock: batch.context.clock(),
             random: 0,
-            database,
+            database: options.database,
             default_map: Bytes::from(self.settings.dmap_name.clone()),
             max_value: commands::MAX_VALUE_BYTES,
             rules: self.node.protection().shared_rules(),

@@ -241,13 +241,12 @@ impl Admin for AdminService {
         }
         self.run_all(changed.into_iter().map(|(partition, keys)| (CommandId::Invalidate, partition, keys)).collect())
             .await?;
-        let known_tags = tags.len() as u32;
         let prefixes = prefixes.into_iter().map(|prefix| (CommandId::Invalidateprefix, prefix));
         for (command, name) in prefixes.chain(tags.into_iter().map(|tag| (CommandId::Invalidatetag, tag))) {
             let on = |number| (command, Partition(number), vec![name.clone()]);
             self.run_all((0..partitions).map(on).collect()).await?;
         }
-        Ok(Response::new(InvalidateReply { tags: known_tags }))
+        Ok(Response::new(InvalidateReply {}))
     }
 
     async fn confirm_changes(&self, request: Request<ConfirmChangesRequest>) -> Result<Response<ClockReading>, Status> {

@@ -13,7 +13,7 @@ use futures::{SinkExt, StreamExt};
 use mizuya_cluster::{
     effects::Effects,
     membership::member::{Generation, MemberName},
-    protocol::{codec, flat::Appends, message::Message},
+    protocol::{codec, message::Message, replication::Appends},
 };
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{self as wire, Frame, Opening};

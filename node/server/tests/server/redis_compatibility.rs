@@ -4,11 +4,14 @@
 use std::{collections::BTreeSet, io::Write, net::Shutdown, process::Command, thread, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use mizuya_cluster::{ReadSource, RoutedCommand, protocol::origin::RequestId};
+use mizuya_cluster::{
+    ReadSource, RoutedCommand,
+    protocol::origin::{RequestId, RequestOptions},
+};
 use mizuya_node::{client::MAX_IN_FLIGHT, engine::Engine, memory::client_memory::MAX_UNREAD};
 use mizuya_settings::{Eviction, Mode, Settings};
 use mizuya_store::{
-    commands::{Database, borrow_args, command_table},
+    commands::{borrow_args, command_table},
     partition::Partition,
     resp::{Protocol, Reply},
 };
@@ -409,7 +412,7 @@ fn write_through(engine: &Engine, thread: u64) -> u64 {
         let routed = RoutedCommand {
             command,
             partition,
-            database: Database::default(),
+            options: RequestOptions::default(),
             args,
             hint: None,
             source: ReadSource::NearCache,

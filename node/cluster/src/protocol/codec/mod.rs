@@ -2,7 +2,7 @@
 //!
 //! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both
 //! forms share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends
-//! and confirmations are encoded already: see [`super::flat`].
+//! and confirmations are encoded already: see [`super::replication`].
 
 mod events;
 mod records;
@@ -22,9 +22,9 @@ use wire::message::Kind;
 
 pub use self::topology::{topology_in, topology_out};
 use super::{
-    flat::{Appends, Confirms},
     forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
     message::{Hello, MemberReport, Message, Refusal, Relayed},
+    replication::{Appends, Confirms},
 };
 use crate::{
     membership::member::{Generation, MemberId, MemberName},
@@ -87,14 +87,14 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         }
         Message::TopologyWanted => Kind::TopologyWanted(wire::TopologyWanted {}),
         Message::Request(change) => Kind::Request(topology::change_out(change)),
-        Message::Appends(Appends { sent, flat, long_data }) => {
-            Kind::Appends(wire::Appends { sent: sent.0, flat, long_data })
+        Message::Appends(Appends { sent, encoded, long_data }) => {
+            Kind::Appends(wire::Appends { sent: sent.0, encoded, long_data })
         }
         Message::Chunk(chunk) => Kind::Chunk(records::chunk_out(chunk, now)),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
         Message::Usage { partition, buckets } => Kind::Usage(records::usage_out(partition, buckets)),
         Message::Hits { partition, positions } => Kind::Hits(wire::Hits { partition: partition.0.into(), positions }),
-        Message::Confirms(Confirms(flat)) => Kind::Confirms(flat),
+        Message::Confirms(Confirms(encoded)) => Kind::Confirms(encoded),
         Message::ForwardBatch(batch) => Kind::ForwardBatch(requests::batch_out(batch)),
         Message::Replies(ReplyBatch(bytes)) => Kind::Replies(bytes),
         Message::Forward(forward) => Kind::Forward(requests::forward_out(forward)),
@@ -109,7 +109,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         })),
         Message::RelayWanted(target) => Kind::RelayWanted(target.to_string()),
         Message::RelayOffered(target) => Kind::RelayOffered(target.to_string()),
-        Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
+        Message::ReadReply { id, bytes } => Kind::ReadReply(wire::ReadReply { id, bytes }),
         Message::Inquiry { partition, attempt } => Kind::Inquiry(wire::Inquiry {
             partition: u32::from(partition.0),
             attempt: Some(requests::attempt_out(attempt)),
@@ -165,14 +165,14 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             Some(change) => Message::Request(change),
             None => return Ok(None),
         },
-        Kind::Appends(wire::Appends { sent, flat, long_data }) => {
-            Message::Appends(Appends { sent: Millis(sent), flat, long_data })
+        Kind::Appends(wire::Appends { sent, encoded, long_data }) => {
+            Message::Appends(Appends { sent: Millis(sent), encoded, long_data })
         }
         Kind::Chunk(chunk) => Message::Chunk(records::chunk_in(chunk, now)?),
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
         Kind::Usage(usage) => records::usage_in(usage)?,
         Kind::Hits(hits) => Message::Hits { partition: partition_in(hits.partition)?, positions: hits.positions },
-        Kind::Confirms(flat) => Message::Confirms(Confirms(flat)),
+        Kind::Confirms(encoded) => Message::Confirms(Confirms(encoded)),
         Kind::ForwardBatch(batch) => Message::ForwardBatch(requests::batch_in(batch)?),
         Kind::Replies(bytes) if bytes.len() > MAX_REPLY_BATCH_BYTES => {
             return Err(Malformed::Range("replies", bytes.len() as u64));
@@ -188,7 +188,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Relayed(relayed) => return relayed_in(*relayed, now),
         Kind::RelayWanted(target) => Message::RelayWanted(target.as_str().into()),
         Kind::RelayOffered(target) => Message::RelayOffered(target.as_str().into()),
-        Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
+        Kind::ReadReply(wire::ReadReply { id, bytes }) => Message::ReadReply { id, bytes },
         Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
             Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }
         }

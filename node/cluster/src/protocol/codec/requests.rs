@@ -9,24 +9,25 @@ use mizuya_store::version::PartitionEpoch;
 use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 
 use super::{Malformed, need, partition_in};
-use crate::protocol::{forward_batch::ForwardBatch, message::Forward};
+use crate::protocol::{forward_batch::ForwardBatch, message::Forward, origin::RequestOptions};
 
 pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
-    let ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;
+    let ForwardBatch { first_id, epoch, options, reply_credit, connection, commands } = batch;
     wire::ForwardBatch {
         first_id,
         epoch,
-        database: database.number().into(),
+        database: options.database.number().into(),
         reply_credit,
         connection,
-        no_touch,
+        no_touch: options.no_touch,
         commands,
     }
 }
 
 pub(super) fn batch_in(batch: wire::ForwardBatch) -> Result<ForwardBatch, Malformed> {
     let wire::ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;
-    Ok(ForwardBatch { first_id, epoch, database: database_in(database)?, reply_credit, connection, no_touch, commands })
+    let options = RequestOptions { database: database_in(database)?, no_touch };
+    Ok(ForwardBatch { first_id, epoch, options, reply_credit, connection, commands })
 }
 
 pub(super) fn forward_out(forward: Forward) -> wire::Forward {
@@ -46,14 +47,14 @@ pub(super) fn forward_out(forward: Forward) -> wire::Forward {
         epoch: forward.epoch,
         hops: u32::from(forward.hops),
         partition: u32::from(forward.partition.0),
-        database: forward.database.number().into(),
+        database: forward.options.database.number().into(),
         args,
         body,
         wants_near_cache: forward.wants_near_cache,
         reply_credit: forward.reply_credit,
         request: forward.request,
         connection: forward.connection,
-        no_touch: forward.no_touch,
+        no_touch: forward.options.no_touch,
     }
 }
 
@@ -71,13 +72,12 @@ pub(super) fn forward_in(forward: wire::Forward) -> Result<Forward, Malformed> {
         epoch: forward.epoch,
         hops: u8::try_from(forward.hops).map_err(|_| Malformed::Range("hops", u64::from(forward.hops)))?,
         partition: partition_in(forward.partition)?,
-        database: database_in(forward.database)?,
+        options: RequestOptions { database: database_in(forward.database)?, no_touch: forward.no_touch },
         body,
         wants_near_cache: forward.wants_near_cache,
         reply_credit: forward.reply_credit,
         request: forward.request,
         connection: forward.connection,
-        no_touch: forward.no_touch,
     })
 }
 

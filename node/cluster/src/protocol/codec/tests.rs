@@ -20,6 +20,7 @@ use crate::{
         event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
         forward_batch::ForwardBatch,
         message::{Chunk, Digests, Forward, Forwarded, Relayed, TopologyChange},
+        origin::RequestOptions,
     },
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
@@ -295,9 +296,9 @@ fn data() -> impl Strategy<Value = Message> {
         bytes().prop_map(Forwarded::Piece),
     ];
     prop_oneof![
-        (any::<u64>(), bytes(), vec(bytes(), 0..3)).prop_map(|(sent, flat, long_data)| Message::Appends(Appends {
+        (any::<u64>(), bytes(), vec(bytes(), 0..3)).prop_map(|(sent, encoded, long_data)| Message::Appends(Appends {
             sent: Millis(sent),
-            flat,
+            encoded,
             long_data
         })),
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
@@ -316,7 +317,7 @@ fn data() -> impl Strategy<Value = Message> {
             Message::Usage { partition, buckets: vec![BucketUsage { hashes: start..end, entries, ghosts }] }
         }),
         (partition(), any::<Vec<u64>>()).prop_map(|(partition, positions)| Message::Hits { partition, positions }),
-        bytes().prop_map(|flat| Message::Confirms(Confirms(flat))),
+        bytes().prop_map(|encoded| Message::Confirms(Confirms(encoded))),
         (any::<(u64, u64, u8, bool, u32)>(), partition(), request()).prop_map(|(numbers, partition, body)| {
             let (id, epoch, hops, wants_near_cache, reply_credit) = numbers;
             let database = Database::of_member((id % 16) as u8).unwrap_or_default();
@@ -325,13 +326,12 @@ fn data() -> impl Strategy<Value = Message> {
                 epoch,
                 hops,
                 partition,
-                database,
+                options: RequestOptions { database, no_touch: !wants_near_cache },
                 body,
                 wants_near_cache,
                 reply_credit,
                 request: id | 1,
                 connection: !id,
-                no_touch: !wants_near_cache,
             })
         }),
         (any::<(u64, u64, u32, bool)>(), bytes()).prop_map(|((first_id, epoch, reply_credit, no_touch), commands)| {
@@ -340,10 +340,9 @@ fn data() -> impl Strategy<Value = Message> {
             Message::ForwardBatch(ForwardBatch {
                 first_id,
                 epoch,
-                database,
+                options: RequestOptions { database, no_touch },
                 reply_credit,
                 connection,
-                no_touch,
                 commands,
             })
         }),
@@ -352,7 +351,7 @@ fn data() -> impl Strategy<Value = Message> {
             partition,
             attempt: AttemptId { owner, number }
         }),
-        any::<(u64, u64)>().prop_map(|(id, bytes)| Message::Fetch { id, bytes }),
+        any::<(u64, u64)>().prop_map(|(id, bytes)| Message::ReadReply { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
         (partition(), option::of(bytes()))
             .prop_map(|(partition, key)| Message::NearCacheInvalidation { partition, key }),
@@ -481,48 +480,17 @@ fn a_kind_from_a_newer_version_is_ignored_and_a_malformed_message_is_an_error() 
 }
 
 #[test]
-fn a_topology_of_an_older_version_shows_by_its_primaries_when_partitions_began() {
-    let copies = vec![Copy::new(MemberId(1), SyncState::InSync, 7)];
-    let assignment = |epoch, began| Assignment {
-        epoch: PartitionEpoch(epoch),
-        empty_since: began,
-        copies: copies.clone(),
-        ..Assignment::default()
-    };
-    let topology = Topology {
-        cluster: ClusterId(1),
-        epoch: Epoch { counter: 9, proposer: 1 },
-        hash_seed: 0,
-        live: LiveSettings { factor: 1, ..LiveSettings::default() },
-        quorum: 1,
-        next_member: 2,
-        members: Vec::new(),
-        partitions: vec![assignment(7, 7), assignment(9, 7)],
-        closed: false,
-        queued_builds: 0,
-    };
-    let Some(Kind::Propose(mut sent)) = to_wire(Message::Propose(Arc::new(topology.clone())), NOW).kind else {
-        panic!("a topology")
-    };
-    sent.partitions.iter_mut().for_each(|assignment| assignment.empty_since = None);
-    let read = from_wire(wire::Message { kind: Some(Kind::Propose(sent)) }, NOW);
-    let known = Topology { partitions: vec![assignment(7, 7), assignment(9, 0)], ..topology };
-    assert_eq!(read, Ok(Some(Message::Propose(Arc::new(known)))));
-}
-
-#[test]
 fn values_are_shared_not_copied() {
     let value = Bytes::from(vec![7; 1 << 20]);
     let address = value.as_ptr();
     let forward = Forward {
-        database: Database::default(),
+        options: RequestOptions::default(),
         id: 1,
         epoch: 1,
         hops: 0,
         partition: Partition(0),
         body: Request::Command(vec![value]),
         connection: 1,
-        no_touch: false,
         wants_near_cache: false,
         reply_credit: 0,
         request: 1,

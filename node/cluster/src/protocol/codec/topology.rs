@@ -206,7 +206,7 @@ fn assignment_out(assignment: &Assignment) -> wire::Assignment {
     };
     wire::Assignment {
         epoch: assignment.epoch.0,
-        empty_since: Some(assignment.empty_since),
+        empty_since: assignment.empty_since,
         copies: assignment.copies.iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(|member| member.0),
         former_epoch: assignment.former_epoch.0,
@@ -221,10 +221,6 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
         (false, true) => SyncState::Eligible,
         (false, false) => SyncState::Building,
     };
-    // Older versions do not send `empty_since`: then the partition started empty in this epoch if its primary's copy
-    // was added in it.
-    let started_with_epoch = || assignment.copies.first().is_some_and(|primary| primary.since == assignment.epoch);
-    let empty_since = assignment.empty_since.unwrap_or_else(|| if started_with_epoch() { assignment.epoch } else { 0 });
     let purpose = |copy: &wire::Copy| match (copy.stands_in, copy.may_evict) {
         (false, _) => Purpose::Home,
         (true, false) => Purpose::Spare,
@@ -236,7 +232,7 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
     };
     Assignment {
         epoch: PartitionEpoch(assignment.epoch),
-        empty_since,
+        empty_since: assignment.empty_since,
         copies: assignment.copies.into_iter().map(copy).collect(),
         former_primary: assignment.former_primary.map(MemberId),
         former_epoch: PartitionEpoch(assignment.former_epoch),

@@ -20,10 +20,6 @@ const PARTITION: u8 = 2;
 const ENTRIES: u8 = 3;
 const PARTITION_END: u8 = 4;
 const END: u8 = 5;
-/// Like [`ENTRIES`], but includes collections, which older versions would misread as strings.
-const ENTRIES_OF_ALL_KINDS: u8 = 6;
-/// Like [`ENTRIES_OF_ALL_KINDS`], but includes expiring fields, which older versions would keep forever.
-const ENTRIES_WITH_FIELD_EXPIRY: u8 = 7;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeaderBody {
@@ -133,13 +129,7 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
         }
         Section::Entries(records) => {
             let entries = records.iter().filter_map(|record| entry(record, clock)).collect();
-            let needed = |record: &Record| match &record.op {
-                Op::Edit { edit, .. } if edit.has_deadlines() => ENTRIES_WITH_FIELD_EXPIRY,
-                Op::Edit { .. } => ENTRIES_OF_ALL_KINDS,
-                _ => ENTRIES,
-            };
-            let kind = records.iter().map(needed).max().unwrap_or(ENTRIES);
-            (kind, EntriesBody { entries }.encode_to_vec())
+            (ENTRIES, EntriesBody { entries }.encode_to_vec())
         }
         Section::PartitionEnd { entries, coverage } => {
             (PARTITION_END, PartitionEndBody { entries: *entries, coverage: (*coverage).into() }.encode_to_vec())
@@ -196,7 +186,7 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
                 final_of: body.final_of.map(MemberId),
             }
         }
-        ENTRIES | ENTRIES_OF_ALL_KINDS | ENTRIES_WITH_FIELD_EXPIRY => {
+        ENTRIES => {
             let entries = EntriesBody::decode(body).ok()?.entries;
             let count = entries.len() as u64;
             let records = entries.into_iter().filter_map(|entry| record(entry, taken, clock)).collect();

@@ -5,8 +5,8 @@
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Access, Database, MAX_WORK,
-        command_table::CommandId,
+        Access, Args, Database, MAX_WORK,
+        command_table::{Command, CommandId},
         request::{KeySet, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
         undoes_request,
@@ -20,9 +20,9 @@ use super::{CommandRunner, admission::Requirements, publish::publish};
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
-    protocol::origin::Origin,
+    protocol::origin::{Origin, RequestOptions},
     replica::Replica,
-    requests::{Execution, RoutedCommand},
+    requests::{Envelope, Execution, ReadSource, RoutedCommand},
 };
 
 /// Why a transaction or script stopped early.
@@ -37,15 +37,28 @@ impl Halt {
     pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
 }
 
-/// The partition, database and origin for the commands of a transaction or script.
+/// The origin, partition and options for the commands of a transaction or script.
 #[derive(Clone, Copy)]
-pub(super) struct Scope<'a> {
-    pub(crate) runner: CommandRunner<'a>,
-    pub(crate) partition: Partition,
-    pub(crate) database: Database,
+pub(crate) struct Scope<'a> {
+    pub(super) runner: CommandRunner<'a>,
+    pub(super) partition: Partition,
+    pub(super) options: RequestOptions,
 }
 
-impl Scope<'_> {
+impl<'a> Scope<'a> {
+    pub(in crate::requests) fn of(runner: CommandRunner<'a>, request: &Envelope) -> Self {
+        Self { runner, partition: request.partition, options: request.options }
+    }
+
+    pub(super) fn in_database(self, database: Database) -> Self {
+        Self { options: self.options.in_database(database), ..self }
+    }
+
+    pub(super) fn route<'b>(self, command: &'static Command, args: &'b Args<'b>) -> RoutedCommand<'b> {
+        let Self { partition, options, .. } = self;
+        RoutedCommand { command, partition, options, args, hint: None, source: ReadSource::Primary }
+    }
+
     /// Calls `run` under the partition's lock, and replicates its changes atomically. If `run` halts, they are undone,
     /// provided that it has called `Replica::begin_undoable`.
     pub(super) fn execute_atomically(
@@ -147,7 +160,7 @@ impl ExecutionBudget {
             }
             return Ok(Reply::Array(values));
         }
-        let hint = cx.shared.partitions.hint_for(command, routed.database, args);
+        let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
         let done = runner.execute_on_store(replica, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
         if undoes_request(&done.reply) && replica.is_undoable() {
             return Err(Halt::Failed(done.reply));

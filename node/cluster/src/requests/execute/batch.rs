@@ -24,7 +24,7 @@ use crate::{
     replica::MAX_QUEUE_WAIT,
     requests::{
         BatchContext, Execution, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand, SMALL_REPLY,
-        forward::table::credit_for, near_cache::NearCache, no_touch::NoTouch, queue::Queues,
+        forward::table::credit_for, near_cache::NearCache, queue::Queues,
     },
 };
 
@@ -47,7 +47,6 @@ pub(crate) struct BatchRun<'a> {
     pub(crate) batch: &'a ForwardBatch,
     queues: &'a Queues,
     near_cache: &'a NearCache,
-    no_touch: &'a NoTouch,
     pub(crate) context: BatchContext,
     pub(crate) shared: &'a Shared,
     pub(crate) effects: &'a mut Effects,
@@ -62,7 +61,6 @@ impl<'a> BatchRun<'a> {
         batch: &'a ForwardBatch,
         queues: &'a Queues,
         near_cache: &'a NearCache,
-        no_touch: &'a NoTouch,
         cx: &'a mut CallContext<'_>,
     ) -> Self {
         Self {
@@ -70,7 +68,6 @@ impl<'a> BatchRun<'a> {
             batch,
             queues,
             near_cache,
-            no_touch,
             context: BatchContext::new(cx.shared, cx.clock, cx.random),
             shared: cx.shared,
             effects: cx.effects,
@@ -88,7 +85,8 @@ impl<'a> BatchRun<'a> {
         {
             let command = command_table::lookup(&batched.args).ok();
             let command = command.filter(|_| partitions.get(batched.partition).is_some());
-            let hint = command.and_then(|command| partitions.hint_for(command, self.batch.database, &batched.args));
+            let hint =
+                command.and_then(|command| partitions.hint_for(command, self.batch.options.database, &batched.args));
             group.push(Received { batched, command, hint, rest: input });
         }
         if group.len() >= MIN_PREFETCH_BATCH {
@@ -100,14 +98,14 @@ impl<'a> BatchRun<'a> {
     #[inline]
     pub(crate) fn execute(&mut self, id: u64, received: &Received<'_>) -> bool {
         let BatchedCommand { partition, request, ref args } = received.batched;
-        let ForwardBatch { database, connection, no_touch, .. } = *self.batch;
+        let ForwardBatch { options, connection, .. } = *self.batch;
         let is_next = |_: &_| {
             self.queues.can_execute_locally(&self.context.routing, partition)
                 || mutant!("batched_command_overtakes_the_primarys_queue")
         };
         let Some(command) = received.command.filter(is_next) else { return false };
         let routed =
-            RoutedCommand { command, partition, database, args, hint: received.hint, source: ReadSource::Primary };
+            RoutedCommand { command, partition, options, args, hint: received.hint, source: ReadSource::Primary };
         let reply_credit = credit_for(command, self.batch.reply_credit);
         let origin = || Origin::Peer {
             name: self.from.clone(),
@@ -117,17 +115,15 @@ impl<'a> BatchRun<'a> {
             reply_credit,
             request,
             connection,
-            no_touch,
         };
         let clock = self.context.clock;
         let mut writer = ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
-        let execution = if !no_touch && try_local_get(&routed, clock.now, &mut writer, self.shared) {
+        let execution = if try_local_get(&routed, clock.now, &mut writer, self.shared) {
             Execution::Answered { reply: Reply::Written, near_cache_ms: 0 }
         } else {
             let writer = (command.access == Access::Read).then_some(writer);
             let mut cx = self.context.call(self.shared, self.effects);
-            let runner = CommandRunner { origin: &origin(), no_touch: self.no_touch };
-            runner.execute(routed, self.near_cache, clock + MAX_QUEUE_WAIT, writer, &mut cx)
+            CommandRunner::new(&origin()).execute(routed, self.near_cache, clock + MAX_QUEUE_WAIT, writer, &mut cx)
         };
         match execution {
             Execution::Answered { reply: Reply::Written, .. } => {
@@ -154,7 +150,7 @@ impl<'a> BatchRun<'a> {
     /// time and must not keep the whole frame in memory.
     pub(crate) fn unbatch(&self, id: u64, received: &Received<'_>) -> Forward {
         let BatchedCommand { partition, request, ref args } = received.batched;
-        let ForwardBatch { epoch, database, reply_credit, connection, no_touch, .. } = *self.batch;
+        let ForwardBatch { epoch, options, reply_credit, connection, .. } = *self.batch;
         let reply_credit = received.command.map_or(reply_credit, |command| credit_for(command, reply_credit));
         let body = Request::Command(copy_args(args));
         Forward {
@@ -162,13 +158,12 @@ impl<'a> BatchRun<'a> {
             epoch,
             hops: 1,
             partition,
-            database,
+            options,
             body,
             wants_near_cache: false,
             reply_credit,
             request,
             connection,
-            no_touch,
         }
     }
 

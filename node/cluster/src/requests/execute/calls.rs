@@ -10,14 +10,12 @@ use mizuya_store::{
         request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction},
         transaction::MAX_PROCESSED_BYTES,
     },
-    partition::Partition,
     resp::{Declined, Reply},
 };
 
 use super::{
-    CommandRunner,
     admission::{can_serve, evict_if_needed, too_large},
-    atomic::{Halt, answer_together},
+    atomic::{Halt, Scope, answer_together},
     known_command,
     transactions::execute_steps,
 };
@@ -35,8 +33,7 @@ use crate::{
 /// A call with its routing information on the primary.
 #[derive(Clone, Copy)]
 pub(crate) struct RoutedCall<'a> {
-    pub(crate) runner: CommandRunner<'a>,
-    pub(crate) partition: Partition,
+    pub(crate) scope: Scope<'a>,
     pub(crate) call: &'a Call,
     /// The keys that earlier requests are waiting for.
     pub(crate) wanted: &'a KeySet,
@@ -48,7 +45,7 @@ fn declined(reason: Declined) -> Execution {
 
 impl RoutedCall<'_> {
     pub(crate) fn execute(self, cx: &mut CallContext<'_>) -> Execution {
-        let Self { runner, partition, call, wanted } = self;
+        let Self { scope: Scope { runner, partition, .. }, call, wanted } = self;
         let now = cx.now();
         free_memory_for_call(call, cx);
         let mut replica = cx.shared.partitions.lock(partition);
@@ -108,7 +105,7 @@ impl RoutedCall<'_> {
         commands: &Transaction,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let Self { runner, partition, call, wanted } = self;
+        let Self { scope: Scope { runner, .. }, call, wanted } = self;
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let keys = commands.keys().without(&attempt.keys);
@@ -144,7 +141,7 @@ impl RoutedCall<'_> {
         let present = cx.clock;
         cx.clock = *attempt.clock.get_or_insert(present);
         partitions.accounted(replica, |replica| replica.begin_private(&attempt));
-        let result = execute_steps(replica, runner, partition, commands, cx);
+        let result = execute_steps(replica, self.scope, commands, cx);
         if mutant!("run_writes_to_the_store") {
             replica.keep_changes();
             cx.schedule_replication(replica);

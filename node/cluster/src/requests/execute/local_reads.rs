@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use super::admission::{can_serve, may_read_replica, read_time, reads_ignore_locks};
 use crate::{
     call::Shared,
+    protocol::origin::RequestOptions,
     replica::Replica,
     requests::{BatchContext, ListPart, RoutedCommand, queue::Queues},
 };
@@ -28,7 +29,9 @@ pub(crate) fn try_local_get(
     writer: &mut ReplyWriter<'_>,
     shared: &Shared,
 ) -> bool {
-    let ([_, key], true) = (routed.args, routed.command.id == CommandId::Get && routed.database.is_default()) else {
+    let ([_, key], true) =
+        (routed.args, routed.command.id == CommandId::Get && routed.options == RequestOptions::default())
+    else {
         return false;
     };
     let map = &shared.partitions.default_map;

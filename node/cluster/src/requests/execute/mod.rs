@@ -9,7 +9,7 @@
 //! Most `GET` and `MGET` commands skip these steps: see [`local_reads`](self::local_reads).
 
 mod admission;
-mod atomic;
+pub(super) mod atomic;
 pub(super) mod batch;
 pub(super) mod calls;
 pub(super) mod local_reads;
@@ -34,7 +34,7 @@ use self::{
     admission::{Requirements, may_read_replica, read_time, reads_ignore_locks},
     publish::execute_publish,
 };
-use super::{Envelope, Execution, ReadSource, RoutedCommand, near_cache::NearCache, no_touch::NoTouch, queue::Queued};
+use super::{Envelope, Execution, ReadSource, RoutedCommand, near_cache::NearCache, queue::Queued};
 use crate::{
     call::{CallContext, Shared},
     partitions::pinned::Allowance,
@@ -63,10 +63,13 @@ impl Executed {
 #[derive(Clone, Copy)]
 pub(super) struct CommandRunner<'a> {
     pub(super) origin: &'a Origin,
-    pub(super) no_touch: &'a NoTouch,
 }
 
-impl CommandRunner<'_> {
+impl<'a> CommandRunner<'a> {
+    pub(super) fn new(origin: &'a Origin) -> Self {
+        Self { origin }
+    }
+
     /// Executes a command if this member is the partition's primary and may serve it. `deadline` is the time until
     /// which the command may be retried if it can't run now. It doesn't limit the execution or the wait for replicas.
     pub(super) fn execute(
@@ -106,7 +109,7 @@ impl CommandRunner<'_> {
         encoded: &mut OutputBuffer,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let Envelope { partition, database, command, .. } = &queued.request;
+        let Envelope { partition, options, command, .. } = &queued.request;
         let args = queued.request.args();
         let args = &borrow_args(args);
         let Some(command) = command else {
@@ -116,11 +119,11 @@ impl CommandRunner<'_> {
                 near_cache_ms: 0,
             };
         };
-        let hint = cx.shared.partitions.hint_for(command, *database, args);
+        let hint = cx.shared.partitions.hint_for(command, options.database, args);
         let routed = RoutedCommand {
             command,
             partition: *partition,
-            database: *database,
+            options: *options,
             args,
             hint,
             source: ReadSource::Primary,
@@ -142,7 +145,7 @@ impl CommandRunner<'_> {
         let now = cx.now();
         let mut replica = partitions.lock(routed.partition);
         let rules = partitions.protection.rules();
-        let map = routed.database.map(&partitions.default_map);
+        let map = routed.options.database.map(&partitions.default_map);
         let may_miss =
             |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&replica.store, map, &key, now, rules.loads());
         if !may_read_replica(&replica, now, cx.shared)
@@ -151,7 +154,7 @@ impl CommandRunner<'_> {
         {
             return None;
         }
-        replica.store.no_touch = self.no_touch.applies_to(self.origin) || routed.command.ignores_values();
+        replica.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
         routed.keys().for_each(|key| replica.record_hit(map, key));
         replica.store.no_touch = false;
         if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
@@ -238,7 +241,7 @@ impl CommandRunner<'_> {
         let context = Context {
             clock,
             random,
-            database: routed.database,
+            database: routed.options.database,
             default_map: &partitions.default_map,
             max_value: partitions.max_value(),
             max_collection: partitions.max_collection(),
@@ -249,7 +252,7 @@ impl CommandRunner<'_> {
             samples: &protection.samples,
         };
         let mut outcome = CommandOutcome::default();
-        replica.store.no_touch = self.no_touch.applies_to(origin) && command.id != CommandId::Touch;
+        replica.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
         let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut outcome);
         replica.store.no_touch = false;
         replica.counts.count(&outcome);
@@ -285,8 +288,8 @@ impl CommandRunner<'_> {
 
 /// Whether a read has keys, and this copy may answer for each of them at once.
 fn are_keys_clean(replica: &Replica, routed: RoutedCommand<'_>, now: Millis, shared: &Shared) -> bool {
-    let RoutedCommand { command, database, args, .. } = routed;
-    let map = command.map_in(args).unwrap_or_else(|| database.map(&shared.partitions.default_map));
+    let RoutedCommand { command, options, args, .. } = routed;
+    let map = command.map_in(args).unwrap_or_else(|| options.database.map(&shared.partitions.default_map));
     let time = read_time(now, shared);
     let mut keys = routed.keys().peekable();
     keys.peek().is_some() && keys.all(|key| replica.is_key_clean(map, key, time))

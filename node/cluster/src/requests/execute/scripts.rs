@@ -30,7 +30,7 @@ use crate::{
     effects::Effects,
     partitions::pinned::Allowance,
     replica::{MAX_QUEUE_WAIT, Replica},
-    requests::{BatchContext, Execution, ReadSource, RoutedCommand},
+    requests::{BatchContext, Execution, RoutedCommand},
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
 };
 
@@ -60,13 +60,14 @@ impl Invocation<'_> {
         budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
-        let Scope { runner, partition, database } = scope;
+        let Scope { runner, partition, options } = scope;
         let Invocation { source, arguments: Arguments { keys, args }, rights } = self;
         let task_resources = &cx.shared.task_resources;
         let clock = cx.clock;
-        let mut calls = Calls::new(rights, database, task_resources.authorize(), &task_resources.default_map, || {
-            task_resources.time_in_micros(clock)
-        });
+        let mut calls =
+            Calls::new(rights, options.database, task_resources.authorize(), &task_resources.default_map, || {
+                task_resources.time_in_micros(clock)
+            });
         let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value());
         cx.random = mix(cx.random);
         let call = Call { text: source, keys, args, limits, random: cx.random };
@@ -92,8 +93,7 @@ impl Invocation<'_> {
             if locked.is_some() {
                 return Err(Reply::Declined(Declined::Conflict));
             }
-            let database = calls.database;
-            let routed = RoutedCommand { command, partition, database, args, hint: None, source: ReadSource::Primary };
+            let routed = scope.in_database(calls.database).route(command, args);
             if command.may_free_memory() {
                 budget.allowance = Allowance::Reserve;
             }
@@ -119,7 +119,7 @@ pub(in crate::requests) fn run_local_script(
     shared: &Shared,
     effects: &mut Effects,
 ) -> LocalScript {
-    let RoutedCommand { command, partition, database, args, .. } = routed;
+    let RoutedCommand { command, partition, options, args, .. } = routed;
     let known = shared.task_resources.known_scripts.called_by(command, args);
     let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
     // The task answers invalid calls.
@@ -131,7 +131,7 @@ pub(in crate::requests) fn run_local_script(
     words.extend_from_slice(arguments.keys);
     words.extend_from_slice(arguments.args);
     let requirements = Requirements { access, may_grow: true, args: &words };
-    let scope = Scope { runner, partition, database };
+    let scope = Scope { runner, partition, options };
     let cx = &mut batch.call(shared, effects);
     let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
         replica.begin_undoable();

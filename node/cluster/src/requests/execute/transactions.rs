@@ -9,7 +9,6 @@ use mizuya_store::{
         transaction::MAX_READ_BYTES,
         undoes_request,
     },
-    partition::Partition,
     resp::{Declined, Reply},
     version,
 };
@@ -24,15 +23,15 @@ use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
     replica::Replica,
-    requests::{Envelope, Execution, ReadSource, RoutedCommand, queue::Queued},
+    requests::{Execution, queue::Queued},
 };
 
 /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
 pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
-    let Envelope { partition, database, body, .. } = &queued.request;
+    let body = &queued.request.body;
     let words = body.words();
     let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
-    let scope = Scope { runner, partition: *partition, database: *database };
+    let scope = Scope::of(runner, &queued.request);
     scope.execute_atomically(requirements, queued.deadline, cx, |replica, cx| match body {
         Request::Script(script) => {
             replica.begin_undoable();
@@ -47,7 +46,7 @@ pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &
             if transaction.at_limit == AtLimit::Undo || cx.shared.partitions.protection.rules().pin_keys() {
                 replica.begin_undoable();
             }
-            execute_steps(replica, runner, *partition, transaction, cx)
+            execute_steps(replica, scope, transaction, cx)
         }
         _ => Err(Halt::TOO_LARGE),
     })
@@ -56,8 +55,7 @@ pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &
 /// Executes a transaction's steps, and returns its reply. After an `Err` the caller undoes the changes.
 pub(super) fn execute_steps(
     replica: &mut Replica,
-    runner: CommandRunner<'_>,
-    partition: Partition,
+    scope: Scope<'_>,
     transaction: &Transaction,
     cx: &mut CallContext<'_>,
 ) -> Result<Reply, Halt> {
@@ -81,15 +79,12 @@ pub(super) fn execute_steps(
             Step::Command(database, args) => {
                 let args = &borrow_args(args);
                 command_table::lookup(args).map_or_else(Ok, |command| {
-                    let database = *database;
-                    let routed =
-                        RoutedCommand { command, partition, database, args, hint: None, source: ReadSource::Primary };
-                    budget.execute_step(replica, runner, routed, cx)
+                    budget.execute_step(replica, scope.runner, scope.in_database(*database).route(command, args), cx)
                 })
             }
             Step::Script(..) if stops || budget.is_used_up(cx) => Err(Halt::TOO_LARGE),
             Step::Script(database, script) => {
-                let scope = Scope { runner, partition, database: *database };
+                let scope = scope.in_database(*database);
                 let result = run_sent_script(replica, scope, script, &mut budget, cx);
                 result.inspect(|reply| budget.reply_bytes += reply.size_hint())
             }

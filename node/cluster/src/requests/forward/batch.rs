@@ -4,8 +4,6 @@
 //! the last command that was read, and before any other request is forwarded or queued for their partitions. So nothing
 //! overtakes a collected command. No timer delays a batch.
 
-use mizuya_store::commands::Database;
-
 use super::{
     FORWARD_TIMEOUT, Forwarder, MAX_FORWARDS,
     table::{CommandEntry, Commands, OpenBatch},
@@ -17,9 +15,9 @@ use crate::{
     protocol::{
         forward_batch::{CommandWriter, FULL_BATCH_BYTES, ForwardBatch, fits_in_batch},
         message::Message,
-        origin::{Origin, RequestId},
+        origin::{Origin, RequestId, RequestOptions},
     },
-    requests::{BatchContext, RoutedCommand, no_touch::NoTouch},
+    requests::{BatchContext, RoutedCommand},
     topology::Routing,
 };
 
@@ -36,12 +34,12 @@ pub(crate) struct UnsentBatches {
 }
 
 /// The result of [`UnsentBatches::add`].
-pub(crate) enum Collected {
-    Yes,
+pub(crate) enum AddResult {
+    Added,
     /// The command has begun a new batch. This earlier batch for the same primary must be sent now.
     Displaced(UnsentBatch),
     /// The command must be forwarded individually.
-    No,
+    NotBatchable,
 }
 
 impl UnsentBatches {
@@ -51,31 +49,32 @@ impl UnsentBatches {
         routing: &Routing,
         request_id: RequestId,
         routed: RoutedCommand<'_>,
-        no_touch: &NoTouch,
         shared: &Shared,
-    ) -> Collected {
-        let RoutedCommand { command, partition, database, args, .. } = routed;
-        let Some(topology) = routing.topology.as_ref().filter(|_| fits_in_batch(args)) else { return Collected::No };
+    ) -> AddResult {
+        let RoutedCommand { command, partition, options, args, .. } = routed;
+        let Some(topology) = routing.topology.as_ref().filter(|_| fits_in_batch(args)) else {
+            return AddResult::NotBatchable;
+        };
         let assignment = topology.assignment(partition);
         let since = assignment.epoch;
         let Some(member) = assignment.primary().filter(|primary| Some(*primary) != routing.me) else {
-            return Collected::No;
+            return AddResult::NotBatchable;
         };
         let connection = request_id.connection;
-        let session = SessionOptions { connection, database, no_touch: no_touch.has(connection) };
+        let session = Session { connection, options };
         let found = self.batches.iter().position(|unsent| unsent.member == member);
         let usable = found.filter(|index| self.batches[*index].session == session && !self.batches[*index].is_full());
-        let mut collected = Collected::Yes;
+        let mut result = AddResult::Added;
         let index = if let Some(index) = usable {
             index
         } else {
             let Some(primary) =
                 topology.member(member).filter(|member| member.state.is_live()).map(|member| member.name.clone())
             else {
-                return Collected::No;
+                return AddResult::NotBatchable;
             };
             if let Some(index) = found {
-                collected = Collected::Displaced(self.batches.swap_remove(index));
+                result = AddResult::Displaced(self.batches.swap_remove(index));
             }
             let entries = Vec::with_capacity(TYPICAL_COMMANDS);
             self.batches.push(UnsentBatch { member, primary, session, encoded: CommandWriter::new(), entries });
@@ -85,7 +84,7 @@ impl UnsentBatches {
         let offset = encoded.len() as u32;
         entries.push(CommandEntry { request_id, command, partition, since, offset, has_left_batch: false });
         encoded.push(partition, Origin::Client(request_id).request(shared.config.identity.generation), args);
-        collected
+        result
     }
 
     #[inline]
@@ -99,17 +98,16 @@ pub(crate) struct UnsentBatch {
     /// The id of the member that `primary` names, by which a command finds its batch.
     member: MemberId,
     primary: MemberName,
-    session: SessionOptions,
+    session: Session,
     encoded: CommandWriter,
     entries: Vec<CommandEntry>,
 }
 
 /// The state of a connection that all commands of a batch share.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct SessionOptions {
+struct Session {
     connection: u64,
-    database: Database,
-    no_touch: bool,
+    options: RequestOptions,
 }
 
 impl UnsentBatch {
@@ -133,8 +131,7 @@ impl UnsentBatch {
         effects: &mut Effects,
     ) -> Result<(), Commands> {
         let Self { primary, session, encoded, entries, .. } = self;
-        let commands =
-            Commands { primary, database: session.database, encoded: encoded.finish(), entries, first_order };
+        let commands = Commands { primary, options: session.options, encoded: encoded.finish(), entries, first_order };
         let Commands { primary, entries, encoded, .. } = &commands;
         let outbox = shared.outboxes.outbox(primary);
         let mut forwards = forwarder.forwards.lock();
@@ -153,10 +150,9 @@ impl UnsentBatch {
         let message = Message::ForwardBatch(ForwardBatch {
             first_id,
             epoch: batch.epoch(),
-            database: session.database,
+            options: session.options,
             reply_credit,
             connection: Origin::Client(entries[0].request_id).connection(shared.config.identity.generation),
-            no_touch: session.no_touch,
             commands: encoded.clone(),
         });
         let open = OpenBatch {

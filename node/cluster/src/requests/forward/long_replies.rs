@@ -155,7 +155,7 @@ impl RemoteReplies {
     /// Requests the next `bytes` of a reply. With 0, the rest of the reply is discarded.
     pub(crate) fn fetch(&mut self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
         if let Some(reply) = self.replies.get(&id) {
-            shared.outboxes.send(&reply.via, Message::Fetch { id, bytes }, effects);
+            shared.outboxes.send(&reply.via, Message::ReadReply { id, bytes }, effects);
         }
         if bytes == 0 {
             self.remove(id);
@@ -169,7 +169,7 @@ impl RemoteReplies {
         }
         let is_closed = |_: &u64, reply: &mut RemoteReply| reply.request_id.connection == connection;
         for (id, reply) in self.replies.extract_if(.., is_closed) {
-            shared.outboxes.send(&reply.via, Message::Fetch { id, bytes: 0 }, effects);
+            shared.outboxes.send(&reply.via, Message::ReadReply { id, bytes: 0 }, effects);
         }
     }
 }

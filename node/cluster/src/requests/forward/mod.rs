@@ -15,11 +15,10 @@ use std::{sync::Arc, time::Duration};
 use mizuya_store::{commands::Access, partition::Partition, version::PartitionEpoch};
 use parking_lot::Mutex;
 
-use self::table::{Commands, Forwards, Open};
+use self::table::{Commands, Forwards, OpenForward};
 use super::{
     Envelope, NOT_NOW,
     near_cache::NearCache,
-    no_touch::NoTouch,
     overloaded,
     queue::{Queued, Queues},
 };
@@ -54,7 +53,6 @@ pub(super) struct Forwarder<'a> {
     pub(super) forwards: &'a Mutex<Forwards>,
     pub(super) queues: &'a Queues,
     pub(super) near_cache: &'a NearCache,
-    pub(super) no_touch: &'a NoTouch,
 }
 
 impl Forwarder<'_> {
@@ -94,7 +92,7 @@ impl Forwarder<'_> {
         let id = forwards.next_id();
         let number = forwards.sent() + 1;
         let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
-        let Envelope { partition, database, body, hot, origin, accepts_long_reply, .. } = &queued.request;
+        let Envelope { partition, options, body, hot, origin, accepts_long_reply, .. } = &queued.request;
         let wants_near_cache = *hot && via == primary;
         let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { WHOLE_REPLY };
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
@@ -104,12 +102,11 @@ impl Forwarder<'_> {
             epoch,
             hops,
             partition: *partition,
-            database: *database,
+            options: *options,
             body: body.clone(),
             wants_near_cache,
             reply_credit,
             request,
-            no_touch: self.no_touch.applies_to(origin),
             connection: origin.connection(cx.shared.config.identity.generation),
         };
         // Under the lock, so that commands leave in the order of their ids.
@@ -128,7 +125,7 @@ impl Forwarder<'_> {
         }
         let Queued { request, deadline: may_wait_until, .. } = queued;
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, reply_credit });
+        forwards.open.insert(id, OpenForward { request, via, since, deadline, may_wait_until, read, reply_credit });
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     long_replies::RemoteReply,
-    table::{Forwards, Open},
+    table::{Forwards, OpenForward},
 };
 use crate::{
     call::CallContext,
@@ -52,7 +52,7 @@ impl OutcomeHandler<'_> {
     ) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
-        if let Some(Open { request, .. }) = open.as_ref().filter(|_| forwards.remote.is_overtaken_by(id)) {
+        if let Some(OpenForward { request, .. }) = open.as_ref().filter(|_| forwards.remote.is_overtaken_by(id)) {
             forwards.later_commands.add(id, request.origin.sender(), request.partition);
         }
         let remote = forwards.remote.remove(id);
@@ -69,7 +69,7 @@ impl OutcomeHandler<'_> {
             cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
             return None;
         }
-        let Open { request, read, .. } = open?;
+        let OpenForward { request, read, .. } = open?;
         if let Some(read) = &read {
             self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
         }
@@ -81,7 +81,7 @@ impl OutcomeHandler<'_> {
     /// Handles the notice that the peer buffers a long reply of this many bytes, which the server then fetches.
     pub(crate) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
-        let Open { request, via, since, read, .. } = forwards.remove(id)?;
+        let OpenForward { request, via, since, read, .. } = forwards.remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
         if let Some(read) = &read {
             self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
@@ -96,7 +96,7 @@ impl OutcomeHandler<'_> {
 
     /// Requeues a request that the peer did not execute. It is retried once this member's topology has reached `epoch`.
     pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
+        let OpenForward { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
         let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
         self.queues.enqueue(Queued { request, deadline, epoch }, cx);
@@ -156,7 +156,7 @@ impl OutcomeHandler<'_> {
 
     pub(crate) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
         let late = self.forwards.lock().remove_late(cx.now());
-        for Open { request, .. } in late {
+        for OpenForward { request, .. } in late {
             if request.keeps_order() {
                 self.queues.forward_ended(request.partition);
             }

@@ -1,7 +1,7 @@
 //! The forwards of this member that have no reply yet.
 //!
 //! A batch has one entry for all of its commands. When anything unusual happens to one of them, the command is
-//! *unbatched*: it becomes an [`Open`] forward like any other. So only ordinary replies need code that knows about
+//! *unbatched*: it becomes an [`OpenForward`] forward like any other. So only ordinary replies need code that knows about
 //! batches.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,6 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Database,
         command_table::{Command, CommandId},
         copy_request,
         request::Request,
@@ -27,7 +26,7 @@ use crate::{
     membership::member::MemberName,
     protocol::{
         forward_batch::BatchedCommand,
-        origin::{Origin, RequestId, WHOLE_REPLY},
+        origin::{Origin, RequestId, RequestOptions, WHOLE_REPLY},
     },
     requests::{
         Envelope,
@@ -39,7 +38,7 @@ pub(crate) struct Forwards {
     /// Ids count up from this number, the generation, so that replies to an earlier process match no forward.
     id_base: u64,
     pub(super) last_id: u64,
-    pub(crate) open: BTreeMap<u64, Open>,
+    pub(crate) open: BTreeMap<u64, OpenForward>,
     /// By the id of their first command.
     batches: BTreeMap<u64, OpenBatch>,
     /// Unanswered commands in `batches`.
@@ -51,7 +50,7 @@ pub(crate) struct Forwards {
 }
 
 /// A single forward that is in flight.
-pub(crate) struct Open {
+pub(crate) struct OpenForward {
     pub(crate) request: Envelope,
     /// The member that the request was sent to: the primary, or a relay.
     pub(super) via: MemberName,
@@ -69,7 +68,7 @@ pub(crate) struct Open {
 /// Commands of one connection for one primary.
 pub(crate) struct Commands {
     pub(crate) primary: MemberName,
-    pub(crate) database: Database,
+    pub(crate) options: RequestOptions,
     /// As in [`ForwardBatch::commands`](crate::protocol::forward_batch::ForwardBatch::commands).
     pub(crate) encoded: Bytes,
     pub(crate) entries: Vec<CommandEntry>,
@@ -120,7 +119,7 @@ impl Commands {
         let body = Request::Command(copy_request(command, &self.decode(index).args));
         let order = self.first_order + index as u64;
         let envelope = Envelope::new(Origin::Client(*request_id), *partition, Some(command), body, order);
-        Envelope { database: self.database, accepts_long_reply: command.has_plain_reply(), ..envelope }
+        Envelope { options: self.options, accepts_long_reply: command.has_plain_reply(), ..envelope }
     }
 }
 
@@ -150,9 +149,9 @@ impl OpenBatch {
         true
     }
 
-    fn unbatch(&mut self, index: usize) -> Option<Open> {
+    fn unbatch(&mut self, index: usize) -> Option<OpenForward> {
         let entry = self.remove_from_batch(index).then(|| &self.commands.entries[index])?;
-        Some(Open {
+        Some(OpenForward {
             since: entry.since,
             read: self.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get),
             reply_credit: credit_for(entry.command, self.reply_credit),
@@ -210,13 +209,13 @@ impl Forwards {
     }
 
     /// Removes a forward, whether it is in a batch or not, and releases its reply credit.
-    pub(crate) fn remove(&mut self, id: u64) -> Option<Open> {
+    pub(crate) fn remove(&mut self, id: u64) -> Option<OpenForward> {
         let open = self.open.remove(&id).or_else(|| self.unbatch(id))?;
         self.credits.release(open.reply_credit);
         Some(open)
     }
 
-    fn unbatch(&mut self, id: u64) -> Option<Open> {
+    fn unbatch(&mut self, id: u64) -> Option<OpenForward> {
         let (&first_id, batch) = self.batches.range_mut(..=id).next_back()?;
         let open = batch.unbatch(usize::try_from(id - first_id).ok()?)?;
         self.batched -= 1;
@@ -272,7 +271,7 @@ impl Forwards {
     }
 
     /// Removes the forwards whose deadline has passed.
-    pub(super) fn remove_late(&mut self, now: Millis) -> Vec<Open> {
+    pub(super) fn remove_late(&mut self, now: Millis) -> Vec<OpenForward> {
         while let Some(oldest) = self.batches.first_entry().filter(|oldest| now >= oldest.get().deadline) {
             let (first_id, batch) = oldest.remove_entry();
             self.unbatch_all(first_id, batch);

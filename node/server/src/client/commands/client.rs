@@ -65,11 +65,8 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             if !is_on && !args[2].eq_ignore_ascii_case(b"off") {
                 return syntax_error();
             }
-            if flag == "no-evict" {
-                client.no_evict.store(is_on, Ordering::Relaxed)
-            } else {
-                context.set_no_touch(is_on)
-            }
+            let switch = if flag == "no-evict" { &client.no_evict } else { &client.no_touch };
+            switch.store(is_on, Ordering::Relaxed);
             Reply::OK
         }
         "setinfo" => set_info(args, context),

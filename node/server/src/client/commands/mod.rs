@@ -71,11 +71,6 @@ impl CommandContext<'_> {
         self.client.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
     }
 
-    fn set_no_touch(&self, is_on: bool) {
-        self.client.no_touch.store(is_on, Ordering::Relaxed);
-        self.engine.node().requests().set_no_touch(self.client.id, is_on);
-    }
-
     fn select(&mut self, database: Database) {
         self.database = database;
         self.client.database.store(database.number(), Ordering::Relaxed);
@@ -178,7 +173,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         CommandId::Reset => {
             context.set_protocol(Protocol::Resp2);
             context.select(Database::default());
-            context.set_no_touch(false);
+            context.client.no_touch.store(false, Ordering::Relaxed);
             context.client.no_evict.store(false, Ordering::Relaxed);
             *context.login = Login::new(context.access);
             context.client.labels.lock().name.clear();

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mizuya_cluster::{
     ListPart, LocalScript, ReadSource, RoutedCommand,
     multi::{Output, Task},
+    protocol::origin::RequestOptions,
 };
 use mizuya_settings::Isolation;
 use mizuya_store::{
@@ -300,6 +301,11 @@ impl Session {
     }
 
     #[inline]
+    pub(super) fn request_options(&self) -> RequestOptions {
+        RequestOptions { database: self.database, no_touch: self.client.no_touch.load(Ordering::Relaxed) }
+    }
+
+    #[inline]
     fn is_strict(&self) -> bool {
         self.port.engine.node().task_resources().isolation() == Isolation::Strict
     }
@@ -414,10 +420,7 @@ impl Session {
     /// Writes the values of an `MGET` directly from the store to the output. Returns false, without any effect, if this
     /// fast path doesn't apply.
     pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
-        if !self.outbox.queue().is_empty()
-            || !self.database.is_default()
-            || self.client.no_touch.load(Ordering::Relaxed)
-        {
+        if !self.outbox.queue().is_empty() || self.request_options() != RequestOptions::default() {
             return false;
         }
         let partition = |key: &&'a [u8]| Some((partition(key, self.port.engine.partitions()).ok()?, *key));
@@ -438,7 +441,7 @@ impl Session {
         let routed = RoutedCommand {
             command,
             partition,
-            database: self.database,
+            options: self.request_options(),
             args,
             hint: None,
             source: ReadSource::Primary,
@@ -490,7 +493,7 @@ impl Session {
         let request = RoutedCommand {
             command,
             partition,
-            database: self.database,
+            options: self.request_options(),
             args,
             hint: hint.filter(|_| self.database.is_default()),
             source: self.outbox.queue().awaited().read_source(partition, source),
@@ -565,7 +568,7 @@ impl Session {
             let request = RoutedCommand {
                 command,
                 partition: *partition,
-                database: self.database,
+                options: self.request_options(),
                 args: args(part),
                 hint: None,
                 source: self.outbox.queue().awaited().read_source(*partition, ReadSource::Replica),

@@ -47,7 +47,7 @@ impl Session {
         let id =
             RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue().next_request(), part: 0 };
         let caller = Caller { database: self.database, permissions: self.login.permissions() };
-        (self.port.engine.node().requests().task_context(id, rand::random()), caller)
+        (self.port.engine.node().requests().task_context(id, self.request_options(), rand::random()), caller)
     }
 
     /// Starts the newest command's task, or queues it behind the connection's earlier commands.

@@ -72,7 +72,7 @@ impl NodeCaller {
     }
 
     /// Reports an exited process to every node, since any of them may become the coordinator. Failures are only logged:
-    /// older nodes don't implement this call.
+    /// the next reconcile repeats the call.
     async fn report_to_all_nodes(&self, observed: &Observed, call: &NodeCall, ended: Incarnation) {
         let id = observed.id();
         let calls = observed.nodes.successful().map(async |(member, reply)| {

@@ -119,7 +119,7 @@ fn put_base(out: &mut Vec<u8>, base: Version, version: Version) {
 pub(super) struct RecordReader<'a> {
     pub(super) input: Reader<'a>,
     /// The buffer that `input` reads.
-    pub(super) flat: &'a Bytes,
+    pub(super) encoded: &'a Bytes,
     pub(super) long_data: std::slice::Iter<'a, Bytes>,
     /// The sender's clock when it sent the message.
     pub(super) sent: Millis,
@@ -179,7 +179,7 @@ impl<'a> RecordReader<'a> {
 
     fn data(&mut self, flags: u8) -> Result<Bytes, Malformed> {
         if flags & HAS_LONG_DATA == 0 {
-            Ok(self.flat.slice_ref(self.input.bytes()?))
+            Ok(self.encoded.slice_ref(self.input.bytes()?))
         } else {
             self.next_long().cloned()
         }

@@ -100,7 +100,7 @@ fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
 
 #[derive(Debug, Default)]
 pub struct ConfirmsWriter {
-    flat: Vec<u8>,
+    encoded: Vec<u8>,
     /// Epoch of the previous confirmation.
     epoch: u64,
 }
@@ -108,8 +108,8 @@ pub struct ConfirmsWriter {
 impl ConfirmsWriter {
     #[inline]
     pub fn push(&mut self, confirm: &Confirm) {
-        if self.flat.is_empty() {
-            self.flat.reserve(FIRST_CAPACITY);
+        if self.encoded.is_empty() {
+            self.encoded.reserve(FIRST_CAPACITY);
         }
         let eviction_request = match confirm.eviction_request {
             None => 0,
@@ -117,7 +117,7 @@ impl ConfirmsWriter {
             Some(Victims::Unprotected) => 2,
             Some(Victims::Any) => 3,
         };
-        let out = &mut self.flat;
+        let out = &mut self.encoded;
         out.push(
             eviction_request
                 | flag(FULL, confirm.fullness == Fullness::Full)
@@ -143,6 +143,6 @@ impl ConfirmsWriter {
 
     /// Returns `None` if no confirmation was added.
     pub fn finish(self) -> Option<Confirms> {
-        (!self.flat.is_empty()).then(|| Confirms(self.flat.into()))
+        (!self.encoded.is_empty()).then(|| Confirms(self.encoded.into()))
     }
 }

@@ -1,4 +1,4 @@
-//! The flat encoding of the two hot messages of replication: [`Appends`] and [`Confirms`] (rule W14, flat batches).
+//! The compact encoding of the two hot messages of replication: [`Appends`] and [`Confirms`] (rule W14, compact batches).
 //!
 //! With random keys nearly every change belongs to another partition. So one message carries the appends of all
 //! partitions, and one the confirmations. A change is encoded when it enters the primary's log, and the same bytes are
@@ -16,7 +16,7 @@
 //!   epoch, version's sequence, read barrier, needed piece, (needed position).
 //!
 //! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the
-//! record: it is sent separately from the flat bytes, so that log and message share it instead of copying it.
+//! record: it is sent separately from the compact bytes, so that log and message share it instead of copying it.
 //!
 //! A decoder cannot skip unknown fields, so any change to the encoding needs a new protocol version (rule T12, protocol
 //! versions).

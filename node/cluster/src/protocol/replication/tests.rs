@@ -159,7 +159,7 @@ proptest! {
     #[test]
     fn a_truncated_append_is_an_error(append in append(), at in any::<prop::sample::Index>()) {
         let whole = encode(&[append], NOW);
-        let truncated = Appends { flat: whole.flat.slice(..at.index(whole.flat.len()).max(1)), ..whole.clone() };
+        let truncated = Appends { encoded: whole.encoded.slice(..at.index(whole.encoded.len()).max(1)), ..whole.clone() };
         prop_assert_eq!(truncated.decode(NOW), Err(Malformed::Truncated));
         if let Some((_, others)) = whole.long_data.split_last() {
             let without_last = Appends { long_data: others.to_vec(), ..whole.clone() };
@@ -175,14 +175,14 @@ proptest! {
         clocks in [number(), number()],
     ) {
         let message = encode(&appends, Millis(clocks[0]));
-        for flat in [message.flat.clone(), encode_confirms(&confirms).0] {
-            let mut flat = flat.to_vec();
+        for encoded in [message.encoded.clone(), encode_confirms(&confirms).0] {
+            let mut encoded = encoded.to_vec();
             for (at, byte) in &damage {
-                *at.get_mut(&mut flat) = *byte;
+                *at.get_mut(&mut encoded) = *byte;
             }
-            let flat = Bytes::from(flat);
-            let _ = Appends { flat: flat.clone(), ..message.clone() }.decode(Millis(clocks[1]));
-            prop_assert!(Confirms(flat).decode().filter(Result::is_err).count() <= 1);
+            let encoded = Bytes::from(encoded);
+            let _ = Appends { encoded: encoded.clone(), ..message.clone() }.decode(Millis(clocks[1]));
+            prop_assert!(Confirms(encoded).decode().filter(Result::is_err).count() <= 1);
         }
     }
 }
@@ -200,8 +200,8 @@ fn numbers_that_are_out_of_range_are_errors() {
         (&[0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0, 0, 9], "kind"),
         (&[0, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f], "offset"),
     ];
-    for (flat, field) in cases {
-        let message = Appends { flat: Bytes::copy_from_slice(flat), ..Appends::default() };
+    for (encoded, field) in cases {
+        let message = Appends { encoded: Bytes::copy_from_slice(encoded), ..Appends::default() };
         assert_eq!(message.decode(NOW), Err(Malformed::Range(field)));
     }
 }

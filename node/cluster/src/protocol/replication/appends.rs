@@ -53,7 +53,7 @@ pub struct Appends {
     /// The sender's monotonic clock, to which the records' deadlines refer (rule W9, remaining time).
     pub sent: Millis,
     /// The appends and their records in the varint encoding, without long values.
-    pub flat: Bytes,
+    pub encoded: Bytes,
     /// Long values, in the order of their records.
     pub long_data: Vec<Bytes>,
 }
@@ -62,8 +62,8 @@ impl Appends {
     /// Begins to decode. Deadlines are converted to the clock that shows `now`.
     pub fn reader(&self, now: Millis) -> AppendsReader<'_> {
         let records = RecordReader {
-            input: Reader(&self.flat),
-            flat: &self.flat,
+            input: Reader(&self.encoded),
+            encoded: &self.encoded,
             long_data: self.long_data.iter(),
             sent: self.sent,
             received: now,
@@ -85,7 +85,7 @@ impl Appends {
 
 #[derive(Debug, Default)]
 pub struct AppendsWriter {
-    flat: Vec<u8>,
+    encoded: Vec<u8>,
     long_data: Vec<Bytes>,
     /// Epoch of the previous append.
     epoch: u64,
@@ -101,10 +101,10 @@ impl AppendsWriter {
     /// Adds an append with its encoded records and their long data.
     #[inline]
     pub fn push(&mut self, append: &Append, records: &[u8], long_data: impl IntoIterator<Item = Bytes>) {
-        if self.flat.is_empty() {
-            self.flat.reserve(self.expected_bytes);
+        if self.encoded.is_empty() {
+            self.encoded.reserve(self.expected_bytes);
         }
-        let out = &mut self.flat;
+        let out = &mut self.encoded;
         out.push(flag(HAS_DIGEST, append.digest.is_some()) | flag(HAS_READ_GRANT, append.read_grant.is_some()));
         put_number(out, append.partition.0.into());
         put_number(out, append.epoch.0 ^ self.epoch);
@@ -127,7 +127,11 @@ impl AppendsWriter {
 
     /// Returns `None` if no append was added.
     pub fn finish(self, now: Millis) -> Option<Appends> {
-        (!self.flat.is_empty()).then(|| Appends { sent: now, flat: self.flat.into(), long_data: self.long_data })
+        (!self.encoded.is_empty()).then(|| Appends {
+            sent: now,
+            encoded: self.encoded.into(),
+            long_data: self.long_data,
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use mizuya_store::partition::Partition;
 
 const CONTINUES: u8 = 0x80;
 
-/// Why a flat message can't be decoded.
+/// Why a compact message can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     #[error("the message is truncated")]
