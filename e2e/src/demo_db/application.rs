@@ -102,7 +102,7 @@ impl Application {
                         (Err(error), None) => {
                             // Releases the clients that wait for this fill.
                             if let Some(token) = text(2) {
-                                cache.call(&["FILLRELEASE", key, &token]).await?;
+                                cache.call(&["FILLRELEASE", key, token]).await?;
                             }
                             return Err(error);
                         }

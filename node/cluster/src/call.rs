@@ -24,7 +24,7 @@ use crate::{
         origin::Origin,
     },
     recent_reads::{Reads, RecentReads},
-    replica::{ReadyReply, Replica},
+    replica::{PartitionCopy, ReadyReply},
     task_resources::TaskResources,
     topology::{memory_map::Size, view::View},
 };
@@ -70,20 +70,20 @@ impl Shared {
             misses: load(&self.task_resources.misses_without_store),
             ..Totals::default()
         };
-        for replica in partitions.iter() {
-            let replica = replica.lock();
-            let keys = replica.store.visible_len() as u64;
-            *(if replica.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
-            totals.protected_bytes += replica.store.protected_bytes();
-            if replica.is_primary() {
-                let largest = replica.store.largest_collection_bytes();
+        for copy in partitions.iter() {
+            let copy = copy.lock();
+            let keys = copy.store.visible_len() as u64;
+            *(if copy.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
+            totals.protected_bytes += copy.store.accounting.protected_bytes();
+            if copy.is_primary() {
+                let largest = copy.store.largest_collection_bytes();
                 totals.largest_collection_bytes = totals.largest_collection_bytes.max(largest);
             }
-            totals.commands += replica.counts.commands;
-            totals.hits += replica.counts.hits;
-            totals.misses += replica.counts.misses;
-            totals.moved_keys += replica.moved_keys;
-            totals.moved_bytes += replica.moved_bytes;
+            totals.commands += copy.counts.commands;
+            totals.hits += copy.counts.hits;
+            totals.misses += copy.counts.misses;
+            totals.moved_keys += copy.moved_keys;
+            totals.moved_bytes += copy.moved_bytes;
         }
         let recent = counters.recent_reads.lock().of(Reads { hits: totals.hits, misses: totals.misses });
         Totals { recent_hits: recent.hits, recent_misses: recent.misses, ..totals }
@@ -205,8 +205,8 @@ impl<'a> CallContext<'a> {
     }
 
     #[inline]
-    pub(crate) fn schedule_replication(&mut self, replica: &mut Replica) {
-        self.shared.outboxes.schedule_replication(replica, self.clock.now, self.effects);
+    pub(crate) fn schedule_replication(&mut self, copy: &mut PartitionCopy) {
+        self.shared.outboxes.schedule_replication(copy, self.clock.now, self.effects);
     }
 
     pub(crate) fn reply(&mut self, origin: Origin, reply: Reply) {

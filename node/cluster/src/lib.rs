@@ -275,28 +275,28 @@ impl Node {
         let mut lacks_copies = false;
         let replicas = self.wanted_replicas();
         let routing = self.routing();
-        for replica in partitions.iter() {
-            let mut replica = replica.lock();
-            log_bytes += replica.log_bytes();
-            replica.shrink_log();
-            nonempty_partitions += usize::from(!replica.store.is_empty());
+        for own in partitions.iter() {
+            let mut own = own.lock();
+            log_bytes += own.log_bytes();
+            own.shrink_log();
+            nonempty_partitions += usize::from(!own.store.is_empty());
             if counted < MAX_ENTRIES_PER_TICK {
-                counted += partitions.apply_rules(&mut replica);
+                counted += partitions.apply_rules(&mut own);
             }
-            partitions.charge_incoming(&mut replica);
-            replica.lacks_copy = replica.is_primary() && replica.replica_members().count() < replicas;
-            lacks_copies |= replica.lacks_copy;
-            let partition = replica.partition();
-            if !replica.is_primary() {
-                if let Some(primary) = replica.report_hits() {
+            partitions.charge_incoming(&mut own);
+            own.lacks_copy = own.is_primary() && own.replica_members().count() < replicas;
+            lacks_copies |= own.lacks_copy;
+            let partition = own.partition();
+            if !own.is_primary() {
+                if let Some(primary) = own.report_hits() {
                     outboxes.schedule_send(primary, partition, effects);
                 }
                 continue;
             }
-            full_members.extend(replica.full_members());
-            primaries.entries += replica.store.len();
-            primaries.bytes += replica.store.bytes();
-            if let Some(locks) = replica.locks_mut().filter(|locks| !locks.is_empty()) {
+            full_members.extend(own.full_members());
+            primaries.entries += own.store.len();
+            primaries.bytes += own.store.bytes();
+            if let Some(locks) = own.locks_mut().filter(|locks| !locks.is_empty()) {
                 let has_left = |attempt| routing.topology.as_ref().is_some_and(|it| it.lacks_owner(attempt));
                 self.shared.task_resources.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
                 if self.has_lease(clock.now) && !mutant!("owner_is_never_asked") {
@@ -304,16 +304,16 @@ impl Node {
                 }
             }
             if routing.reads_from_replicas {
-                replica.grant_reads(routing.epoch, clock.now);
+                own.grant_reads(routing.epoch, clock.now);
             }
-            let report = replica.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
-            if replica.is_waiting() {
-                replica.release_replies(&mut due);
-                replica.time_out_requests(clock.now, &mut due);
-                lag = lag.max(replica.replication_lag(clock.now));
+            let report = own.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
+            if own.is_waiting() {
+                own.release_replies(&mut due);
+                own.time_out_requests(clock.now, &mut due);
+                lag = lag.max(own.replication_lag(clock.now));
             }
-            replica.release_events(effects);
-            drop(replica);
+            own.release_events(effects);
+            drop(own);
             for name in &report.wake {
                 outboxes.schedule_send(name, partition, effects);
             }

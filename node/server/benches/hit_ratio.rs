@@ -162,8 +162,10 @@ impl Ours {
 
     fn deal_tickets(&mut self) {
         self.freed = 0;
-        self.written += self.stores.iter_mut().map(Store::take_written).sum::<u64>();
-        self.stores.iter_mut().for_each(|store| store.advance_window(self.written, self.limit / WINDOW_SHARE));
+        self.written += self.stores.iter_mut().map(|store| store.accounting.take_written()).sum::<u64>();
+        self.stores
+            .iter_mut()
+            .for_each(|store| store.accounting.advance_window(self.written, self.limit / WINDOW_SHARE));
         let weights: Vec<u64> = self.stores.iter().map(|store| store.eviction_weight(Victims::Old)).collect();
         self.lottery.deal(&weights, random(self.requests));
     }

@@ -17,7 +17,7 @@
 //! command is forwarded to it over the peer stream.
 //!
 //! In `mizuya_cluster` the path is `requests/execute/mod.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
-//! replica `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
+//! replica `replica/following.rs`. Confirmations come back to `PartitionCopy::on_confirm`, which releases the reply.
 //!
 //! # Where to look
 //!

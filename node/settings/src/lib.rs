@@ -422,9 +422,9 @@ pub struct ClientLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrafficDistribution {
-    /// Those in the client's zone.
+    /// The nodes in the client's zone.
     SameZone,
-    /// Those on the client's machine.
+    /// The nodes on the client's machine.
     SameMachine,
 }
 

@@ -11,6 +11,7 @@ pub mod histogram;
 mod reason;
 pub mod sizing;
 pub mod stats;
+pub mod wording;
 
 pub use reason::Reason;
 

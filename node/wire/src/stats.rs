@@ -1,9 +1,15 @@
 //! The JSON of `/_stats`: one node's view of itself and of its cluster. Has no key names and no secrets.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{
     ClientTraffic, MemberState, MemberSummary, Problem, SizingWindow, StatusReply, TopologyReply, Totals, Transfer,
+};
+use crate::sizing::{
+    self,
+    verdict::{Assessment, DEFAULT_EXTRA_MISSES, Occupancy, assess},
 };
 
 /// Fields without a description are those of [`StatusReply`].
@@ -38,10 +44,10 @@ pub struct Stats {
     pub transfer: Option<Transfer>,
     pub problems: Vec<Problem>,
     pub members: Vec<Member>,
-    /// The miss-ratio curve of the whole cluster over up to an hour. Null until a window has closed.
+    /// The miss-ratio curve of the whole cluster over up to an hour. Null without recent reads.
     pub sizing: Option<SizingWindow>,
-    /// See [`is_settled`](crate::sizing::is_settled).
-    pub is_sizing_settled: bool,
+    /// Whether the cache is large enough, by the default of `sizing.maxMissesAboveBestPercent`.
+    pub size: Assessment,
     pub topology: Topology,
     /// The DNS names of the certificate that clients get. Null without TLS.
     pub certificate_names: Option<Vec<String>>,
@@ -104,6 +110,9 @@ impl Stats {
     /// Combines what one node reports.
     pub fn new(status: StatusReply, topology: &TopologyReply, traffic: ClientTraffic) -> Self {
         let totals = status.totals.unwrap_or_default();
+        let windows = sizing::recent(&status.sizing_windows, Duration::from_hours(1));
+        let reporting = status.members.iter().filter(|member| member.reachable).filter_map(|it| it.totals.as_ref());
+        let occupancy = Occupancy::of(reporting.filter(|totals| totals.max_bytes > 0));
         Self {
             member: status.member,
             mode: status.mode,
@@ -127,8 +136,8 @@ impl Stats {
             transfer: status.transfer,
             problems: status.problems,
             members: status.members.into_iter().map(Member::new).collect(),
-            sizing: SizingWindow::merged(&status.sizing_windows),
-            is_sizing_settled: crate::sizing::is_settled(&status.sizing_windows),
+            sizing: SizingWindow::merged(windows),
+            size: assess(windows, occupancy, DEFAULT_EXTRA_MISSES),
             topology: Topology::new(topology),
             certificate_names: None,
             origins: Vec::new(),

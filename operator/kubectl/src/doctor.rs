@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::Args;
-use mizuya_operator::logic::wording::counted;
+use mizuya_wire::wording::counted;
 use serde::Serialize;
 use tokio::time::sleep;
 

@@ -6,10 +6,11 @@ use anyhow::Result;
 use clap::Args;
 use kube::ResourceExt;
 use mizuya_api::{QuorumStatus, SizingStatus, TlsMode};
-use mizuya_operator::logic::{names::NO_ZONE, quantity, wording::counted};
+use mizuya_operator::logic::{names::NO_ZONE, quantity};
 use mizuya_wire::{
     admin::{Totals, Transfer},
     stats::{Member, hit_ratio},
+    wording::counted,
 };
 use serde::Serialize;
 

@@ -51,20 +51,9 @@ expect("a problem", health({ problems: [{ code: "VolumeFailed" }] }), "Needs att
 expect("under-replicated", health({ partitionsUnderReplicated: 1, partitionsMoving: 1 }), "Degraded");
 expect("a planned restart", health({ members: [...three(), away], partitionsUnderReplicated: 9 }), "Rebalancing");
 
-/** `misses` are of 1,000 reads, with 2, 3, 6 and 12 nodes. */
-function size(misses, { members = three({ bytes: 99 }), variance = 0, ageMs = 0, isSizingSettled = true } = {}) {
-  const curve = [2, 3, 6, 12].map((nodes, index) => ({ nodes, misses: misses[index], variance }));
-  return sizeVerdict({ ...real, members, isSizingSettled, sizing: { nodes: 3, reads: 1000, ageMs, curve } });
-}
-const steep = [300, 180, 60, 60];
-expect("growth by at most a half", size(steep).detail, "With 5 nodes 10 % of reads would miss instead of 18 %.");
-expect("a cliff", size([900, 900, 900, 0]).detail, "With 7 nodes 75 % of reads would miss instead of 90 %.");
-expect("a flat curve", size([400, 400, 390, 380]).title, "Large enough");
-expect("a young flat curve", size([400, 400, 390, 380], { isSizingSettled: false }).title, "Not known yet");
-expect("noise", size(steep, { variance: 10_000 }).title, "Large enough");
-expect("free memory", size(steep, { members: three({ bytes: 50 }) }).title, "Warming up");
-expect("one full node", size(steep, { members: [member("d", { bytes: 99 }), ...three({ bytes: 9 })] }).title, "Unevenly filled");
-expect("an old curve", size(steep, { ageMs: 4_000_000 }).title, "Not known yet");
+const size = (verdict) => sizeVerdict({ size: { verdict, message: "with 5 nodes" } });
+expect("a verdict", size("tooSmall"), { level: "warning", title: "More memory would help", detail: "With 5 nodes." });
+expect("an unsettled curve", size("unsettled").title, "Not known yet");
 
 const markup = "<b id=injected>";
 const problems = [{ code: markup, subject: markup, message: markup }];

@@ -81,6 +81,6 @@ impl AdminApi<'_> {
             self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
                 assignment.primary() == Some(me) && topology.staying_beside(assignment, me) == 0
             });
-        unreplicated.map(|(replica, _)| replica.lock().store.len() as u64).sum()
+        unreplicated.map(|(copy, _)| copy.lock().store.len() as u64).sum()
     }
 }

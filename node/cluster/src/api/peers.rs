@@ -37,8 +37,8 @@ impl PeersApi<'_> {
         self.node.shared.outboxes.outbox(peer).close();
         self.node.events().stream_down(peer);
         self.node.control.lock().reachability.heartbeats.stream_closed(peer, clock.now);
-        for replica in self.node.shared.partitions.iter() {
-            replica.lock().stream_broke(peer);
+        for copy in self.node.shared.partitions.iter() {
+            copy.lock().stream_broke(peer);
         }
         self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
     }
@@ -196,14 +196,14 @@ impl PeersApi<'_> {
                 return rest.map(Message::Confirms);
             }
             Message::Hits { partition, positions } => {
-                if let Some(replica) = partitions.get(partition) {
-                    replica.lock().store.replay_hits(&positions, cx.now());
+                if let Some(copy) = partitions.get(partition) {
+                    copy.lock().store.replay_hits(&positions, cx.now());
                 }
             }
             Message::Usage { partition, buckets } => {
-                if let Some(mut replica) = partitions.get(partition).map(Mutex::lock) {
+                if let Some(mut copy) = partitions.get(partition).map(Mutex::lock) {
                     for usage in &buckets {
-                        replica.store.apply_usage(usage);
+                        copy.store.apply_usage(usage);
                     }
                 }
             }

@@ -51,24 +51,24 @@ impl<'a> Group<'a> {
     fn prefetch(&mut self, cx: &CallContext<'_>) {
         let partitions = &cx.shared.partitions;
         self.for_each_append(|append, changes| {
-            let Some(replica) = partitions.get(append.partition) else { return };
-            let replica = replica.lock();
+            let Some(copy) = partitions.get(append.partition) else { return };
+            let copy = copy.lock();
             for VersionedChange { change, .. } in changes {
                 if let Some((map, key)) = change.entry_mut()
                     && map == partitions.default_map
                 {
                     let hint = partitions.hint(key);
                     *key.hint_mut() = Some(hint);
-                    replica.store.prefetch_bucket(hint);
+                    copy.store.prefetch_bucket(hint);
                 }
             }
         });
         self.for_each_append(|append, changes| {
-            let Some(replica) = partitions.get(append.partition) else { return };
-            let replica = replica.lock();
+            let Some(copy) = partitions.get(append.partition) else { return };
+            let copy = copy.lock();
             for VersionedChange { change, .. } in changes {
                 if let Some(hint) = change.entry_mut().and_then(|(_, key)| key.hint_mut().as_mut()) {
-                    *hint = replica.store.prefetch_entry(*hint);
+                    *hint = copy.store.prefetch_entry(*hint);
                 }
             }
         });
@@ -80,8 +80,8 @@ impl<'a> Group<'a> {
         let mut has_new_confirms = false;
         let mut charge = partitions.deferred_charge();
         self.for_each_append(|append, changes| {
-            let Some(replica) = partitions.get(append.partition) else { return };
-            let outcome = charge.change(&mut replica.lock(), |replica| replica.append(append, changes));
+            let Some(copy) = partitions.get(append.partition) else { return };
+            let outcome = charge.change(&mut copy.lock(), |copy| copy.append(append, changes));
             has_new_confirms |= outcome.needs_confirm && send_queue.add(append.partition);
             if outcome.differs {
                 cx.shared.counters.diverged_copies.fetch_add(1, Ordering::Relaxed);
@@ -151,11 +151,11 @@ pub(crate) fn receive_confirms(
                 break;
             }
         };
-        let Some(replica) = partitions.get(confirm.partition) else { continue };
-        let mut replica = replica.lock();
+        let Some(copy) = partitions.get(confirm.partition) else { continue };
+        let mut copy = copy.lock();
         partitions.report_fullness(member, confirm.fullness);
-        let more = replica.on_confirm(member, &confirm, cx.now(), &mut due);
-        if has_chunks_under_way && !replica.awaits_chunk(member) {
+        let more = copy.on_confirm(member, &confirm, cx.now(), &mut due);
+        if has_chunks_under_way && !copy.awaits_chunk(member) {
             outbox.pace(|pace| {
                 if confirm.gap {
                     pace.declined(confirm.partition, cx.now())
@@ -164,9 +164,9 @@ pub(crate) fn receive_confirms(
                 }
             });
         }
-        replica.release_events(cx.effects);
-        partitions.evict_for_replicas(&mut replica, &mut cx.eviction_context());
-        drop(replica);
+        copy.release_events(cx.effects);
+        partitions.evict_for_replicas(&mut copy, &mut cx.eviction_context());
+        drop(copy);
         if more && outbox.send_queue().add(confirm.partition) {
             cx.effects.wake_peer(from);
         }

@@ -110,8 +110,8 @@ impl ReportsApi<'_> {
     pub fn backlog(self) -> Backlog {
         let mut backlog =
             Backlog { bytes: self.node.memory().bytes(), requests: self.node.requests.count(), changes: 0 };
-        for replica in self.node.shared.partitions.iter() {
-            let (requests, changes) = replica.lock().backlog();
+        for copy in self.node.shared.partitions.iter() {
+            let (requests, changes) = copy.lock().backlog();
             backlog.requests += requests;
             backlog.changes += changes;
         }
@@ -120,7 +120,7 @@ impl ReportsApi<'_> {
 
     /// Returns the number of keys that this member's replicas have returned. Locks each partition in turn.
     pub fn replica_hits(self) -> u64 {
-        self.node.shared.partitions.iter().map(|replica| replica.lock().counts.replica_hits).sum()
+        self.node.shared.partitions.iter().map(|copy| copy.lock().counts.replica_hits).sum()
     }
 
     /// Returns the number of reads that the near cache has answered.
@@ -130,7 +130,7 @@ impl ReportsApi<'_> {
 
     /// Returns the version and the entries of this member's copy of a partition. Tests use it to compare copies.
     pub fn dump_partition(self, partition: Partition) -> (Version, Vec<Record>) {
-        let replica = self.node.shared.partitions.lock(partition);
-        (replica.last(), replica.store.read_from(0, usize::MAX).0)
+        let copy = self.node.shared.partitions.lock(partition);
+        (copy.last(), copy.store.read_from(0, usize::MAX).0)
     }
 }

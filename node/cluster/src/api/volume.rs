@@ -86,8 +86,7 @@ impl<'a> VolumeApi<'a> {
 
     /// Begins a snapshot. Returns `None` if no snapshot may be written now.
     pub fn snapshot_header(self, clock: Clock) -> Option<Header> {
-        let recovering =
-            self.node.shared.partitions.iter().filter(|replica| replica.lock().recovered().is_some()).count();
+        let recovering = self.node.shared.partitions.iter().filter(|copy| copy.lock().recovered().is_some()).count();
         self.node.control.lock().snapshot_header(recovering, &self.node.shared, clock)
     }
 

@@ -485,8 +485,8 @@ impl Control {
     /// Ends this member's lease, and waits until no command is executing any more.
     fn resign(&self, shared: &Shared) {
         self.renew_lease(shared);
-        for replica in shared.partitions.iter() {
-            drop(replica.lock());
+        for copy in shared.partitions.iter() {
+            drop(copy.lock());
         }
     }
 

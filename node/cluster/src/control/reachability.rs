@@ -4,7 +4,7 @@
 //! heartbeats also list the members that they don't hear, so this member knows which members can hold a lease:
 //!
 //! - A member is down if the detector says so, this member doesn't hear it, and too few other voters may hear it for a
-//!   lease. The detector alone is not hears_quorum, because it may have judged while this member was cut off.
+//!   lease. The detector alone is not enough, because it may have judged while this member was cut off.
 //! - A member is also down if too few voters hear it. It can't serve then, even if it still answers datagrams.
 //!
 //! A member that was cut off itself declares no member down until it has heard a quorum for the suspicion time.

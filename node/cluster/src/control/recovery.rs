@@ -177,10 +177,10 @@ impl<'a> Recovery<'a> {
             Section::PartitionEnd { coverage: Coverage::Partial, .. } => self.drop_open_partition(),
             Section::PartitionEnd { entries, coverage } => {
                 let Some(OpenPartition { partition, recovered, entries: came }) = self.open.take() else { return };
-                let mut replica = partitions.lock(partition);
+                let mut copy = partitions.lock(partition);
                 let exact = recovered.exact && coverage == Coverage::Exact && came == entries;
-                replica.finish_recovery(Recovered { exact, ..recovered });
-                self.index.partitions.extend(replica.saved());
+                copy.finish_recovery(Recovered { exact, ..recovered });
+                self.index.partitions.extend(copy.saved());
             }
             Section::End { .. } => {}
         }

@@ -61,8 +61,8 @@ impl Transition<'_> {
                 epoch: assignment.former_epoch,
                 deadline: cx.now() + HANDOVER_TIMEOUT,
             };
-            let mut replica = cx.shared.partitions.lock(partition);
-            let recovered = replica.recovered();
+            let mut copy = cx.shared.partitions.lock(partition);
+            let recovered = copy.recovered();
             // An unfinished stand-in is no source, and the coordinator counts its memory as free.
             let may_be_source = recovered.is_some() || mutant!("unfinished_stand_in_is_kept");
             let change = RoleChange {
@@ -78,12 +78,12 @@ impl Transition<'_> {
                 hands_over: topology.closed
                     || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
             };
-            cx.shared.partitions.accounted(&mut replica, |replica| replica.change_role(&change, cx.now(), &mut due));
-            let has_kept_entries = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
+            cx.shared.partitions.accounted(&mut copy, |copy| copy.change_role(&change, cx.now(), &mut due));
+            let has_kept_entries = copy.is_primary() && assignment.empty_since < assignment.epoch.0;
             restored.count(recovered.filter(|_| has_kept_entries), former);
-            replica.release_replies(&mut due);
-            cx.schedule_replication(&mut replica);
-            if let Some(successor) = replica.usage_recipient() {
+            copy.release_replies(&mut due);
+            cx.schedule_replication(&mut copy);
+            if let Some(successor) = copy.usage_recipient() {
                 cx.shared.outboxes.schedule_send(successor, partition, cx.effects);
             }
         }

@@ -13,7 +13,7 @@ use crate::{
     effects::{Effects, Level, Persist},
     membership::member::{Intent, Member, MemberId, MemberState},
     protocol::snapshot::Header,
-    replica::{ReadyReply, Recovered, Replica},
+    replica::{PartitionCopy, ReadyReply, Recovered},
     topology::{
         Assignment, Topology,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
@@ -124,8 +124,8 @@ impl Volume {
             && let Some(me) = shared.config.identity.in_topology(topology)
         {
             self.retired = true;
-            for (replica, assignment) in shared.partitions.iter().zip(&topology.partitions) {
-                replica.lock().retire(me.id, assignment, &mut due);
+            for (copy, assignment) in shared.partitions.iter().zip(&topology.partitions) {
+                copy.lock().retire(me.id, assignment, &mut due);
             }
         }
         due
@@ -148,13 +148,13 @@ impl Volume {
         let _interrupt = cx.shared.task_resources.interrupt.request();
         let mut due = Vec::new();
         let mut partitions = Vec::new();
-        for (replica, assignment) in cx.shared.partitions.iter().zip(&topology.partitions) {
-            let mut replica = replica.lock();
-            replica.retire(me, assignment, &mut due);
+        for (copy, assignment) in cx.shared.partitions.iter().zip(&topology.partitions) {
+            let mut copy = copy.lock();
+            copy.retire(me, assignment, &mut due);
             let is_awaited = |saved: &SavedPartition| saved.final_of.is_some_and(|id| assignment.vouches_for(id));
-            match replica.saved().filter(is_awaited).filter(|_| !mutant!("member_that_was_down_offers_nothing")) {
+            match copy.saved().filter(is_awaited).filter(|_| !mutant!("member_that_was_down_offers_nothing")) {
                 Some(saved) => partitions.push(saved),
-                None if was_split => cx.shared.partitions.accounted(&mut replica, Replica::drop_recovered),
+                None if was_split => cx.shared.partitions.accounted(&mut copy, PartitionCopy::drop_recovered),
                 None => {}
             }
         }
@@ -230,7 +230,7 @@ impl Volume {
         }
         cx.log(Level::Warn, "the snapshot on the volume belongs to another cluster and is not used");
         for kept in &snapshot.partitions {
-            cx.shared.partitions.change(kept.partition, Replica::drop_recovered);
+            cx.shared.partitions.change(kept.partition, PartitionCopy::drop_recovered);
         }
         self.saved.snapshot = Arc::default();
     }

@@ -40,7 +40,7 @@ use crate::{
     peers::Outboxes,
     protection::Protection,
     protocol::message::Chunk,
-    replica::{MAX_LOG_BYTES, Replica, ServingState},
+    replica::{MAX_LOG_BYTES, PartitionCopy, ServingState},
     topology::{
         Topology,
         memory_map::{DECLINE_PERCENT, Size, percent_of},
@@ -71,7 +71,7 @@ const TOLERANCE: u64 = 64;
 pub(crate) const MAX_ENTRIES_PER_TICK: usize = 20_000;
 
 pub(crate) struct Partitions {
-    replicas: Box<[Mutex<Replica>]>,
+    replicas: Box<[Mutex<PartitionCopy>]>,
     /// The map for commands that don't name a map, such as `GET`.
     pub(crate) default_map: Bytes,
     pub(crate) protection: Protection,
@@ -112,11 +112,11 @@ pub(crate) struct DeferredCharge<'a> {
 impl DeferredCharge<'_> {
     /// Runs `change` on a locked partition, and adds the bytes that it stored or freed to the pending charge.
     #[inline]
-    pub(crate) fn change<T>(&mut self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        let before = replica.store.bytes();
-        let result = self.partitions.charge_rules(replica, change);
-        self.partitions.collect_discarded(replica);
-        self.bytes += replica.store.bytes() as i64 - before as i64;
+    pub(crate) fn change<T>(&mut self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
+        let before = copy.store.bytes();
+        let result = self.partitions.charge_rules(copy, change);
+        self.partitions.collect_discarded(copy);
+        self.bytes += copy.store.bytes() as i64 - before as i64;
         result
     }
 }
@@ -149,8 +149,9 @@ impl Partitions {
         let seed = config.hash_seed;
         let default_map = Bytes::copy_from_slice(config.identity.default_map.as_bytes());
         let events = Arc::<Events>::default();
-        let replica =
-            |number| Mutex::new(Replica::new(Partition(number), seed).with_events(events.clone(), default_map.clone()));
+        let replica = |number| {
+            Mutex::new(PartitionCopy::new(Partition(number), seed).with_events(events.clone(), default_map.clone()))
+        };
         Self {
             replicas: (0..config.partitions).map(replica).collect(),
             events,
@@ -175,17 +176,17 @@ impl Partitions {
     }
 
     #[inline]
-    pub(crate) fn lock(&self, partition: Partition) -> MutexGuard<'_, Replica> {
+    pub(crate) fn lock(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
         self.replicas[partition.index()].lock()
     }
 
     /// Returns `None` if the partition doesn't exist. Use this for partition numbers from other members.
-    pub(crate) fn get(&self, partition: Partition) -> Option<&Mutex<Replica>> {
+    pub(crate) fn get(&self, partition: Partition) -> Option<&Mutex<PartitionCopy>> {
         self.replicas.get(partition.index())
     }
 
     /// All partitions in their order, to be locked one after the other.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Mutex<Replica>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Mutex<PartitionCopy>> {
         self.replicas.iter()
     }
 
@@ -209,13 +210,13 @@ impl Partitions {
     /// `key_of` returns an item's partition and hint. The hint is updated with the entry's position.
     pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
-            if let Some(replica) = self.get(partition) {
-                replica.lock().store.prefetch_bucket(*hint);
+            if let Some(copy) = self.get(partition) {
+                copy.lock().store.prefetch_bucket(*hint);
             }
         }
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
-            if let Some(replica) = self.get(partition) {
-                *hint = replica.lock().store.prefetch_entry(*hint);
+            if let Some(copy) = self.get(partition) {
+                *hint = copy.lock().store.prefetch_entry(*hint);
             }
         }
     }
@@ -300,8 +301,8 @@ impl Partitions {
 
     /// Charges the pieces of a collection that is not in the store yet, or takes that charge back. Call it in each
     /// tick too, because a new role drops the pieces.
-    pub(crate) fn charge_incoming(&self, replica: &mut Replica) {
-        let delta = replica.take_incoming_delta();
+    pub(crate) fn charge_incoming(&self, copy: &mut PartitionCopy) {
+        let delta = copy.take_incoming_delta();
         if delta != 0 {
             self.incoming.fetch_add(delta as u64, Ordering::Relaxed);
             self.account.charge(delta);
@@ -310,13 +311,13 @@ impl Partitions {
 
     /// Runs `change`, and charges the bytes that it adds or frees to the quotas and to the pinned memory.
     #[inline]
-    fn charge_rules<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        self.count_pinned(replica, |replica| self.protection.charged(replica, change))
+    fn charge_rules<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
+        self.count_pinned(copy, |copy| self.protection.charged(copy, change))
     }
 
     /// Classifies a partition's entries by the current rules, unless that is done. Returns the entries visited.
-    pub(crate) fn apply_rules(&self, replica: &mut Replica) -> usize {
-        self.count_pinned(replica, |replica| self.protection.quotas().enter(&mut replica.store))
+    pub(crate) fn apply_rules(&self, copy: &mut PartitionCopy) -> usize {
+        self.count_pinned(copy, |copy| self.protection.quotas().enter(&mut copy.store))
     }
 
     /// Records the bytes of all logs, and resets the growth counter if memory is within its limits. Call it in each
@@ -357,21 +358,21 @@ impl Partitions {
     }
 
     /// Locks a partition, changes it, and charges the bytes that this added or freed.
-    pub(crate) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Replica) -> T) -> T {
+    pub(crate) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
         self.accounted(&mut self.lock(partition), change)
     }
 
     /// As [`Partitions::change`], for a partition that is locked already.
-    pub(crate) fn accounted<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        self.deferred_charge().change(replica, change)
+    pub(crate) fn accounted<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
+        self.deferred_charge().change(copy, change)
     }
 
     pub(crate) fn deferred_charge(&self) -> DeferredCharge<'_> {
         DeferredCharge { partitions: self, bytes: 0 }
     }
 
-    fn collect_discarded(&self, replica: &mut Replica) {
-        let discarded = replica.store.take_discarded();
+    fn collect_discarded(&self, copy: &mut PartitionCopy) {
+        let discarded = copy.store.take_discarded();
         if !discarded.is_empty() {
             self.discarded.lock().extend(discarded);
         }
@@ -390,22 +391,22 @@ impl Partitions {
         let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, false));
         let behind = self.expiry.behind.lock().take().map(|number| (number, true));
         for (number, is_behind) in behind.into_iter().chain(in_turn) {
-            let mut replica = self.replicas[number % self.replicas.len()].lock();
-            let is_served = replica.is_primary() && replica.begin_serving(clock.now) == ServingState::Serving;
+            let mut copy = self.replicas[number % self.replicas.len()].lock();
+            let is_served = copy.is_primary() && copy.begin_serving(clock.now) == ServingState::Serving;
             if !is_served {
                 continue;
             }
-            let batches = if is_behind { BATCHES_IF_BEHIND + replica.store.len() / ENTRIES_PER_EXTRA_BATCH } else { 1 };
+            let batches = if is_behind { BATCHES_IF_BEHIND + copy.store.len() / ENTRIES_PER_EXTRA_BATCH } else { 1 };
             let mut removed = 0;
             let mut limit = 0;
-            while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&replica) {
+            while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&copy) {
                 limit += EXPIRED_BATCH;
-                removed += self.remove_batch(&mut replica, clock) + self.remove_expired_fields(&mut replica, clock);
+                removed += self.remove_batch(&mut copy, clock) + self.remove_expired_fields(&mut copy, clock);
             }
             if removed > 0 {
-                outboxes.schedule_replication(&mut replica, clock.now, effects);
+                outboxes.schedule_replication(&mut copy, clock.now, effects);
             }
-            drop(replica);
+            drop(copy);
             if removed > 0 && removed >= limit {
                 *self.expiry.behind.lock() = Some(number);
             }
@@ -413,37 +414,36 @@ impl Partitions {
     }
 
     /// Removes one batch of expired and invalidated entries, and returns their number.
-    fn remove_batch(&self, replica: &mut Replica, clock: Clock) -> usize {
+    fn remove_batch(&self, copy: &mut PartitionCopy, clock: Clock) -> usize {
         let rules = self.protection.rules();
         let is_kept = |map: &[u8], key: &[u8], deadline| clock.now < rules.stale_until(map, key, deadline);
-        let mut expired = replica.store.expired(clock.now, EXPIRED_BATCH, is_kept);
-        expired.retain(|(map, key)| !replica.has_uncopyable_private_entry(map, key));
-        expired.append(&mut replica.store.swept(clock.now, INVALIDATED_BATCH));
+        let mut expired = copy.store.expired(clock.now, EXPIRED_BATCH, is_kept);
+        expired.retain(|(map, key)| !copy.has_uncopyable_private_entry(map, key));
+        expired.append(&mut copy.store.swept(clock.now, INVALIDATED_BATCH));
         if expired.is_empty() {
             return 0;
         }
         self.expiry.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
         let removals =
             expired.iter().map(|(map, key)| Change::Remove { map, key: key[..].into(), cause: Cause::Expired });
-        self.accounted(replica, |replica| replica.apply_and_log(removals.clone()));
-        removals.for_each(|removal| replica.announce_removal(&removal, [keyspace_events::EXPIRED]));
+        self.accounted(copy, |copy| copy.apply_and_log(removals.clone()));
+        removals.for_each(|removal| copy.announcer().announce_removal(&removal, [keyspace_events::EXPIRED]));
         expired.len()
     }
 
     /// Removes one batch of expired fields. Returns the cost as a number of entries, which is a whole batch if the byte
     /// limit was reached.
-    fn remove_expired_fields(&self, replica: &mut Replica, clock: Clock) -> usize {
-        let mut changes = replica.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
-        changes
-            .retain(|change| !change.entry().is_some_and(|(map, key)| replica.has_uncopyable_private_entry(map, key)));
+    fn remove_expired_fields(&self, copy: &mut PartitionCopy, clock: Clock) -> usize {
+        let mut changes = copy.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
+        changes.retain(|change| !change.entry().is_some_and(|(map, key)| copy.has_uncopyable_private_entry(map, key)));
         if changes.is_empty() {
             return 0;
         }
         // No client has made these changes, so `NOLOOP` must not skip them.
-        replica.writer = 0;
-        self.accounted(replica, |replica| replica.apply_and_log(changes.iter().map(Op::change)));
+        copy.events.writer = 0;
+        self.accounted(copy, |copy| copy.apply_and_log(changes.iter().map(Op::change)));
         for change in changes.iter().map(Op::change) {
-            replica.announce_removal(&change, keyspace_events::of_expired_fields(&change));
+            copy.announcer().announce_removal(&change, keyspace_events::of_expired_fields(&change));
         }
         if changes.iter().map(Op::size).sum::<usize>() >= EXPIRED_FIELDS_BATCH { EXPIRED_BATCH } else { changes.len() }
     }
@@ -469,14 +469,14 @@ impl Partitions {
         miniatures
             .prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries: primaries.entries }, now);
         let mut key_statistics = self.key_statistics.lock();
-        for replica in &self.replicas {
-            let mut replica = replica.lock();
-            if replica.is_primary() {
-                miniatures.collect(replica.partition(), &mut replica.store);
-                key_statistics.collect(&mut replica.store);
+        for copy in &self.replicas {
+            let mut copy = copy.lock();
+            if copy.is_primary() {
+                miniatures.collect(copy.partition(), &mut copy.store);
+                key_statistics.collect(&mut copy.store);
             } else {
-                miniatures.exclude(replica.partition(), &mut replica.store);
-                KeyStatistics::exclude(&mut replica.store);
+                miniatures.exclude(copy.partition(), &mut copy.store);
+                KeyStatistics::exclude(&mut copy.store);
             }
         }
         key_statistics.update(&self.protection.quotas().groups(), now);
@@ -500,19 +500,19 @@ impl Partitions {
     }
 
     /// Yields the partitions of which this member is the primary, locking each in turn.
-    fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, Replica>> {
-        self.replicas.iter().map(Mutex::lock).filter(|replica| replica.is_primary())
+    fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, PartitionCopy>> {
+        self.replicas.iter().map(Mutex::lock).filter(|copy| copy.is_primary())
     }
 
     pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {
-        self.primaries().map(|replica| (replica.partition(), Size::of(&replica.store))).collect()
+        self.primaries().map(|copy| (copy.partition(), Size::of(&copy.store))).collect()
     }
 
     pub(crate) fn key_activity(&self, now: Millis) -> KeyActivity {
-        let entries = self.primaries().map(|replica| replica.store.len()).sum();
+        let entries = self.primaries().map(|copy| copy.store.len()).sum();
         let rules = self.protection.quotas().groups();
         let scope = ReportScope { rules: &rules, default_map: &self.default_map, entries, now };
-        let stores = self.primaries().map(|replica| MutexGuard::map(replica, |replica| &mut replica.store));
+        let stores = self.primaries().map(|copy| MutexGuard::map(copy, |copy| &mut copy.store));
         self.key_statistics.lock().report(stores, scope)
     }
 
@@ -520,8 +520,8 @@ impl Partitions {
         /// Clients can create a map with each write.
         const MAX_MAPS: usize = 1000;
         let mut sizes = BTreeMap::new();
-        for replica in self.primaries() {
-            for (name, keys) in replica.store.map_sizes().take(MAX_MAPS) {
+        for copy in self.primaries() {
+            for (name, keys) in copy.store.map_sizes().take(MAX_MAPS) {
                 *sizes.entry(name.clone()).or_default() += keys as u64;
                 if sizes.len() > MAX_MAPS {
                     sizes.pop_last();
@@ -533,7 +533,7 @@ impl Partitions {
 
     pub(crate) fn database_sizes(&self, now: Millis) -> Vec<DatabaseSize> {
         let mut sizes = Vec::new();
-        self.primaries().for_each(|replica| sizes.extend(replica.store.database_sizes(&self.default_map, now)));
+        self.primaries().for_each(|copy| sizes.extend(copy.store.database_sizes(&self.default_map, now)));
         DatabaseSize::merged(sizes)
     }
 }

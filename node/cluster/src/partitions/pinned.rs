@@ -24,7 +24,7 @@ use crate::{
     budget::fullness::{Credit, Fullness},
     membership::member::MemberId,
     protocol::message::Chunk,
-    replica::Replica,
+    replica::PartitionCopy,
 };
 
 /// Pinned entries are reported as a problem from this percentage of their limit.
@@ -61,13 +61,13 @@ impl Partitions {
 
     /// Runs `change`, and counts the pinned bytes that it adds or frees.
     #[inline]
-    pub(crate) fn count_pinned<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        let before = replica.store.pinned_bytes();
-        let result = change(replica);
-        let after = replica.store.pinned_bytes();
+    pub(crate) fn count_pinned<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
+        let before = copy.store.accounting.pinned_bytes();
+        let result = change(copy);
+        let after = copy.store.accounting.pinned_bytes();
         if after != before {
             self.pinned.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-            if replica.lacks_copy {
+            if copy.lacks_copy {
                 self.pinned.unreplicated_growth.fetch_add(after as i64 - before as i64, Ordering::Relaxed);
             }
         }
@@ -76,10 +76,10 @@ impl Partitions {
 
     /// Locks a partition to take its messages, so that a confirmation reports how full this member is now.
     #[inline]
-    pub(crate) fn lock_to_send(&self, partition: Partition) -> MutexGuard<'_, Replica> {
-        let mut replica = self.lock(partition);
-        replica.fullness = Fullness::of(self.pinned_bytes(), self.budget());
-        replica
+    pub(crate) fn lock_to_send(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
+        let mut copy = self.lock(partition);
+        copy.fullness = Fullness::of(self.pinned_bytes(), self.budget());
+        copy
     }
 
     /// Records a confirmation's report. Only [`Partitions::set_full_members`] takes it back.
@@ -121,8 +121,8 @@ impl Partitions {
     }
 
     /// Returns how full the missing copies of a partition would be with `more` bytes.
-    fn fullness_of_missing_copies(&self, replica: &Replica, more: u64) -> Fullness {
-        if !replica.lacks_copy || mutant!("missing_copies_need_no_memory") {
+    fn fullness_of_missing_copies(&self, copy: &PartitionCopy, more: u64) -> Fullness {
+        if !copy.lacks_copy || mutant!("missing_copies_need_no_memory") {
             return Fullness::Free;
         }
         let growth = self.pinned.unreplicated_growth.load(Ordering::Relaxed) + more as i64;
@@ -132,7 +132,7 @@ impl Partitions {
     /// Whether a command's changes must be dropped, because a copy of the partition has no memory for them.
     pub(crate) fn refuses_pinned(
         &self,
-        replica: &Replica,
+        copy: &PartitionCopy,
         command: &Command,
         changes: &Changes<'_>,
         allowance: Allowance,
@@ -155,10 +155,10 @@ impl Partitions {
             return false;
         }
         let members = self.pinned.full_members.read();
-        let of_replicas = replica.replica_members().filter_map(|member| members.get(&member).copied());
+        let of_replicas = copy.replica_members().filter_map(|member| members.get(&member).copied());
         let own = Fullness::of(self.pinned_bytes() + bytes, self.budget());
         let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
-        let missing = self.fullness_of_missing_copies(replica, bytes);
+        let missing = self.fullness_of_missing_copies(copy, bytes);
         of_replicas.chain([own, fullness, missing]).any(|fullness| fullness > accepted)
     }
 

@@ -9,7 +9,7 @@ use mizuya_store::{entries::Victims, partition::Partition};
 
 use super::Partitions;
 use crate::{
-    replica::Replica,
+    replica::PartitionCopy,
     topology::{
         Copy, Purpose, Routing, Topology,
         copy_report::CopyId,
@@ -85,7 +85,7 @@ impl Partitions {
         let protected = if self.eviction.plan().own == Victims::Any {
             bytes
         } else {
-            self.iter().map(|replica| replica.lock().store.protected_bytes()).sum()
+            self.iter().map(|copy| copy.lock().store.accounting.protected_bytes()).sum()
         };
         let mut freed = 0;
         let mut freed_protected = 0;
@@ -98,7 +98,7 @@ impl Partitions {
             if is_shed {
                 let store = &self.lock(stand_in.id.partition).store;
                 freed += store.bytes();
-                freed_protected += store.protected_bytes();
+                freed_protected += store.accounting.protected_bytes();
             }
             is_shed
         });
@@ -109,18 +109,18 @@ impl Partitions {
     /// rejoining), which is not worth a live key. Call it in each tick, before evicting.
     pub(crate) fn drop_outdated_entries(&self, routing: &Routing) {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
-        for (replica, assignment) in self.iter().zip(&topology.partitions) {
+        for (copy, assignment) in self.iter().zip(&topology.partitions) {
             if self.account.excess() == 0 || mutant!("outdated_entries_displace_live_ones") {
                 return;
             }
             if assignment.holds(me) || !topology.is_held(assignment) {
                 continue;
             }
-            let mut replica = replica.lock();
+            let mut copy = copy.lock();
             // A newer topology may have retired the copy, as a last holder.
-            let is_outdated = replica.recovered().is_some_and(|recovered| recovered.final_of != Some(me));
+            let is_outdated = copy.recovered().is_some_and(|recovered| recovered.final_of != Some(me));
             if is_outdated {
-                self.accounted(&mut replica, Replica::drop_recovered);
+                self.accounted(&mut copy, PartitionCopy::drop_recovered);
             }
         }
     }

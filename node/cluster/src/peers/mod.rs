@@ -36,7 +36,7 @@ use crate::{
         message::{Forwarded, Message, Path, Relayed},
         origin::{Origin, WHOLE_REPLY},
     },
-    replica::{ReadyReply, Replica},
+    replica::{PartitionCopy, ReadyReply},
 };
 
 /// Maximum size of a reply that is not sent in pieces. It must fit into a frame.
@@ -154,18 +154,18 @@ impl Outboxes {
     }
 
     /// Schedules a primary's changes for all its replicas, and sends due near-cache invalidations and events.
-    pub(crate) fn schedule_replication(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
-        replica.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
-        if !replica.near_cache_grants.is_empty() {
-            self.invalidate_near_caches(replica, now, effects);
+    pub(crate) fn schedule_replication(&self, copy: &mut PartitionCopy, now: Millis, effects: &mut Effects) {
+        copy.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
+        if !copy.near_cache_grants.is_empty() {
+            self.invalidate_near_caches(copy, now, effects);
         }
-        replica.release_events(effects);
+        copy.release_events(effects);
     }
 
     #[cold]
-    fn invalidate_near_caches(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
-        for (to, key) in replica.near_cache_grants.take_due(now) {
-            self.send(&to, Message::NearCacheInvalidation { partition: replica.partition(), key }, effects);
+    fn invalidate_near_caches(&self, copy: &mut PartitionCopy, now: Millis, effects: &mut Effects) {
+        for (to, key) in copy.near_cache_grants.take_due(now) {
+            self.send(&to, Message::NearCacheInvalidation { partition: copy.partition(), key }, effects);
         }
     }
 

@@ -47,7 +47,7 @@ use self::{
 };
 use crate::{
     effects::{Effects, Level},
-    replica::Replica,
+    replica::PartitionCopy,
 };
 
 /// The rules, and this member's state for enforcing them.
@@ -169,11 +169,11 @@ impl Protection {
 
     /// Runs `change`, and charges the bytes that it adds or frees to the memory quotas.
     #[inline]
-    pub(crate) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+    pub(crate) fn charged<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
         let quotas = self.has_rules.load(Ordering::Relaxed).then(|| self.quotas());
-        match quotas.filter(|quotas| quotas.are_booked_for(&replica.store)) {
-            Some(quotas) => quotas.charged(replica, change),
-            None => change(replica),
+        match quotas.filter(|quotas| quotas.are_booked_for(&copy.store)) {
+            Some(quotas) => quotas.charged(copy, change),
+            None => change(copy),
         }
     }
 

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::{
     budget::{account::Account, fullness::Fullness},
     protocol::message::MatchedRules,
-    replica::Replica,
+    replica::PartitionCopy,
 };
 
 /// Bytes of each group in one partition.
@@ -75,7 +75,7 @@ impl Quotas {
     }
 
     pub(crate) fn are_counted_by(&self, store: &Store) -> bool {
-        store.counts(&self.groups)
+        store.accounting.counts(&self.groups)
     }
 
     /// Whether changes of a partition have to be [charged](Self::charged).
@@ -84,16 +84,16 @@ impl Quotas {
     }
 
     /// Runs `change`, and charges the bytes that it adds or frees to each group.
-    pub(super) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        let before = GroupBytes::from_slice(replica.store.group_bytes());
-        let result = change(replica);
-        self.charge(&before, &replica.store);
+    pub(super) fn charged<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
+        let before = GroupBytes::from_slice(copy.store.accounting.group_bytes());
+        let result = change(copy);
+        self.charge(&before, &copy.store);
         result
     }
 
     fn charge(&self, before: &[u64], store: &Store) {
         let before = before.iter().copied().chain(std::iter::repeat(0));
-        for ((account, after), before) in self.accounts.iter().zip(store.group_bytes()).zip(before) {
+        for ((account, after), before) in self.accounts.iter().zip(store.accounting.group_bytes()).zip(before) {
             account.charge(*after as i64 - before as i64);
         }
     }
@@ -126,7 +126,7 @@ impl Quotas {
     pub(crate) fn surplus(&self, store: &Store, nonempty_partitions: usize) -> GroupBytes {
         let share = |account: &Account| account.budget() / nonempty_partitions.max(1) as u64;
         let above_share = |(account, bytes): (&Account, &u64)| bytes.saturating_sub(share(account));
-        let above_shares = self.accounts.iter().zip(store.group_bytes()).map(above_share);
+        let above_shares = self.accounts.iter().zip(store.accounting.group_bytes()).map(above_share);
         above_shares.zip(self.evictable_excess()).map(|(bytes, excess)| bytes.min(excess)).collect()
     }
 

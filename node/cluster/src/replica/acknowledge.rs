@@ -1,7 +1,7 @@
 //! When a write is acknowledged and when a read is answered (rule W2, acknowledged writes; rule Q1, confirmed reads).
 //!
 //! A write is acknowledged when at least `write_quorum` in-sync copies, including the primary, have it, and so does
-//! every copy that may be promoted: see [`Replica::answer_write`], and [`Primary::can_acknowledge`] for the condition.
+//! every copy that may be promoted: see [`PartitionCopy::answer_write`], and [`Primary::can_acknowledge`] for the condition.
 //! Until then its reply waits here. A read is answered immediately or, with a read quorum above 1, when enough copies
 //! have confirmed that this member is still the primary. If replicas answer reads, it also waits until the
 //! [readers](super::readers) have its value.
@@ -17,7 +17,7 @@ use mizuya_store::{
 };
 
 use super::{
-    MAX_WAIT_FOR_NEW_COPY, ReadyReply, Replica, Role, ServeFrom, Victims, WRITE_TIMEOUT,
+    MAX_WAIT_FOR_NEW_COPY, PartitionCopy, ReadyReply, Role, ServeFrom, Victims, WRITE_TIMEOUT,
     primary::{PendingRead, PendingWrite},
 };
 use crate::{
@@ -35,8 +35,8 @@ pub enum ServingState {
     NotPrimary,
 }
 
-impl Replica {
-    /// Returns [`Replica::serving_state`], and ends a new primary's wait if it may serve now.
+impl PartitionCopy {
+    /// Returns [`PartitionCopy::serving_state`], and ends a new primary's wait if it may serve now.
     pub fn begin_serving(&mut self, now: Millis) -> ServingState {
         let state = self.serving_state(now);
         if let Role::Primary(primary) = &mut self.role

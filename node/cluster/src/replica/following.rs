@@ -12,7 +12,7 @@ use mizuya_store::{
     version::{PartitionEpoch, Version},
 };
 
-use super::{MAX_LOG_BYTES, Replica, Role, Victims, hits::Hits};
+use super::{MAX_LOG_BYTES, PartitionCopy, Role, Victims, hits::Hits};
 use crate::{
     membership::member::MemberName,
     protocol::{
@@ -147,7 +147,7 @@ impl Following {
     }
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Takes the pending confirmation, if one is due and `to` is the primary.
     pub(super) fn take_due_confirm(&mut self, to: &MemberName) -> Option<Confirm> {
         let partition = self.partition;
@@ -185,7 +185,7 @@ impl Replica {
         (!buckets.is_empty()).then_some(Message::Usage { partition: self.partition, buckets })
     }
 
-    /// The member that waits for [`Replica::usage_for`], if any.
+    /// The member that waits for [`PartitionCopy::usage_for`], if any.
     pub fn usage_recipient(&self) -> Option<&MemberName> {
         let Role::Follower(following) = &self.role else { return None };
         following.unsent_usage.map(|_| &following.primary)
@@ -390,7 +390,7 @@ impl Replica {
             following.built(missing);
         }
         if missing.is_none() {
-            self.store.forget_details_of_invalidations(self.last);
+            self.store.invalidated.forget_details(self.last);
         }
     }
 

@@ -13,18 +13,18 @@ use mizuya_store::{
     entries::{Cause, Change, is_hidden, is_refills},
 };
 
-use super::Replica;
+use super::observe::Announcer;
 use crate::protocol::event::{Event, KeyChange, Publication};
 
-impl Replica {
+impl Announcer<'_> {
     /// Queues the events that follow from the change alone: client-side cache invalidations and `evicted` events.
     pub(super) fn announce_change(&mut self, change: &Change<'_>) {
         let Some((map, key)) = change.entry() else { return };
         let cause = if let Change::Remove { cause, .. } = change { Some(*cause) } else { None };
         let is_automatic = matches!(cause, Some(Cause::Expired | Cause::Evicted));
         if !is_hidden(map) {
-            let writer = if is_automatic { 0 } else { self.writer };
-            self.announce_key(key, Database::of_map(map, &self.default_map), writer);
+            let writer = if is_automatic { 0 } else { self.events.writer };
+            self.announce_key(key, Database::of_map(map, &self.events.default_map), writer);
         } else if is_automatic && is_refills(map) {
             // A client must not cache a missing row for longer than the cache does.
             self.announce_key(key, Database::all().find(|database| database.refills() == map), 0);
@@ -35,14 +35,14 @@ impl Replica {
     }
 
     fn announce_key(&mut self, key: &[u8], database: Option<Database>, writer: u64) {
-        if self.events.has_prefixes() {
+        if self.events.interests.has_prefixes() {
             self.queue_event(Event::Changed(KeyChange { key: Bytes::copy_from_slice(key), database, writer }));
         }
     }
 
     /// Queues the keyspace events of an expiry or eviction, after the change was applied.
     pub(crate) fn announce_removal(&mut self, change: &Change<'_>, events: impl IntoIterator<Item = KeyspaceEvent>) {
-        if self.events.watches_changes() {
+        if self.events.interests.watches_changes() {
             let mut messages = Vec::new();
             self.add_messages(change, events, &mut messages);
             self.queue_messages(messages);
@@ -50,7 +50,7 @@ impl Replica {
     }
 
     /// Derives a command's keyspace events before its changes are applied, and keeps them for
-    /// [`Replica::queue_command_messages`].
+    /// [`Self::queue_command_messages`].
     #[cold]
     pub(crate) fn announce_command(
         &mut self,
@@ -69,20 +69,20 @@ impl Replica {
             }
         }
         let mut messages = Vec::new();
-        if KeyspaceFlags(self.events.keyspace_flags()).has_channels() {
+        if KeyspaceFlags(self.events.interests.keyspace_flags()).has_channels() {
             for change in changes {
-                let events = keyspace_events::of_command(command, args, change, &self.store, context.clock.now);
+                let events = keyspace_events::of_command(command, args, change, self.store, context.clock.now);
                 self.add_messages(change, events, &mut messages);
             }
         }
-        self.pending_events.of_command = messages;
+        self.events.of_command = messages;
     }
 
-    /// Queues the keyspace events that [`Replica::announce_command`] has derived. Call it after the changes are
+    /// Queues the keyspace events that [`Self::announce_command`] has derived. Call it after the changes are
     /// applied.
     #[cold]
     pub(crate) fn queue_command_messages(&mut self) {
-        let messages = std::mem::take(&mut self.pending_events.of_command);
+        let messages = std::mem::take(&mut self.events.of_command);
         self.queue_messages(messages);
     }
 
@@ -92,9 +92,9 @@ impl Replica {
         events: impl IntoIterator<Item = KeyspaceEvent>,
         messages: &mut Vec<Publication>,
     ) {
-        let flags = KeyspaceFlags(self.events.keyspace_flags());
+        let flags = KeyspaceFlags(self.events.interests.keyspace_flags());
         let Some((map, key)) = change.entry() else { return };
-        let Some(database) = Database::of_map(map, &self.default_map) else { return };
+        let Some(database) = Database::of_map(map, &self.events.default_map) else { return };
         for event in events.into_iter().filter(|event| flags.contains(event.class)) {
             let key = Bytes::copy_from_slice(key);
             let name = Bytes::from_static(event.name.as_bytes());

@@ -75,7 +75,7 @@ pub use self::{
     primary::ServeFrom,
 };
 use self::{
-    following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PendingEvents,
+    following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PartitionEvents,
     primary::Primary, undo::Undo,
 };
 use crate::{budget::fullness::Fullness, events::Events, protocol::origin::Origin};
@@ -107,9 +107,8 @@ pub const RANGES: usize = 64;
 /// A reply that can be sent now.
 pub type ReadyReply = (Origin, Reply);
 
-/// This member's copy of one partition, in whatever role. As in Kafka, a primary is a replica too; the documents use
-/// the word only for the other copies.
-pub struct Replica {
+/// This member's copy of one partition, as its primary, as a replica, or without a role.
+pub struct PartitionCopy {
     partition: Partition,
     pub store: Store,
     /// Version of the last change in `store`.
@@ -136,13 +135,7 @@ pub struct Replica {
     pub moved_keys: u64,
     pub moved_bytes: u64,
     pub counts: CommandCounts,
-    pub(crate) events: Arc<Events>,
-    /// The map of database 0.
-    default_map: Bytes,
-    /// The connection whose command is running, as [`KeyChange::writer`](crate::protocol::event::KeyChange::writer). Set only
-    /// while changes are watched.
-    pub(crate) writer: u64,
-    pending_events: PendingEvents,
+    pub(crate) events: PartitionEvents,
     pub(crate) near_cache_grants: NearCacheGrants,
 }
 
@@ -180,7 +173,7 @@ enum Role {
     Primary(Box<Primary>),
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Creates an empty copy without a role.
     pub fn new(partition: Partition, seed: u64) -> Self {
         Self {
@@ -200,17 +193,14 @@ impl Replica {
             moved_keys: 0,
             moved_bytes: 0,
             counts: CommandCounts::default(),
-            events: Arc::default(),
-            default_map: Bytes::new(),
-            writer: 0,
-            pending_events: PendingEvents::default(),
+            events: PartitionEvents::default(),
             near_cache_grants: NearCacheGrants::default(),
         }
     }
 
     /// Connects the partition to the interests of the cluster.
     pub(crate) fn with_events(self, events: Arc<Events>, default_map: Bytes) -> Self {
-        Self { events, default_map, ..self }
+        Self { events: PartitionEvents::new(events, default_map), ..self }
     }
 
     pub fn partition(&self) -> Partition {
@@ -232,7 +222,7 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if !primary.writes.is_empty() || !primary.reads.is_empty())
     }
 
-    /// Whether any key may be locked. If not, a command can skip [`Replica::is_locked`].
+    /// Whether any key may be locked. If not, a command can skip [`PartitionCopy::is_locked`].
     #[inline]
     pub(crate) fn has_locks(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.locks.is_empty())

@@ -1,20 +1,26 @@
 //! The one place where changes become events and invalidate near caches: commands, commits, expiry and eviction all
 //! pass through it (rules E3 and E4, events).
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
-use mizuya_store::entries::Change;
+use bytes::Bytes;
+use mizuya_store::entries::{Change, Store};
 
-use super::{Replica, Role};
+use super::{PartitionCopy, Role};
 use crate::{
     effects::Effects,
-    events::AddressedEvent,
+    events::{AddressedEvent, Events},
     protocol::event::{Event, Publication},
 };
 
-/// Events that wait until the changes before them are acknowledged.
+/// The events of one partition. They wait until the changes before them are acknowledged.
 #[derive(Default)]
-pub(super) struct PendingEvents {
+pub(crate) struct PartitionEvents {
+    pub(crate) interests: Arc<Events>,
+    /// The map of database 0.
+    pub(super) default_map: Bytes,
+    /// The connection whose command is running. Set only while changes are watched.
+    pub(crate) writer: u64,
     /// Each with the sequence of the last change before it.
     queue: VecDeque<(u64, AddressedEvent)>,
     /// The work of pattern matching that has not been added to `Effects::work` yet.
@@ -23,7 +29,11 @@ pub(super) struct PendingEvents {
     pub(super) of_command: Vec<Publication>,
 }
 
-impl PendingEvents {
+impl PartitionEvents {
+    pub(super) fn new(interests: Arc<Events>, default_map: Bytes) -> Self {
+        Self { interests, default_map, ..Self::default() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.queue.len()
     }
@@ -44,11 +54,38 @@ impl PendingEvents {
     }
 }
 
-impl Replica {
-    /// Whether a change may need an event or a near-cache invalidation, which [`Replica::observe`] creates.
+/// Queues events behind the changes up to `sequence`.
+pub(crate) struct Announcer<'a> {
+    pub(super) events: &'a mut PartitionEvents,
+    pub(super) store: &'a Store,
+    sequence: u64,
+}
+
+impl Announcer<'_> {
+    /// Queues an event for the members that are interested in it now. It is sent once all earlier changes are
+    /// acknowledged.
+    pub(crate) fn queue_event(&mut self, event: Event) {
+        let addressing = self.events.interests.address(event);
+        self.events.work += addressing.work;
+        if let Some(event) = addressing.event {
+            self.queue_addressed(event);
+        }
+    }
+
+    pub(crate) fn queue_addressed(&mut self, event: AddressedEvent) {
+        self.events.queue.push_back((self.sequence, event));
+    }
+}
+
+impl PartitionCopy {
+    pub(crate) fn announcer(&mut self) -> Announcer<'_> {
+        Announcer { events: &mut self.events, store: &self.store, sequence: self.last.sequence }
+    }
+
+    /// Whether a change may need an event or a near-cache invalidation, which [`PartitionCopy::observe`] creates.
     #[inline]
     pub(super) fn is_observed(&self) -> bool {
-        self.events.watches_changes() || !self.near_cache_grants.is_empty()
+        self.events.interests.watches_changes() || !self.near_cache_grants.is_empty()
     }
 
     /// Records the near-cache invalidations of a change, and queues its events for client-side caching and evictions.
@@ -59,8 +96,8 @@ impl Replica {
         if !self.is_private() {
             self.near_cache_grants.note_change(change.entry().map(|(_, key)| key));
         }
-        if self.events.watches_changes() {
-            self.announce_change(change);
+        if self.events.interests.watches_changes() {
+            self.announcer().announce_change(change);
         }
     }
 
@@ -68,29 +105,16 @@ impl Replica {
     #[cold]
     pub(crate) fn observe_all_keys(&mut self) {
         self.near_cache_grants.note_change(None);
-        if self.events.has_prefixes() {
-            self.queue_event(Event::PartitionChanged(self.partition));
+        if self.events.interests.has_prefixes() {
+            let event = Event::PartitionChanged(self.partition);
+            self.announcer().queue_event(event);
         }
-    }
-
-    /// Queues an event for the members that are interested in it now. It is sent once all earlier changes are
-    /// acknowledged.
-    pub(crate) fn queue_event(&mut self, event: Event) {
-        let addressing = self.events.address(event);
-        self.pending_events.work += addressing.work;
-        if let Some(event) = addressing.event {
-            self.queue_addressed(event);
-        }
-    }
-
-    pub(crate) fn queue_addressed(&mut self, event: AddressedEvent) {
-        self.pending_events.queue.push_back((self.last.sequence, event));
     }
 
     /// Sends the events whose changes are acknowledged.
     #[inline]
     pub(crate) fn release_events(&mut self, effects: &mut Effects) {
-        if !self.pending_events.queue.is_empty() || self.pending_events.work > 0 {
+        if !self.events.queue.is_empty() || self.events.work > 0 {
             self.release_acknowledged(effects);
         }
     }
@@ -98,7 +122,7 @@ impl Replica {
     #[cold]
     fn release_acknowledged(&mut self, effects: &mut Effects) {
         const KEPT_CAPACITY: usize = 4;
-        let PendingEvents { queue, work, .. } = &mut self.pending_events;
+        let PartitionEvents { queue, work, .. } = &mut self.events;
         effects.work += std::mem::take(work);
         let Role::Primary(primary) = &self.role else { return };
         let is_due = |sequence| primary.can_acknowledge(sequence) || mutant!("event_overtakes_its_change");

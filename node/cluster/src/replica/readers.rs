@@ -15,7 +15,7 @@ use std::time::Duration;
 use mizuya_store::{clock::Millis, entries::Key};
 
 use super::{
-    Replica, Role, ServingState,
+    PartitionCopy, Role, ServingState,
     copy_progress::Reader,
     copy_state::CopyState,
     following::{FollowerState, Following},
@@ -35,7 +35,7 @@ pub(crate) struct ReadTime {
     pub(crate) after_margin: Millis,
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Whether this copy may answer a read of the key at once: the key has a clean, live entry, or on the primary is
     /// missing since a clean change. The caller checks the leases.
     #[inline]
@@ -77,7 +77,7 @@ impl Replica {
     }
 
     /// Lets the in-sync replicas answer reads, and schedules the watermarks that no append has carried. Call it before
-    /// each [`Replica::tick`] while the topology with this counter reads from replicas.
+    /// each [`PartitionCopy::tick`] while the topology with this counter reads from replicas.
     pub(crate) fn grant_reads(&mut self, topology: u64, now: Millis) {
         let is_serving = self.topology == topology && self.serving_state(now) == ServingState::Serving;
         let Role::Primary(primary) = &mut self.role else { return };
@@ -95,7 +95,7 @@ impl Replica {
     }
 
     /// Takes the grants back, for a write that replicas don't get at once (rule H7, locks). Until the readers have
-    /// confirmed that, [`Replica::answer_read`] holds its replies.
+    /// confirmed that, [`PartitionCopy::answer_read`] holds its replies.
     pub(crate) fn suspend_readers(&mut self, now: Millis) {
         let Role::Primary(primary) = &mut self.role else { return };
         primary.suspended_until = now + SUSPENSION;
@@ -124,7 +124,7 @@ impl Replica {
         following.hits.is_due.then_some(&following.primary)
     }
 
-    /// Takes the hits that [`Replica::report_hits`] has made due, if `to` is the primary.
+    /// Takes the hits that [`PartitionCopy::report_hits`] has made due, if `to` is the primary.
     pub(super) fn take_due_hits(&mut self, to: &MemberName) -> Option<Message> {
         let Role::Follower(following) = &mut self.role else { return None };
         if !following.hits.is_due || following.primary != *to {

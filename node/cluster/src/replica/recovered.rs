@@ -7,7 +7,7 @@ use mizuya_store::{
 };
 
 use super::{
-    ReadyReply, Replica, Role,
+    PartitionCopy, ReadyReply, Role,
     following::{FollowerState, Following},
 };
 use crate::{
@@ -51,8 +51,8 @@ impl PartitionSnapshot {
     }
 }
 
-impl Replica {
-    /// Adds entries of a snapshot. Call [`Replica::finish_recovery`] after the last ones.
+impl PartitionCopy {
+    /// Adds entries of a snapshot. Call [`PartitionCopy::finish_recovery`] after the last ones.
     pub fn recover_entries(&mut self, records: &[Record]) {
         for record in records {
             self.store.apply(&record.op, record.version);
@@ -63,7 +63,7 @@ impl Replica {
     pub fn finish_recovery(&mut self, recovered: Recovered) {
         self.restart_log(recovered.last);
         self.store.restart_window(recovered.last, recovered.last);
-        self.store.forget_details_of_invalidations(recovered.last);
+        self.store.invalidated.forget_details(recovered.last);
         self.recovered = Some(recovered);
     }
 

@@ -15,7 +15,7 @@ use mizuya_store::{
 };
 
 use super::{
-    FREEZE, MAX_LOG_BYTES, ReadyReply, Replica, Role,
+    FREEZE, MAX_LOG_BYTES, PartitionCopy, ReadyReply, Role,
     copy_progress::{CopyProgress, Reader},
     following::{FollowerState, Following, Missing, NextConfirmation},
     hits::Hits,
@@ -46,7 +46,7 @@ pub struct RoleChange<'a> {
     pub hands_over: bool,
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Fences a dead primary: refuses changes below `epoch`, after this member has accepted a topology that replaces
     /// it.
     pub fn refuse_below(&mut self, epoch: PartitionEpoch) {
@@ -110,7 +110,7 @@ impl Replica {
     /// reads that have waited only for its readers, whose grants end here.
     pub(super) fn step_down(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = std::mem::replace(&mut self.role, Role::None) else { return };
-        self.pending_events.lose();
+        self.events.lose();
         let unanswered = primary.writes.len() + primary.reads.len();
         tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, unanswered, "stepped down as primary");
         let unknown = |origin: Origin| (origin, outcome_unknown(self.partition));
@@ -173,7 +173,7 @@ impl Replica {
     fn lead(&mut self, change: &RoleChange<'_>, now: Millis) {
         let partition = self.partition;
         let assignment = change.assignment;
-        self.events.becomes_primary();
+        self.events.interests.becomes_primary();
         let is_exact = self.adopt_recovered();
         let is_rebuilt = |following: &Following| {
             following.missing.is_some()

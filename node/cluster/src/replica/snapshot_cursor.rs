@@ -5,7 +5,7 @@ use mizuya_store::partition::Partition;
 
 use crate::{
     protocol::snapshot::{Coverage, Header, Section},
-    replica::{PartitionSnapshot, Replica},
+    replica::{PartitionCopy, PartitionSnapshot},
 };
 
 /// The position of a snapshot that is being written.
@@ -33,10 +33,10 @@ impl SnapshotCursor {
     }
 
     /// Returns the sections for about `max_bytes` of `replica`, which must be the copy of [`Self::partition`].
-    pub(crate) fn read(&mut self, replica: &Replica, max_bytes: usize) -> Vec<Section> {
+    pub(crate) fn read(&mut self, copy: &PartitionCopy, max_bytes: usize) -> Vec<Section> {
         let (before, earlier_entries) = self.open.take().unzip();
         let mut sections = Vec::new();
-        if let Some(mut page) = replica.snapshot_page(before, max_bytes) {
+        if let Some(mut page) = copy.snapshot_page(before, max_bytes) {
             if earlier_entries.is_none() {
                 self.written += 1;
                 sections.push(Section::Partition {

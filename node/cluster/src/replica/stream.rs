@@ -1,7 +1,7 @@
 //! The primary's side of replication: sends changes to each replica, handles confirmations, and resends (rule W3,
 //! replication streams).
 //!
-//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`Replica::messages_for`]), so all changes
+//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`PartitionCopy::messages_for`]), so all changes
 //! since its last call go into one message.
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, CONFIRM_TIMEOUT, MAX_LOG_BYTES, RANGE_BYTES, ReadyReply, Replica, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, CONFIRM_TIMEOUT, MAX_LOG_BYTES, PartitionCopy, RANGE_BYTES, ReadyReply, Role,
     copy_progress::{CopyProgress, SyncPosition},
     copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
@@ -62,7 +62,7 @@ pub struct Unsent {
     pub entries: bool,
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Adds this partition to the send queue of each replica's member. `queue_of` is called once for each replica.
     #[inline]
     pub(crate) fn schedule_appends(&mut self, queue_of: impl Fn(&MemberName) -> Arc<SendQueue>, effects: &mut Effects) {
@@ -183,7 +183,7 @@ impl Replica {
             }
             let bytes = entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64);
             self.moved_bytes += if is_new { bytes.sum() } else { 0 };
-            let window_start = self.store.window_start();
+            let window_start = self.store.accounting.window_start();
             let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
             outgoing.push(Message::Chunk(chunk));
         }

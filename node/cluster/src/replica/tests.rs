@@ -68,7 +68,7 @@ fn what_was_handed_over_stays_at_rest() {
 fn a_replica_keeps_the_changes_of_one_append_together() {
     let copies = [A, B, C].map(|member| Copy::new(member, SyncState::InSync, 1)).into();
     let epoch = PartitionEpoch(1);
-    let mut replica = Replica::new(Partition(0), 7);
+    let mut replica = PartitionCopy::new(Partition(0), 7);
     change_role(&mut replica, B, &Assignment { epoch, empty_since: 1, copies, ..Assignment::default() }, 1);
     let ops = [put(1, b"one"), put(2, b"two")];
     let versioned = |(op, sequence)| VersionedChange { version: Version { epoch, sequence }, change: Op::change(op) };
@@ -78,10 +78,10 @@ fn a_replica_keeps_the_changes_of_one_append_together() {
 }
 
 /// Returns a replica that has one clean entry, and an empty append with the grant to return it.
-fn reader() -> (Replica, Append) {
+fn reader() -> (PartitionCopy, Append) {
     let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).into();
     let epoch = PartitionEpoch(1);
-    let mut replica = Replica::new(Partition(0), 7);
+    let mut replica = PartitionCopy::new(Partition(0), 7);
     change_role(&mut replica, B, &Assignment { epoch, empty_since: 1, copies, ..Assignment::default() }, 1);
     let op = put(1, b"one");
     let read_grant = Some(ReadGrant { topology: 1, from: 1 });
@@ -92,7 +92,7 @@ fn reader() -> (Replica, Append) {
     (replica, Append { previous, ..append })
 }
 
-fn returns_its_entry(replica: &Replica) -> bool {
+fn returns_its_entry(replica: &PartitionCopy) -> bool {
     let time = readers::ReadTime { now: CLOCK.now, after_margin: CLOCK.now };
     replica.is_key_clean(b"m", (&1_u16.to_be_bytes()).into(), time)
 }
@@ -118,14 +118,14 @@ fn a_late_append_does_not_restore_a_revoked_read_grant() {
 #[test]
 fn a_replica_that_is_close_behind_delays_writes_and_gets_its_mark_when_it_has_all() {
     let mut primary = primary();
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
     let origin = Origin::Client(RequestId { connection: 1, request: 0, part: 0 });
     let is_reported =
-        |primary: &mut Replica| !primary.tick(CLOCK.now, Duration::from_hours(1), None).in_sync.is_empty();
+        |primary: &mut PartitionCopy| !primary.tick(CLOCK.now, Duration::from_hours(1), None).in_sync.is_empty();
     // Each round has a write that the replica's confirmation doesn't cover.
     let write_waits = (0..20).any(|key| {
         receive(&mut copy, &messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now), CLOCK.now);
@@ -143,11 +143,17 @@ fn a_replica_that_is_close_behind_delays_writes_and_gets_its_mark_when_it_has_al
 }
 
 /// Applies a topology with this assignment.
-fn change_role(replica: &mut Replica, me: MemberId, assignment: &Assignment, counter: u64) {
+fn change_role(replica: &mut PartitionCopy, me: MemberId, assignment: &Assignment, counter: u64) {
     change_role_with(replica, me, assignment, counter, 1);
 }
 
-fn change_role_with(replica: &mut Replica, me: MemberId, assignment: &Assignment, counter: u64, write_quorum: u32) {
+fn change_role_with(
+    replica: &mut PartitionCopy,
+    me: MemberId,
+    assignment: &Assignment,
+    counter: u64,
+    write_quorum: u32,
+) {
     let names = |id: MemberId| Some(name(id));
     let change = RoleChange {
         me,
@@ -169,7 +175,7 @@ fn put(key: u16, value: &[u8]) -> Op {
     Op::Put { map, key, value: Bytes::copy_from_slice(value), expires: None, tags: Tags::default() }
 }
 
-fn commit(replica: &mut Replica, ops: impl IntoIterator<Item = Op>) {
+fn commit(replica: &mut PartitionCopy, ops: impl IntoIterator<Item = Op>) {
     for op in ops {
         replica.apply_and_log([op.change()]);
     }
@@ -180,8 +186,8 @@ fn remove(key: u16) -> Op {
 }
 
 /// Creates a primary without replicas.
-fn primary() -> Replica {
-    let mut replica = Replica::new(Partition(0), 7);
+fn primary() -> PartitionCopy {
+    let mut replica = PartitionCopy::new(Partition(0), 7);
     let assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
@@ -193,7 +199,7 @@ fn primary() -> Replica {
 }
 
 /// Replicates until `copy` is in sync and has confirmed everything. Meanwhile commits `live`, one change per round.
-fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
+fn follow(primary: &mut PartitionCopy, copy: &mut PartitionCopy, mut live: Vec<Op>) {
     let second = Copy::new(B, SyncState::Building, 2);
     let assignment = Assignment {
         epoch: PartitionEpoch(1),
@@ -223,8 +229,8 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
 
 /// Returns a replica that has some of its primary's changes and is demoted to `mark`, with the assignment that demotes
 /// it.
-fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
-    let mut copy = Replica::new(Partition(0), 7);
+fn demoted(primary: &mut PartitionCopy, mark: SyncState) -> (PartitionCopy, Assignment) {
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     follow(primary, &mut copy, Vec::new());
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::InSync, 2)];
     let mut assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
@@ -238,7 +244,7 @@ fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
 fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
     for is_lost in [false, true] {
         let mut primary = primary();
-        let mut copy = Replica::new(Partition(0), 7);
+        let mut copy = PartitionCopy::new(Partition(0), 7);
         follow(&mut primary, &mut copy, Vec::new());
         commit(&mut primary, [put(1, &vec![0; 1 << 20])]);
         let mut in_flight = Vec::new();
@@ -262,7 +268,7 @@ fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
 }
 
 /// Returns the first chunk of a primary that assumes an empty replica.
-fn first_chunk(primary: &Replica) -> Chunk {
+fn first_chunk(primary: &PartitionCopy) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);
     Chunk {
         partition: Partition(0),
@@ -276,14 +282,14 @@ fn first_chunk(primary: &Replica) -> Chunk {
     }
 }
 
-fn messages_for(replica: &mut Replica, to: MemberId, chunk: Option<usize>, now: Millis) -> Vec<Message> {
+fn messages_for(replica: &mut PartitionCopy, to: MemberId, chunk: Option<usize>, now: Millis) -> Vec<Message> {
     let mut outgoing = Outgoing::default();
     replica.messages_for(&name(to), FrameLimit { bytes: 1 << 20, chunk }, now, &mut outgoing);
     outgoing.into_messages(now).collect()
 }
 
 /// Applies the messages, and returns whether the primary needs a confirmation.
-fn receive(copy: &mut Replica, messages: &[Message], now: Millis) -> bool {
+fn receive(copy: &mut PartitionCopy, messages: &[Message], now: Millis) -> bool {
     let mut needs_confirm = false;
     for message in messages {
         needs_confirm |= match message {
@@ -299,7 +305,7 @@ fn receive(copy: &mut Replica, messages: &[Message], now: Millis) -> bool {
     needs_confirm
 }
 
-fn confirms_of(copy: &mut Replica, primary: MemberId) -> Vec<Confirm> {
+fn confirms_of(copy: &mut PartitionCopy, primary: MemberId) -> Vec<Confirm> {
     match &messages_for(copy, primary, None, CLOCK.now)[..] {
         [] => Vec::new(),
         [Message::Confirms(confirms)] => confirms.decode().map(Result::unwrap).collect(),
@@ -307,13 +313,13 @@ fn confirms_of(copy: &mut Replica, primary: MemberId) -> Vec<Confirm> {
     }
 }
 
-fn said(copy: &mut Replica) -> Confirm {
+fn said(copy: &mut PartitionCopy) -> Confirm {
     confirms_of(copy, A).remove(0)
 }
 
 #[test]
 fn a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it() {
-    let (mut primary, mut copy) = (primary(), Replica::new(Partition(0), 7));
+    let (mut primary, mut copy) = (primary(), PartitionCopy::new(Partition(0), 7));
     commit(&mut primary, (0..100).map(|key| put(key, b"value")));
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
@@ -371,8 +377,8 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
 
 #[test]
 fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added_since() {
-    let mut primary = Replica::new(Partition(0), 7);
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut primary = PartitionCopy::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     follow(&mut primary, &mut copy, Vec::new());
     let with = |copies: &[Copy]| Assignment {
         epoch: PartitionEpoch(1),
@@ -399,7 +405,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     }
     assert_eq!(late.version, primary.last());
     primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
-    let claims = |primary: &mut Replica| primary.tick(CLOCK.now, Duration::from_secs(1), None).in_sync;
+    let claims = |primary: &mut PartitionCopy| primary.tick(CLOCK.now, Duration::from_secs(1), None).in_sync;
     assert!(claims(&mut primary).is_empty());
     // The same confirmation from the new replica is accepted.
     append.previous = Version::default();
@@ -410,8 +416,8 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
 }
 
 /// Creates a primary whose replica B is in sync.
-fn primary_with_replica() -> (Replica, Assignment) {
-    let mut primary = Replica::new(Partition(0), 7);
+fn primary_with_replica() -> (PartitionCopy, Assignment) {
+    let mut primary = PartitionCopy::new(Partition(0), 7);
     let copies = [A, B].map(|member| Copy::new(member, SyncState::InSync, 1)).to_vec();
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut primary, A, &assignment, 1);
@@ -422,7 +428,7 @@ fn primary_with_replica() -> (Replica, Assignment) {
 fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
     for heard in [true, false] {
         let (mut primary, assignment) = primary_with_replica();
-        let mut copy = Replica::new(Partition(0), 7);
+        let mut copy = PartitionCopy::new(Partition(0), 7);
         change_role(&mut copy, B, &assignment, 1);
         assert!(receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now));
         if heard {
@@ -506,18 +512,18 @@ fn a_primary_whose_entries_are_of_more_than_one_moment_is_at_no_version_of_anoth
     assert_eq!(copy.last(), Version { epoch: PartitionEpoch(5), sequence: primary.last().sequence + 1 });
 }
 
-fn snapshot(replica: &Replica) -> PartitionSnapshot {
+fn snapshot(replica: &PartitionCopy) -> PartitionSnapshot {
     replica.snapshot_page(None, usize::MAX).expect("it is complete")
 }
 
-fn keeper(kept: &PartitionSnapshot, exact: bool) -> Replica {
-    let mut replica = Replica::new(Partition(0), 7);
+fn keeper(kept: &PartitionSnapshot, exact: bool) -> PartitionCopy {
+    let mut replica = PartitionCopy::new(Partition(0), 7);
     replica.recover_entries(&kept.entries);
     replica.finish_recovery(Recovered { last: kept.last, final_of: None, exact });
     replica
 }
 
-fn all(replica: &Replica) -> (Version, Vec<Record>) {
+fn all(replica: &PartitionCopy) -> (Version, Vec<Record>) {
     (replica.last(), replica.store.read_from(0, usize::MAX).0)
 }
 
@@ -562,7 +568,7 @@ proptest! {
 #[test]
 fn chunks_that_a_full_member_declines_count_as_moved_only_once() {
     let mut primary = primary();
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     commit(&mut primary, (0..100).map(|key| put(key, &[1; 1000])));
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
@@ -594,7 +600,7 @@ fn what_did_not_change_does_not_travel() {
     let bytes = primary.moved_bytes;
     assert!(entries < 200 && bytes < 3 * RANGE_BYTES as u64, "{entries} entries, {bytes} bytes of 5000 travelled");
 
-    let mut empty = Replica::new(Partition(0), 7);
+    let mut empty = PartitionCopy::new(Partition(0), 7);
     let mut primary = self::primary();
     commit(&mut primary, (0..5000).map(|key| put(key, &[1; 200])));
     follow(&mut primary, &mut empty, Vec::new());
@@ -605,7 +611,7 @@ fn what_did_not_change_does_not_travel() {
 fn what_was_half_built_before_the_partition_started_empty_is_void_also_in_a_later_epoch() {
     let mut primary = primary();
     commit(&mut primary, (0..5000).map(|key| put(key, &[1; 200])));
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     let mut assignment = Assignment {
         epoch: PartitionEpoch(1),
         empty_since: 1,
@@ -639,7 +645,7 @@ fn what_a_member_leaves_is_final_only_where_it_was_in_sync() {
     assert_eq!(snapshot(&leaver).final_of, Some(A));
     assert!(!leaver.is_primary());
 
-    let mut building = Replica::new(Partition(0), 7);
+    let mut building = PartitionCopy::new(Partition(0), 7);
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
     change_role(&mut building, B, &assignment, 2);
@@ -674,7 +680,7 @@ fn a_snapshot_is_exact_only_if_nothing_changed_between_its_pages() {
 #[test]
 fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     let mut primary = primary();
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     commit(&mut primary, (0..50).map(|key| put(key, &[1; 4 << 10])));
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
@@ -704,7 +710,7 @@ fn a_field_is_not_added_to_an_older_version_of_its_hash() {
     };
     let mut primary = primary();
     commit(&mut primary, [set(b"a", b"old", None)]);
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     copy.recover_entries(&primary.store.read_from(0, 1).0);
     copy.finish_recovery(Recovered { last: primary.last(), final_of: None, exact: false });
     let before = primary.last();
@@ -721,7 +727,7 @@ fn large_hash() -> Op {
     Op::Edit { map: Bytes::from_static(b"m"), key: Bytes::from_static(b"hash"), edit, expires: None }
 }
 
-fn fields_of(replica: &Replica) -> Option<usize> {
+fn fields_of(replica: &PartitionCopy) -> Option<usize> {
     let Value::Collection(fields) = replica.store.peek(b"m", b"hash", CLOCK.now)?.value() else { return None };
     Some(fields.len())
 }
@@ -751,7 +757,7 @@ fn a_list_that_grows_faster_than_its_pieces_travel_is_copied() {
     };
     let mut primary = primary();
     commit(&mut primary, [push(0, 200)]);
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     follow(&mut primary, &mut copy, (1..100).rev().map(|round| push(round, 50)).collect());
     assert_eq!(copy.store.read_from(0, usize::MAX), primary.store.read_from(0, usize::MAX));
     assert!(primary.moved_bytes < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
@@ -767,7 +773,7 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
         ..Assignment::default()
     };
     let [mut first, mut promoted, mut slow] = [A, B, C].map(|member| {
-        let mut replica = Replica::new(Partition(0), 7);
+        let mut replica = PartitionCopy::new(Partition(0), 7);
         change_role(&mut replica, member, &assignment(1, &[A, B, C]), 1);
         replica
     });
@@ -798,7 +804,7 @@ fn a_copy_is_reported_in_sync_only_when_it_has_every_entry() {
     commit(&mut primary, (0..50).map(|key| put(key, &[1; 4 << 10])));
     let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-    let mut copy = Replica::new(Partition(0), 7);
+    let mut copy = PartitionCopy::new(Partition(0), 7);
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
     let is_reported = (0..100).any(|_| {

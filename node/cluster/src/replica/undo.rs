@@ -11,7 +11,7 @@ use mizuya_store::{
     version::Version,
 };
 
-use super::{Replica, Role, locks::Attempt};
+use super::{PartitionCopy, Role, locks::Attempt};
 
 /// The state of each entry before its first change.
 pub(super) struct Undo {
@@ -35,10 +35,10 @@ impl Undo {
     }
 }
 
-impl Replica {
+impl PartitionCopy {
     /// Starts recording an undo log.
     pub fn begin_undoable(&mut self) {
-        let events = self.pending_events.len();
+        let events = self.events.len();
         self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), private: None, events });
     }
 
@@ -71,7 +71,7 @@ impl Replica {
     pub fn keep_changes(&mut self) {
         if let Some(undo) = self.undo.take() {
             // The changes are atomic, so no event is sent before all of them are acknowledged.
-            self.pending_events.delay(undo.events, self.last.sequence);
+            self.events.delay(undo.events, self.last.sequence);
         }
     }
 
@@ -83,12 +83,12 @@ impl Replica {
         }
         self.log.truncate(undo.last);
         if !mutant!("undone_script_keeps_its_events") {
-            self.pending_events.split_off(undo.events).for_each(drop);
+            self.events.split_off(undo.events).for_each(drop);
         }
         self.last = undo.last;
     }
 
-    /// Installs the attempt's private copies in the store, until [`Replica::end_private`].
+    /// Installs the attempt's private copies in the store, until [`PartitionCopy::end_private`].
     pub(crate) fn begin_private(&mut self, attempt: &Attempt) {
         let mut entries = BTreeMap::new();
         for (map, key, own) in attempt.own_entries(&self.store) {
@@ -96,14 +96,14 @@ impl Replica {
             self.store.restore(&map, &key, own);
             entries.insert((map, key), stored);
         }
-        let events = self.pending_events.len();
+        let events = self.events.len();
         self.undo = Some(Undo { last: self.last, entries, private: Some(Vec::new()), events });
     }
 
-    /// Moves the changes since [`Replica::begin_private`] from the store to the attempt.
+    /// Moves the changes since [`PartitionCopy::begin_private`] from the store to the attempt.
     pub(crate) fn end_private(&mut self, attempt: &mut Attempt) {
         if let Some(Undo { entries, private: Some(changes), events, .. }) = &mut self.undo {
-            attempt.events.extend(self.pending_events.split_off(*events));
+            attempt.events.extend(self.events.split_off(*events));
             let base = |name: &(Bytes, Bytes)| Some(entries.get(name)?.as_ref()?.version);
             attempt.record(std::mem::take(changes), &self.store, base);
         }
@@ -113,7 +113,7 @@ impl Replica {
     /// Applies an attempt's changes, and logs them for the replicas.
     pub(crate) fn commit(&mut self, mut attempt: Attempt) {
         let events = std::mem::take(&mut attempt.events);
-        let pending = self.pending_events.len();
+        let pending = self.events.len();
         for mut change in attempt.into_changes(&mut self.store) {
             // The versions of private copies were never part of the log.
             let stored = change.entry().and_then(|(map, key)| self.store.stored_version(map, key));
@@ -128,13 +128,13 @@ impl Replica {
             primary.last_commit = Some(self.last.sequence);
         }
         // Drop the duplicates: the attempt already has the events of these changes, in order with its pub/sub messages.
-        self.pending_events.split_off(pending).for_each(drop);
+        self.events.split_off(pending).for_each(drop);
         for event in events {
             // Clients may have subscribed since the `Run`.
             if mutant!("recipients_are_chosen_before_the_commit") {
-                self.queue_addressed(event);
+                self.announcer().queue_addressed(event);
             } else {
-                self.queue_event(event.event().clone());
+                self.announcer().queue_event(event.event().clone());
             }
         }
     }

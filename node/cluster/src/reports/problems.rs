@@ -293,8 +293,8 @@ pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Probl
 /// are only queued behind other builds on their member.
 pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
     let mut stalled: BTreeMap<MemberName, usize> = BTreeMap::new();
-    for replica in shared.partitions.iter() {
-        for name in replica.lock().stalled(STALLED_AFTER, clock.now) {
+    for copy in shared.partitions.iter() {
+        for name in copy.lock().stalled(STALLED_AFTER, clock.now) {
             *stalled.entry(name.clone()).or_default() += 1;
         }
     }

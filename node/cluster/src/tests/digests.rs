@@ -10,12 +10,12 @@ use crate::{effects::Level, protocol::origin::RequestId, replica::COMPARE_EVERY,
 impl Net {
     /// Removes an entry from one node's memory, bypassing replication.
     fn damage(&self, number: usize, partition: Partition) {
-        let mut replica = self.nodes[number].0.shared.partitions.lock(partition);
-        let version = replica.last();
+        let mut copy = self.nodes[number].0.shared.partitions.lock(partition);
+        let version = copy.last();
         let map = Bytes::from_static(b"map");
-        let keys = replica.store.len();
-        replica.store.apply(&Op::Remove { map, key: Bytes::from_static(b"key"), cause: Cause::Deleted }, version);
-        assert_eq!(replica.store.len(), keys - 1);
+        let keys = copy.store.len();
+        copy.store.apply(&Op::Remove { map, key: Bytes::from_static(b"key"), cause: Cause::Deleted }, version);
+        assert_eq!(copy.store.len(), keys - 1);
     }
 
     fn entries(&self, number: usize, partition: Partition) -> usize {

@@ -55,8 +55,8 @@ impl Size {
     pub(crate) fn of(store: &Store) -> Self {
         Self {
             bytes: store.bytes(),
-            protected_bytes: store.protected_bytes(),
-            pinned_bytes: store.pinned_bytes(),
+            protected_bytes: store.accounting.protected_bytes(),
+            pinned_bytes: store.accounting.pinned_bytes(),
             keys: store.visible_len() as u64,
         }
     }

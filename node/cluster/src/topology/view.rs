@@ -55,7 +55,7 @@ pub(crate) struct View {
     routing: ArcSwap<Routing>,
     /// When the lease expires, in [`Millis`]. 0 if there is no lease.
     lease_until: AtomicU64,
-    /// The same for the read lease.
+    /// When the read lease expires, in [`Millis`]. 0 if there is no read lease.
     read_lease_until: AtomicU64,
 }
 

@@ -42,7 +42,24 @@ pub(super) struct Maps {
     bytes: u64,
 }
 
+/// A map's name that can be kept without a copy, if the map has entries.
+#[derive(Clone, Copy)]
+pub(super) struct MapName<'a> {
+    pub(super) name: &'a [u8],
+    maps: &'a Maps,
+}
+
+impl MapName<'_> {
+    pub(super) fn to_bytes(self) -> Bytes {
+        self.maps.find(self.name).map_or_else(|| Bytes::copy_from_slice(self.name), |id| self.maps.name(id).clone())
+    }
+}
+
 impl Maps {
+    pub(super) fn named<'a>(&'a self, name: &'a [u8]) -> MapName<'a> {
+        MapName { name, maps: self }
+    }
+
     /// `seed` is the one of [`HashOrder`].
     pub(super) fn new(seed: u64) -> Self {
         Self { seed, ids: BTreeMap::new(), maps: Vec::new(), free: Vec::new(), hidden: 0, bytes: 0 }

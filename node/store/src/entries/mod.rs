@@ -45,12 +45,14 @@ pub use self::{
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
     eviction::{
         Policy, Victims,
+        accounting::Accounting,
         free_memory::Evicted,
         groups::{GroupRule, Groups},
         loading::LoadPriority,
         window::{WINDOW_GENERATIONS, WINDOW_SHARE},
     },
     hash::{HASH_BITS, HashOrder, mix},
+    invalidations::Invalidated,
     key::{Key, LookupHint},
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_hidden,
@@ -66,17 +68,14 @@ pub(crate) use self::{change::overwritten, invalidations::invalidation, statisti
 use self::{
     collection::{Collection, DiscardedPages, Edit, Edited, Element, Kind, edit_packed, push},
     deadlines::{Deadlines, TickAndHash, fields::FieldDeadlines},
-    entry::{
-        EntryBox, EntryValue, NewEntry,
-        uses::{Protection, Uses},
-    },
-    eviction::{Evictable, Evictions, groups::Class, window::Window},
+    entry::{EntryBox, EntryValue, NewEntry, uses::Uses},
+    eviction::{Evictable, Evictions, groups::Class},
     hash_table::{HashTable, Location, Tagged},
-    invalidations::{Invalidated, retired_tags::RetiredTags},
+    invalidations::retired_tags::RetiredTags,
     maps::{MapId, Maps},
     statistics::{
-        key_events::{KeyEvents, LifeEvent},
-        largest::Largest,
+        Statistics,
+        key_events::LifeEvent,
         sampler::{Access, Contents, Sampler},
     },
 };
@@ -152,19 +151,9 @@ pub struct Store {
     deadlines: Deadlines,
     field_deadlines: FieldDeadlines,
     evictions: Evictions,
-    window: Window,
-    sampler: Sampler,
-    key_events: KeyEvents,
-    largest: Largest,
-    invalidated: Invalidated,
-    /// Accounted bytes of all entries. `maps` accounts for the names of maps.
-    bytes: u64,
-    /// The part of `bytes` that is evicted last or never.
-    protected_bytes: u64,
-    pinned: Pinned,
-    groups: Arc<Groups>,
-    /// Accounted bytes of each group. Empty if there are none.
-    group_bytes: Vec<u64>,
+    pub accounting: Accounting,
+    statistics: Statistics,
+    pub invalidated: Invalidated,
     /// Sum of the entries' digests.
     digest: u64,
     discarded: Vec<Discarded>,
@@ -172,13 +161,6 @@ pub struct Store {
     next_expired: Option<TickAndHash>,
     /// While this is set, [`Store::get`] doesn't count as a use.
     pub no_touch: bool,
-}
-
-/// The protected entries that are never evicted.
-#[derive(Default)]
-struct Pinned {
-    bytes: u64,
-    entries: usize,
 }
 
 /// The arguments of [`Store::put`].
@@ -250,15 +232,8 @@ impl Store {
             field_deadlines: FieldDeadlines::default(),
             evictions: Evictions::default(),
             invalidated: Invalidated::default(),
-            window: Window::new(Version::default(), Version::default()),
-            sampler: Sampler::default(),
-            key_events: KeyEvents::default(),
-            largest: Largest::default(),
-            bytes: 0,
-            protected_bytes: 0,
-            pinned: Pinned::default(),
-            groups: Arc::default(),
-            group_bytes: Vec::new(),
+            accounting: Accounting::new(),
+            statistics: Statistics::default(),
             digest: 0,
             discarded: Vec::new(),
             next_expired: None,
@@ -271,7 +246,7 @@ impl Store {
     pub fn clear_all(&mut self) {
         let former = std::mem::replace(self, Self::new(self.seed));
         self.discarded = former.discarded;
-        self.count_groups(&former.groups);
+        self.count_groups(&former.accounting.groups);
         if former.table.len() > 0 {
             self.discarded.push(Discarded::new(former.table));
         }
@@ -299,8 +274,8 @@ impl Store {
     pub fn get<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
         let (hash, location) = self.find(map, key)?;
-        if self.sampler.selects(hash) {
-            self.record_life(hash, map, &key, LifeEvent::Read);
+        if self.statistics.sampler.selects(hash) {
+            self.statistics.record_life(hash, self.maps.named(map), &key, LifeEvent::Read);
         }
         let entry = Self::used(&mut self.table, self.no_touch, location?)?.view(now)?;
         self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
@@ -311,12 +286,12 @@ impl Store {
     pub fn read<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
         let (hash, location) = self.find(map, key).unwrap_or_else(|| (self.position_in(map, key), None));
-        if self.sampler.selects(hash) {
+        if self.statistics.sampler.selects(hash) {
             self.sample_read(hash, location, map, &key, now);
         }
-        if self.key_events.draws() {
+        if self.statistics.key_events.draws() {
             let access = KeyUse::of_read(self.peek(map, key, now));
-            self.record_access(hash, map, &key, access);
+            self.statistics.record_access(hash, self.maps.named(map), &key, access);
         }
         let entry = Self::used(&mut self.table, self.no_touch, location?)?.view(now)?;
         self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
@@ -329,12 +304,17 @@ impl Store {
         let is_stored = stored.is_some();
         let is_valid = |entry: Entry<'_>| self.invalidated.ended(map, key, entry).is_none();
         let found = stored.filter(|stored| stored.view(now).is_some_and(is_valid)).map(Contents::of);
-        self.sampler.record(hash, Access::Read(found));
+        self.statistics.sampler.record(hash, Access::Read(found));
         if is_stored && found.is_none() {
             // A later tick removes the expired entry.
-            self.record_life(hash, map, key, LifeEvent::Removed(Cause::Expired));
+            self.statistics.record_life(hash, self.maps.named(map), key, LifeEvent::Removed(Cause::Expired));
         }
-        self.record_life(hash, map, key, if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed });
+        self.statistics.record_life(
+            hash,
+            self.maps.named(map),
+            key,
+            if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed },
+        );
     }
 
     /// Returns the entry at a location, and counts a use unless `no_touch` is set.
@@ -379,42 +359,6 @@ impl Store {
         let has_field_ttls = self.field_deadlines.len() > 0
             && stored.fields().is_some_and(|fields| fields.expiring_fields().next().is_some());
         (!has_field_ttls).then(|| entry.version())
-    }
-
-    /// Returns when a prefix or tag was first invalidated, if values that expired then may still be stored. `kind` is
-    /// the hidden map for prefixes or for tags.
-    pub fn invalidation_began(&self, kind: &[u8], name: &[u8]) -> Option<Millis> {
-        self.invalidated.of_kind(kind).began(name)
-    }
-
-    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the
-    /// change `last`.
-    pub fn forget_details_of_invalidations(&mut self, last: Version) {
-        self.invalidated.retired_tags.mark_incomplete_through(last);
-        self.invalidated.prefixes.forget_details();
-        self.invalidated.tags.forget_details();
-    }
-
-    /// When one of these tags was last invalidated, and by which change.
-    pub fn last_invalidation_of(&self, tags: &Tags) -> Option<(Millis, Version)> {
-        tags.iter().filter_map(|tag| self.invalidated.tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
-    }
-
-    /// Whether one of these tags may have been invalidated after the version `begun`, at which a fill began.
-    pub fn has_tag_overtaken_fill(&self, tags: &Tags, begun: Version) -> bool {
-        self.last_invalidation_of(tags).is_some_and(|(_, version)| version > begun)
-            || self.invalidated.retired_tags.may_be_newer_than(tags, begun)
-                && !mutant!("swept_tag_invalidations_are_forgotten")
-    }
-
-    /// When a key was last invalidated with each of its prefixes, whether or not it had an entry.
-    pub fn invalidations_of(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = Millis> {
-        self.invalidated.prefixes.times(map, key)
-    }
-
-    /// Whether one more prefix or tag can be invalidated, with a limit of about `most` bytes for each of the two kinds.
-    pub fn has_invalidation_capacity(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
-        self.invalidated.of_kind(kind).has_capacity(name, most)
     }
 
     /// The first step to prefetch an entry that will be looked up: its bucket in the hash table. A batch of commands
@@ -686,62 +630,35 @@ impl Store {
         removed
     }
 
-    /// Whether the store already uses these groups. Compares pointers, not rules.
-    #[inline]
-    pub fn counts(&self, groups: &Arc<Groups>) -> bool {
-        Arc::ptr_eq(&self.groups, groups)
-    }
-
     /// Applies these eviction rules from now on. Iterates over all entries.
     pub fn count_groups(&mut self, groups: &Arc<Groups>) {
-        self.groups = groups.clone();
+        self.accounting.groups = groups.clone();
         self.recount();
     }
 
     /// Classifies all entries again, and recomputes the byte counts that depend on their classes.
     fn recount(&mut self) {
-        self.group_bytes = vec![0; self.groups.prefixes().count()];
-        self.protected_bytes = 0;
-        self.pinned = Pinned::default();
-        self.window.reset_bytes();
+        self.accounting.reset_classes();
         for bucket in 0..self.table.buckets() {
             self.table.bucket(bucket).iter().for_each(EntryBox::prefetch_head);
             for index in 0..self.table.bucket(bucket).len() {
                 let entry = &mut self.table.bucket_mut(bucket)[index];
-                let class = self.groups.classify(self.maps.name(entry.map()), entry.key(), entry.deadline().is_some());
+                let class = self.accounting.groups.classify(
+                    self.maps.name(entry.map()),
+                    entry.key(),
+                    entry.deadline().is_some(),
+                );
                 entry.set_uses(entry.uses().with_protection(class.protection));
                 let version = entry.version();
                 let bytes = entry.bytes() as i64;
-                self.window.include(version);
-                self.account(class, version, bytes);
+                self.accounting.window.include(version);
+                self.accounting.count(class, version, bytes);
             }
         }
     }
 
-    /// Accounted bytes of each group of keys.
-    #[inline]
-    pub fn group_bytes(&self) -> &[u64] {
-        &self.group_bytes
-    }
-
     fn group_of(&self, map: MapId, key: &[u8]) -> Option<usize> {
-        self.groups.of(self.maps.name(map), key)
-    }
-
-    /// Adds an entry's bytes to the counts of its class, or subtracts them if `bytes` is negative.
-    #[inline]
-    fn account(&mut self, class: Class, version: Version, bytes: i64) {
-        match class.protection {
-            Protection::Protected => self.protected_bytes = self.protected_bytes.wrapping_add_signed(bytes),
-            Protection::None => self.window.account(version, bytes),
-        }
-        if class.is_pinned {
-            self.pinned.bytes = self.pinned.bytes.wrapping_add_signed(bytes);
-            self.pinned.entries = self.pinned.entries.wrapping_add_signed(bytes.signum() as isize);
-        }
-        if let Some(group) = class.group {
-            self.group_bytes[group] = self.group_bytes[group].wrapping_add_signed(bytes);
-        }
+        self.accounting.groups.of(self.maps.name(map), key)
     }
 
     /// The number of entries of all maps, including expired ones that weren't removed yet.
@@ -790,12 +707,12 @@ impl Store {
     /// Accounted bytes: what the allocator uses for entries and names of maps, with their share of tables and indexes.
     #[inline]
     pub fn bytes(&self) -> u64 {
-        self.bytes + self.maps.bytes() + self.field_deadlines.bytes()
+        self.accounting.bytes + self.maps.bytes() + self.field_deadlines.bytes()
     }
 
     /// Returns the size of the largest hash, set or list, or 0 if all are small.
     pub fn largest_collection_bytes(&self) -> u64 {
-        let largest = self.largest.hashes().flat_map(|hash| self.with_hash(hash));
+        let largest = self.statistics.largest.hashes().flat_map(|hash| self.with_hash(hash));
         largest.filter(|entry| entry.large_collection().is_some()).map(EntryBox::bytes).max().unwrap_or(0)
     }
 
@@ -882,7 +799,7 @@ impl Store {
 
     fn put(&mut self, put: Put<'_>, written: Written) {
         let Put { map: map_name, key, tags, value, expires, version } = put;
-        let class = self.groups.classify(map_name, &key, expires != entry::NEVER);
+        let class = self.accounting.groups.classify(map_name, &key, expires != entry::NEVER);
         let map = self.maps.find_or_add(map_name);
         let hash = self.position(map, key);
         self.evictions.prefetch(self.table.bucket_of(hash));
@@ -893,17 +810,17 @@ impl Store {
             let (before, after) = entry.replace(hash, &new);
             let protection = entry.uses().protection();
             entry.set_uses(entry.uses().with_protection(class.protection).incremented());
-            self.bytes = self.bytes - before.bytes + after.bytes;
+            self.accounting.bytes = self.accounting.bytes - before.bytes + after.bytes;
             if before.is_collection {
                 // After a partial edit the entry still shares the `Arc`, so nothing is discarded.
                 self.collection_removed(hash, former.and_then(Arc::into_inner));
             }
-            self.account(Class { protection, ..class }, before.version, -(before.bytes as i64));
-            self.window.count_write(version, written.bytes(before.bytes, after.bytes));
+            self.accounting.count(Class { protection, ..class }, before.version, -(before.bytes as i64));
+            self.accounting.window.count_write(version, written.bytes(before.bytes, after.bytes));
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
             self.remove_deadline(before.expires, hash);
             self.maps.deadline_removed(map, entry::deadline(before.expires));
-            self.largest.resize(hash, before.bytes, after.bytes);
+            self.statistics.largest.resize(hash, before.bytes, after.bytes);
             after.bytes
         } else {
             self.maps.entry_added(map);
@@ -911,21 +828,21 @@ impl Store {
             let uses = self.evictions.entry_added(self.table.bucket_of(hash), entry.tag());
             entry.set_uses(uses.with_protection(class.protection));
             let stats = entry.stats(hash);
-            self.bytes += stats.bytes;
-            self.largest.resize(hash, 0, stats.bytes);
-            self.window.count_write(version, stats.bytes);
+            self.accounting.bytes += stats.bytes;
+            self.statistics.largest.resize(hash, 0, stats.bytes);
+            self.accounting.window.count_write(version, stats.bytes);
             self.digest = self.digest.wrapping_add(stats.digest);
             let maps = &self.maps;
             self.table.insert(hash, entry, |entry| maps.position(entry.map(), entry.key()));
             stats.bytes
         };
-        self.account(class, version, bytes as i64);
+        self.accounting.count(class, version, bytes as i64);
         self.deadlines.add(expires, hash);
         self.maps.deadline_added(map, entry::deadline(expires));
-        if self.sampler.selects(hash) {
-            self.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
+        if self.statistics.sampler.selects(hash) {
+            self.statistics.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
             if matches!(written, Written::Whole) {
-                self.record_life(hash, map_name, &key, LifeEvent::Stored);
+                self.statistics.record_life(hash, self.maps.named(map_name), &key, LifeEvent::Stored);
             }
         }
     }
@@ -940,8 +857,8 @@ impl Store {
         let Some(entry) = self.table.remove(location) else { return };
         if cause == Cause::Evicted {
             self.evictions.entry_evicted(location.bucket, buckets, &entry);
-        } else if self.sampler.selects(hash) {
-            self.sampler.record(hash, Access::Delete);
+        } else if self.statistics.sampler.selects(hash) {
+            self.statistics.sampler.record(hash, Access::Delete);
         }
         if is_invalidation(map) {
             self.invalidated.of_kind_mut(map).remove(&key);
@@ -963,21 +880,28 @@ impl Store {
 
     /// Updates everything beside the table after an entry was taken out of it.
     fn entry_removed(&mut self, hash: u64, entry: &EntryBox, cause: Cause) {
-        if self.sampler.selects(hash) {
-            self.record_life(hash, &self.maps.name(entry.map()).clone(), entry.key(), LifeEvent::Removed(cause));
+        if self.statistics.sampler.selects(hash) {
+            self.statistics.record_life(
+                hash,
+                self.maps.named(self.maps.name(entry.map())),
+                entry.key(),
+                LifeEvent::Removed(cause),
+            );
         }
         let stats = entry.stats(hash);
-        self.largest.resize(hash, stats.bytes, 0);
-        self.bytes -= stats.bytes;
+        self.statistics.largest.resize(hash, stats.bytes, 0);
+        self.accounting.bytes -= stats.bytes;
         if stats.is_collection {
             self.collection_removed(hash, entry.large_collection().map(|large| Collection::clone(large)));
         }
         self.digest = self.digest.wrapping_sub(stats.digest);
         self.remove_deadline(stats.expires, hash);
-        let group = if self.group_bytes.is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
-        let is_pinned = entry.uses().is_protected() && self.groups.is_pinned(self.maps.name(entry.map()), entry.key());
+        let group =
+            if self.accounting.group_bytes().is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
+        let is_pinned =
+            entry.uses().is_protected() && self.accounting.groups.is_pinned(self.maps.name(entry.map()), entry.key());
         let class = Class { group, protection: entry.uses().protection(), is_pinned };
-        self.account(class, stats.version, -(stats.bytes as i64));
+        self.accounting.count(class, stats.version, -(stats.bytes as i64));
         self.maps.deadline_removed(entry.map(), entry::deadline(stats.expires));
         self.maps.entry_removed(entry.map());
     }
@@ -1009,7 +933,7 @@ impl Store {
                 let hash = maps.position(map, entry.key());
                 let stats = entry.stats(hash);
                 bytes += stats.bytes;
-                self.largest.resize(hash, stats.bytes, 0);
+                self.statistics.largest.resize(hash, stats.bytes, 0);
                 if stats.is_collection {
                     collections.push((hash, entry.large_collection().cloned()));
                 }
@@ -1018,7 +942,7 @@ impl Store {
             }
             !removed
         });
-        self.bytes -= bytes;
+        self.accounting.bytes -= bytes;
         for (hash, large) in collections {
             self.collection_removed(hash, large.and_then(Arc::into_inner));
         }
@@ -1028,7 +952,7 @@ impl Store {
         }
         self.maps.remove(map);
         self.recount();
-        self.sampler = Sampler::default();
+        self.statistics.sampler = Sampler::default();
     }
 
     /// Entries from a position on, with their positions, in hash order.

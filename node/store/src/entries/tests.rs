@@ -5,10 +5,9 @@ use std::{
     time::Duration,
 };
 
-use mizuya_settings::Eviction;
 use proptest::prelude::*;
 
-use mizuya_settings::RuleEviction;
+use mizuya_settings::{Eviction, RuleEviction};
 
 use super::{eviction::free_memory::MIN_EVICTION, *};
 use crate::version::PartitionEpoch;
@@ -317,13 +316,13 @@ proptest! {
         store.count_groups(&groups);
         for (op, sequence) in ops.iter().zip(1..) {
             store.apply(op, version(sequence));
-            store.advance_window(sequence, 16);
+            store.accounting.advance_window(sequence, 16);
         }
-        let counted = store.group_bytes().to_vec();
+        let counted = store.accounting.group_bytes().to_vec();
         let evictable = Victims::ALL.map(|victims| store.evictable_bytes(victims));
-        let others = |store: &Store| store.bytes - store.group_bytes().iter().sum::<u64>();
+        let others = |store: &Store| store.accounting.bytes - store.accounting.group_bytes().iter().sum::<u64>();
         store.count_groups(&groups);
-        prop_assert_eq!(&counted, store.group_bytes());
+        prop_assert_eq!(&counted, store.accounting.group_bytes());
         prop_assert_eq!(evictable, Victims::ALL.map(|victims| store.evictable_bytes(victims)));
         let before = others(&store);
         let mut removed = Vec::new();
@@ -333,7 +332,7 @@ proptest! {
             store.evict_groups(&mut [u64::MAX, 0], &mut 1000, random, removed);
         }
         prop_assert!(removed.iter().all(|(map, key)| map == "a" && key.starts_with(b"b") && !key.starts_with(b"bc")));
-        prop_assert_eq!((store.group_bytes(), others(&store)), (&[0, counted[1]][..], before));
+        prop_assert_eq!((store.accounting.group_bytes(), others(&store)), (&[0, counted[1]][..], before));
     }
 }
 
@@ -547,10 +546,10 @@ fn entries_that_are_newer_than_a_restarted_window_are_counted_once() {
     store.apply(&put("m", "late", "v", None), version(105));
     store.restart_window(version(100), version(100));
     store.apply(&put("m", "early", "v", None), version(102));
-    store.advance_window(1000, 100);
+    store.accounting.advance_window(1000, 100);
     store.apply(&remove("m", "late"), version(106));
     assert_eq!(store.evictable_bytes(Victims::Old), 0);
-    store.advance_window(2000, 100);
+    store.accounting.advance_window(2000, 100);
     assert_eq!(store.evictable_bytes(Victims::Old), store.evictable_bytes(Victims::Any));
 }
 
@@ -570,7 +569,7 @@ fn invalidate(store: &mut Store, prefix: &str, now: u64, sequence: u64) {
 }
 
 fn invalidate_by(store: &mut Store, (kind, name): (&'static [u8], &str), now: u64, sequence: u64) {
-    let first = store.invalidation_began(kind, name.as_bytes());
+    let first = store.invalidated.began(kind, name.as_bytes());
     let change = invalidation(kind, name.as_bytes(), b"m", first, Millis(now), LASTS);
     store.change(&change, version(sequence));
 }
@@ -594,7 +593,7 @@ fn a_sweep_removes_invalidated_entries_and_then_the_invalidation() {
         store.apply(&put("m", &format!("b:{number}"), "1", None), version(2 * number + 1));
     }
     invalidate(&mut store, "a:", 100, 10_000);
-    assert_eq!(store.invalidations_of(b"m", b"a:1").collect::<Vec<_>>(), [Millis(100)]);
+    assert_eq!(store.invalidated.times_of_prefixes(b"m", b"a:1").collect::<Vec<_>>(), [Millis(100)]);
     store.apply(&put("m", "a:1", "2", None), version(10_001));
     let exist = |store: &Store| ["a:1", "a:2", "b:2"].map(|key| store.peek(b"m", key.as_bytes(), Millis(0)).is_some());
     assert_eq!(exist(&store), [true, false, true]);
@@ -622,7 +621,7 @@ fn a_second_invalidation_does_not_make_values_last_longer() {
     // Nothing is left of the first one, but late refills are still recognized.
     sweep(&mut store, 1101);
     assert_eq!((store.map_len(b"m"), store.map_len(INVALIDATIONS)), (1, 1));
-    assert_eq!(store.invalidations_of(b"m", b"a:1").collect::<Vec<_>>(), [Millis(1090)]);
+    assert_eq!(store.invalidated.times_of_prefixes(b"m", b"a:1").collect::<Vec<_>>(), [Millis(1090)]);
     store.apply(&put("m", "a:3", "1", None), version(5));
     invalidate(&mut store, "a:", 1110, 6);
     assert_eq!(["a:2", "a:3"].map(|key| ended(&mut store, key)), [1090, 1110].map(|at| Some(Millis(at))));

@@ -53,25 +53,27 @@ impl Store {
         for hash in hashes() {
             let Some((index, _)) = self.table.candidate(hash) else { continue };
             let location = Location { bucket: self.table.bucket_of(hash), index };
-            let is_drawn = self.key_events.draws();
-            if is_drawn || self.sampler.selects(hash) {
-                self.sample_hit(hash, location, is_drawn, now);
+            if self.statistics.key_events.draws() {
+                self.record_replayed_hit(hash, location, now);
+            }
+            if self.statistics.sampler.selects(hash) {
+                self.sample_replayed_hit(hash, location, now);
             }
             Self::used(&mut self.table, false, location);
         }
     }
 
     #[cold]
-    fn sample_hit(&mut self, hash: u64, location: Location, is_drawn: bool, now: Millis) {
+    fn record_replayed_hit(&mut self, hash: u64, location: Location, now: Millis) {
         let Some(stored) = self.table.at(location) else { return };
-        let (map, key) = self.map_and_key(stored);
-        if is_drawn {
-            let access = KeyUse::of_read(stored.view(now));
-            self.record_access(hash, &map, &key, access);
-        }
-        if self.sampler.selects(hash) {
-            self.sample_read(hash, Some(location), &map, &key, now);
-        }
+        let map = self.maps.named(self.maps.name(stored.map()));
+        self.statistics.record_access(hash, map, stored.key(), KeyUse::of_read(stored.view(now)));
+    }
+
+    #[cold]
+    fn sample_replayed_hit(&mut self, hash: u64, location: Location, now: Millis) {
+        let Some((map, key)) = self.table.at(location).map(|stored| self.map_and_key(stored)) else { return };
+        self.sample_read(hash, Some(location), &map, &key, now);
     }
 
     /// Adopts another store's usage. Any input is harmless: it changes only the order of evictions, never whether an

@@ -34,7 +34,10 @@ pub struct Sizing {
 
 impl Default for Sizing {
     fn default() -> Self {
-        Self { max_misses_above_best_percent: 10, shrink_after: Duration::from_mins(24 * 60) }
+        Self {
+            max_misses_above_best_percent: mizuya_wire::sizing::verdict::DEFAULT_EXTRA_MISSES as i32,
+            shrink_after: Duration::from_mins(24 * 60),
+        }
     }
 }
 

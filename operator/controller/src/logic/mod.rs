@@ -30,4 +30,3 @@ pub mod report;
 pub mod users;
 pub mod validation;
 pub mod volumes;
-pub mod wording;

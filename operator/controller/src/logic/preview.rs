@@ -13,14 +13,12 @@ mod risks;
 
 use std::collections::BTreeSet;
 
-use super::wording::counted;
 use mizuya_settings::{Environments, Settings, credentials::DEFAULT_USER, invalidation, memory};
-use mizuya_wire::{Reason, sizing::is_settled};
+use mizuya_wire::{Reason, sizing::is_settled, wording::counted};
 use serde_json::Value;
 
 use self::risks::{Diff, Risks};
 use super::{
-    autoscale::curve::{Curve, percent},
     children,
     names::{Child, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
     observed::{
@@ -40,6 +38,7 @@ use super::{
     quantity::{human_readable, rough_time},
 };
 use crate::crd::{ChangeKind, LoadedRows, PlannedChange};
+use mizuya_wire::{sizing::curve::Curve, wording::percent};
 
 /// Bytes per second that one node is assumed to send or receive. `make bench-transfer` measures the real rate.
 const TRANSFER_RATE: u64 = 100 << 20;

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use mizuya_api::{Isolation, Mode, RuleEviction, SizingReason};
-use mizuya_operator::logic::wording::counted;
 use mizuya_settings::memory::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES, max_collection_bytes};
 use mizuya_wire::{
     activity::{CLUSTER_COMMANDS, OTHER_COMMANDS, QUEUE_COMMANDS},
     stats::{Stats, hit_ratio},
+    wording::counted,
 };
 
 use super::{

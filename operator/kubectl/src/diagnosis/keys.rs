@@ -2,9 +2,11 @@
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_api::{CacheClusterSpec, Mode};
-use mizuya_operator::logic::wording::counted;
 use mizuya_settings::memory::{MAX_COLLECTION_BYTES, is_near_collection_limit, max_collection_bytes};
-use mizuya_wire::admin::{BigKey, CacheActivity, KeyActivity, PrefixStatistics};
+use mizuya_wire::{
+    admin::{BigKey, CacheActivity, KeyActivity, PrefixStatistics},
+    wording::counted,
+};
 use serde::Serialize;
 
 use super::finding::{Finding, Severity};

@@ -173,7 +173,7 @@ fn a_late_commit_does_not_end_the_handover_for_a_higher_topology() {
         control.commit(&numbered(1, &[0, 1]), HandedOver::new(), &mut cx);
         control.accept(&"node-2".into(), &numbered(3, &holders), &mut cx);
         control.commit(&numbered(2, &[0, 1]), HandedOver::new(), &mut cx);
-        let mut replica = node.shared.partitions.lock(Partition(0));
-        assert_eq!(replica.locks_mut().map(|locks| locks.is_closing), Some(hands_over));
+        let mut copy = node.shared.partitions.lock(Partition(0));
+        assert_eq!(copy.locks_mut().map(|locks| locks.is_closing), Some(hands_over));
     }
 }

@@ -28,7 +28,7 @@ use crate::{
     budget::plan::Weights,
     effects::Effects,
     peers::Outboxes,
-    replica::{Replica, ServingState},
+    replica::{PartitionCopy, ServingState},
 };
 
 /// Bytes that an argument needs beyond its length if it becomes an entry.
@@ -120,28 +120,28 @@ impl Partitions {
     /// they fit into the budget together with other threads' charges; until then this partition evicts. Usually they
     /// fit, because [`Partitions::evict_for_write`] has freed memory. If the plan allows no victim in this partition,
     /// the budget is exceeded until the next write or tick.
-    pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
-        if replica.is_undoable() {
+    pub(crate) fn apply_within_budget(&self, copy: &mut PartitionCopy, changes: Changes<'_>, random: u64) -> u64 {
+        if copy.is_undoable() {
             // An eviction could not be undone. The next write frees the memory.
-            return self.accounted(replica, |replica| replica.apply_and_log(changes));
+            return self.accounted(copy, |copy| copy.apply_and_log(changes));
         }
-        self.charge_rules(replica, |replica| self.apply_and_evict(replica, changes, random))
+        self.charge_rules(copy, |copy| self.apply_and_evict(copy, changes, random))
     }
 
     /// Applies and logs the changes, then evicts from this partition while their bytes don't fit into the budget.
     /// Returns the sequence of the last of `changes`, not counting the evictions.
-    fn apply_and_evict(&self, replica: &mut Replica, changes: Changes<'_>, mut random: u64) -> u64 {
-        let before = replica.store.bytes();
-        let sequence = replica.apply_and_log(changes);
-        let delta = |replica: &Replica| replica.store.bytes() as i64 - before as i64;
-        let most = delta(replica).max(0) as u64 + WRITE_FREES;
-        self.account.charge_or_free(delta(replica), |over| {
+    fn apply_and_evict(&self, copy: &mut PartitionCopy, changes: Changes<'_>, mut random: u64) -> u64 {
+        let before = copy.store.bytes();
+        let sequence = copy.apply_and_log(changes);
+        let delta = |copy: &PartitionCopy| copy.store.bytes() as i64 - before as i64;
+        let most = delta(copy).max(0) as u64 + WRITE_FREES;
+        self.account.charge_or_free(delta(copy), |over| {
             random = random.wrapping_add(1);
             // Only new tickets prove that no other partition has an unprotected entry, and dealing needs their locks.
             let victims = self.allowed(self.eviction.plan().own.min(Victims::Unprotected))?;
-            (self.evict(replica, over.min(most), victims, random).entries > 0).then(|| delta(replica))
+            (self.evict(copy, over.min(most), victims, random).entries > 0).then(|| delta(copy))
         });
-        self.collect_discarded(replica);
+        self.collect_discarded(copy);
         sequence
     }
 
@@ -177,13 +177,13 @@ impl Partitions {
         while freed.bytes < bytes && evicted < MOST_EVICTED && fruitless < max_empty_draws {
             let Some(victims) = self.allowed(plan.own).filter(|_| plan.has_own) else { break };
             place = place.wrapping_add(GOLDEN_STEP);
-            let mut replica = self.lock(self.eviction.primaries.draw(place));
-            let before = replica.store.bytes();
-            let count = self.evict_from(&mut replica, step.min(bytes - freed.bytes), victims, mix(place), cx);
-            freed.bytes += before - replica.store.bytes();
+            let mut copy = self.lock(self.eviction.primaries.draw(place));
+            let before = copy.store.bytes();
+            let count = self.evict_from(&mut copy, step.min(bytes - freed.bytes), victims, mix(place), cx);
+            freed.bytes += before - copy.store.bytes();
             evicted += count;
             fruitless = if count == 0 { fruitless + 1 } else { 0 };
-            freed.has_stale_tickets |= count == 0 && replica.store.evictable_bytes(victims) == 0;
+            freed.has_stale_tickets |= count == 0 && copy.store.evictable_bytes(victims) == 0;
         }
         freed.has_stale_tickets &= fruitless == max_empty_draws;
         freed
@@ -193,38 +193,38 @@ impl Partitions {
     /// entries.
     fn evict_from(
         &self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         bytes: u64,
         victims: Victims,
         random: u64,
         cx: &mut EvictionContext<'_>,
     ) -> usize {
-        let is_served = replica.is_primary() && replica.begin_serving(cx.clock.now) == ServingState::Serving;
-        if !is_served || !may_remove_more(replica) {
+        let is_served = copy.is_primary() && copy.begin_serving(cx.clock.now) == ServingState::Serving;
+        if !is_served || !may_remove_more(copy) {
             return 0;
         }
-        let evicted = self.accounted(replica, |replica| self.evict(replica, bytes, victims, random));
+        let evicted = self.accounted(copy, |copy| self.evict(copy, bytes, victims, random));
         self.eviction.count_protected(evicted, cx.clock.now);
         if evicted.entries > 0 {
-            cx.outboxes.schedule_replication(replica, cx.clock.now, cx.effects);
+            cx.outboxes.schedule_replication(copy, cx.clock.now, cx.effects);
         }
         evicted.entries
     }
 
     /// Evicts entries of a primary to free `bytes`, or less if its replicas lag. The caller updates the memory account.
-    fn evict(&self, replica: &mut Replica, bytes: u64, victims: Victims, mut random: u64) -> Evicted {
+    fn evict(&self, copy: &mut PartitionCopy, bytes: u64, victims: Victims, mut random: u64) -> Evicted {
         let mut evicted = Evicted::default();
         // Until a tick has applied new rules to the partition, the store doesn't know which entries are protected.
-        if !self.protection.quotas().are_counted_by(&replica.store) || mutant!("nothing_is_evicted") {
+        if !self.protection.quotas().are_counted_by(&copy.store) || mutant!("nothing_is_evicted") {
             return evicted;
         }
         let victims = mutant!("each_partition_chooses_what_kind_of_entries_go", victims, Victims::Any);
-        let before = replica.store.bytes();
+        let before = copy.store.bytes();
         let policy = self.eviction.policy();
-        while evicted.entries < MAX_EVICTED && (evicted.entries == 0 || may_remove_more(replica)) {
-            let missing = bytes.saturating_sub(before - replica.store.bytes());
+        while evicted.entries < MAX_EVICTED && (evicted.entries == 0 || may_remove_more(copy)) {
+            let missing = bytes.saturating_sub(before - copy.store.bytes());
             random = random.wrapping_add(1);
-            let step = replica.evict(missing.min(EVICTED_AT_ONCE), victims, policy, random);
+            let step = copy.evict(missing.min(EVICTED_AT_ONCE), victims, policy, random);
             if step.entries == 0 {
                 break;
             }
@@ -233,8 +233,8 @@ impl Partitions {
             evicted.lists += step.lists;
         }
         // Trim the log, even if that restarts the full sync of a new replica.
-        replica.has_log_capacity(self.log_limit());
-        self.eviction.count(evicted, before - replica.store.bytes());
+        copy.has_log_capacity(self.log_limit());
+        self.eviction.count(evicted, before - copy.store.bytes());
         evicted
     }
 
@@ -249,9 +249,9 @@ impl Partitions {
         let asked = (bytes + place % EVICTED_FOR_REPLICA) / EVICTED_FOR_REPLICA;
         for _ in 0..asked.min(MAX_ASKED) {
             place = place.wrapping_add(GOLDEN_STEP);
-            let mut replica = self.lock(self.eviction.held.draw(place));
-            let partition = replica.partition();
-            if let Some(primary) = replica.request_eviction(victims) {
+            let mut copy = self.lock(self.eviction.held.draw(place));
+            let partition = copy.partition();
+            if let Some(primary) = copy.request_eviction(victims) {
                 cx.outboxes.schedule_send(primary, partition, cx.effects);
             }
         }
@@ -259,12 +259,12 @@ impl Partitions {
 
     /// Evicts a little from this partition if a replica has asked for memory. Called after each confirmation, because
     /// the replica that delays evictions may not be the one that needs them.
-    pub(crate) fn evict_for_replicas(&self, replica: &mut Replica, cx: &mut EvictionContext<'_>) {
-        if !may_remove_more(replica) {
+    pub(crate) fn evict_for_replicas(&self, copy: &mut PartitionCopy, cx: &mut EvictionContext<'_>) {
+        if !may_remove_more(copy) {
             return;
         }
-        if let Some(victims) = replica.take_eviction_request() {
-            self.evict_from(replica, EVICTED_FOR_REPLICA, victims, cx.random, cx);
+        if let Some(victims) = copy.take_eviction_request() {
+            self.evict_from(copy, EVICTED_FOR_REPLICA, victims, cx.random, cx);
         }
     }
 
@@ -294,13 +294,13 @@ impl Partitions {
         let mut history = self.eviction.history.lock();
         let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
         self.eviction.schedule_deal(self.account.bytes() + generation);
-        history.written += self.iter().map(|replica| replica.lock().store.take_written()).sum::<u64>();
+        history.written += self.iter().map(|copy| copy.lock().store.accounting.take_written()).sum::<u64>();
         let window = mutant!("new_entries_are_evicted_like_others", self.account.budget() / WINDOW_SHARE, 0);
-        let weights = self.iter().map(|replica| {
-            let mut replica = replica.lock();
-            replica.store.advance_window(history.written, window);
-            let by_victims = Victims::ALL.map(|victims| replica.store.eviction_weight(victims));
-            Weights { by_victims, is_primary: replica.is_primary() }
+        let weights = self.iter().map(|copy| {
+            let mut copy = copy.lock();
+            copy.store.accounting.advance_window(history.written, window);
+            let by_victims = Victims::ALL.map(|victims| copy.store.eviction_weight(victims));
+            Weights { by_victims, is_primary: copy.is_primary() }
         });
         self.eviction.deal(&weights.collect::<Vec<_>>(), history.relief(cx.clock.now), cx.random);
     }
@@ -315,25 +315,25 @@ impl Partitions {
             if searched == 0 || !quotas.are_exceeded() {
                 return;
             }
-            let mut replica = self.replicas[number % self.replicas.len()].lock();
-            let is_served = replica.is_primary() && replica.begin_serving(cx.clock.now) == ServingState::Serving;
-            if !is_served || !quotas.are_counted_by(&replica.store) || !may_remove_more(&replica) {
+            let mut copy = self.replicas[number % self.replicas.len()].lock();
+            let is_served = copy.is_primary() && copy.begin_serving(cx.clock.now) == ServingState::Serving;
+            if !is_served || !quotas.are_counted_by(&copy.store) || !may_remove_more(&copy) {
                 continue;
             }
-            let mut wanted = quotas.surplus(&replica.store, nonempty_partitions);
+            let mut wanted = quotas.surplus(&copy.store, nonempty_partitions);
             let random = cx.random.wrapping_add(number as u64);
-            let evict = |replica: &mut Replica| replica.evict_groups(&mut wanted, &mut searched, random);
-            let before = replica.store.bytes();
-            let evicted = self.accounted(&mut replica, evict);
+            let evict = |copy: &mut PartitionCopy| copy.evict_groups(&mut wanted, &mut searched, random);
+            let before = copy.store.bytes();
+            let evicted = self.accounted(&mut copy, evict);
             if evicted.entries > 0 {
-                self.eviction.count(evicted, before - replica.store.bytes());
-                cx.outboxes.schedule_replication(&mut replica, cx.clock.now, cx.effects);
+                self.eviction.count(evicted, before - copy.store.bytes());
+                cx.outboxes.schedule_replication(&mut copy, cx.clock.now, cx.effects);
             }
         }
     }
 }
 
 /// Whether the replicas lag little enough for background expiry and eviction to continue.
-pub(super) fn may_remove_more(replica: &Replica) -> bool {
-    replica.unconfirmed() <= MAX_UNCONFIRMED || mutant!("entries_are_evicted_faster_than_copies_confirm_it")
+pub(super) fn may_remove_more(copy: &PartitionCopy) -> bool {
+    copy.unconfirmed() <= MAX_UNCONFIRMED || mutant!("entries_are_evicted_faster_than_copies_confirm_it")
 }

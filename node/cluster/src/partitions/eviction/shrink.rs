@@ -28,30 +28,30 @@ impl Partitions {
         if self.sheds_instead_of(plan.own) {
             return true;
         }
-        let sizes = self.iter().map(|replica| replica.lock().store.evictable_bytes(Victims::Unprotected));
+        let sizes = self.iter().map(|copy| copy.lock().store.evictable_bytes(Victims::Unprotected));
         let target = common_size(sizes.collect(), excess);
         let mut to_free = excess.min(TICK_FREES);
         let mut evicted = 0;
         let first = (cx.random % self.replicas.len() as u64) as usize;
         for number in first..first + self.replicas.len() {
-            let mut replica = self.replicas[number % self.replicas.len()].lock();
-            let partition = replica.partition();
+            let mut copy = self.replicas[number % self.replicas.len()].lock();
+            let partition = copy.partition();
             while to_free > 0 && evicted < MOST_EVICTED {
-                let surplus = replica.store.evictable_bytes(Victims::Unprotected).saturating_sub(target);
+                let surplus = copy.store.evictable_bytes(Victims::Unprotected).saturating_sub(target);
                 if surplus == 0 {
                     break;
                 }
-                if let Some(primary) = replica.request_eviction(plan.asked) {
+                if let Some(primary) = copy.request_eviction(plan.asked) {
                     cx.outboxes.schedule_send(primary, partition, cx.effects);
                     to_free = to_free.saturating_sub(EVICTED_FOR_REPLICA);
                     break;
                 }
-                let before = replica.store.bytes();
-                match self.evict_from(&mut replica, surplus.min(to_free), plan.own, mix(cx.random ^ to_free), cx) {
+                let before = copy.store.bytes();
+                match self.evict_from(&mut copy, surplus.min(to_free), plan.own, mix(cx.random ^ to_free), cx) {
                     0 => break,
                     count => evicted += count,
                 }
-                to_free = to_free.saturating_sub(before - replica.store.bytes());
+                to_free = to_free.saturating_sub(before - copy.store.bytes());
             }
         }
         true

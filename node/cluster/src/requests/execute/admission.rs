@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 
 use crate::{
     call::{CallContext, Shared},
-    replica::{MAX_QUEUE_WAIT, Replica, ServingState, readers::ReadTime},
+    replica::{MAX_QUEUE_WAIT, PartitionCopy, ServingState, readers::ReadTime},
     requests::Execution,
 };
 
@@ -34,44 +34,44 @@ impl Requirements<'_> {
         partition: Partition,
         deadline: Millis,
         cx: &mut CallContext<'a>,
-    ) -> Result<MutexGuard<'a, Replica>, Execution> {
+    ) -> Result<MutexGuard<'a, PartitionCopy>, Execution> {
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let writes = self.access == Access::Write;
         if writes && (!evict_if_needed(self.args, cx) || self.may_grow && partitions.is_growing_too_fast()) {
             return Err(Execution::RetryUntil(deadline));
         }
-        let mut replica = partitions.lock(partition);
-        if !can_serve(&mut replica, now, cx.shared) {
-            return Err(Execution::RetryUntil(match replica.serving_state(now) {
+        let mut copy = partitions.lock(partition);
+        if !can_serve(&mut copy, now, cx.shared) {
+            return Err(Execution::RetryUntil(match copy.serving_state(now) {
                 ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
                 _ => deadline,
             }));
         }
-        if writes && !replica.has_log_capacity(partitions.log_limit()) {
+        if writes && !copy.has_log_capacity(partitions.log_limit()) {
             return Err(Execution::RetryUntil(deadline));
         }
         let refusal = match self.access {
-            Access::Write => replica.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
-            Access::Read => replica.read_quorum_error(),
+            Access::Write => copy.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
+            Access::Read => copy.read_quorum_error(),
         };
         match refusal {
             Some(refusal) => Err(Execution::Answered { reply: refusal, near_cache_ms: 0 }),
-            None => Ok(replica),
+            None => Ok(copy),
         }
     }
 }
 
 /// Whether this member may serve a partition now. This is never true for two members at once (rule T2, commits; rule
 /// W7, leases).
-pub(super) fn can_serve(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
-    replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
+pub(super) fn can_serve(copy: &mut PartitionCopy, now: Millis, shared: &Shared) -> bool {
+    copy.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
 }
 
 /// Whether this copy is a replica, and its member may answer reads from replicas now (rule H1, read leases).
 #[inline]
-pub(super) fn may_read_replica(replica: &Replica, now: Millis, shared: &Shared) -> bool {
-    !replica.is_primary() && (shared.view.has_read_lease(now) || mutant!("read_lease_is_ignored"))
+pub(super) fn may_read_replica(copy: &PartitionCopy, now: Millis, shared: &Shared) -> bool {
+    !copy.is_primary() && (shared.view.has_read_lease(now) || mutant!("read_lease_is_ignored"))
 }
 
 /// A replica's deadlines are late by the time that their changes took to arrive (rule H9, deadlines).

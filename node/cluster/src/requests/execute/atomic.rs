@@ -21,7 +21,7 @@ use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
     protocol::origin::{Origin, RequestOptions},
-    replica::Replica,
+    replica::PartitionCopy,
     requests::{Envelope, Execution, ReadSource, RoutedCommand},
 };
 
@@ -60,36 +60,36 @@ impl<'a> Scope<'a> {
     }
 
     /// Calls `run` under the partition's lock, and replicates its changes atomically. If `run` halts, they are undone,
-    /// provided that it has called `Replica::begin_undoable`.
+    /// provided that it has called `PartitionCopy::begin_undoable`.
     pub(super) fn execute_atomically(
         self,
         requirements: Requirements<'_>,
         deadline: Millis,
         cx: &mut CallContext<'_>,
-        run: impl FnOnce(&mut Replica, &mut CallContext<'_>) -> Result<Reply, Halt>,
+        run: impl FnOnce(&mut PartitionCopy, &mut CallContext<'_>) -> Result<Reply, Halt>,
     ) -> Execution {
         let origin = self.runner.origin;
-        let mut replica = match requirements.admit(self.partition, deadline, cx) {
-            Ok(replica) => replica,
+        let mut copy = match requirements.admit(self.partition, deadline, cx) {
+            Ok(copy) => copy,
             Err(execution) => return execution,
         };
-        let before = replica.last().sequence;
-        let result = run(&mut replica, cx);
+        let before = copy.last().sequence;
+        let result = run(&mut copy, cx);
         if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
-            cx.shared.partitions.accounted(&mut replica, Replica::undo_changes);
+            cx.shared.partitions.accounted(&mut copy, PartitionCopy::undo_changes);
         }
-        replica.keep_changes();
+        copy.keep_changes();
         match result {
             Err(Halt::Locked(keys)) => Execution::Locked(keys),
             Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
-            Ok(reply) if requirements.access == Access::Read && replica.last().sequence == before => {
-                let reply = replica.answer_read(origin, reply, cx.now());
+            Ok(reply) if requirements.access == Access::Read && copy.last().sequence == before => {
+                let reply = copy.answer_read(origin, reply, cx.now());
                 if reply.is_none() {
-                    cx.schedule_replication(&mut replica);
+                    cx.schedule_replication(&mut copy);
                 }
                 Execution::of(reply)
             }
-            Ok(reply) => Execution::of(answer_together(&mut replica, origin, reply, before, cx)),
+            Ok(reply) => Execution::of(answer_together(&mut copy, origin, reply, before, cx)),
         }
     }
 }
@@ -124,7 +124,7 @@ impl ExecutionBudget {
     /// Executes one command of a transaction or script and counts its cost, unless the budget is exhausted.
     pub(super) fn execute_step(
         &mut self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         runner: CommandRunner<'_>,
         routed: RoutedCommand<'_>,
         cx: &mut CallContext<'_>,
@@ -135,7 +135,7 @@ impl ExecutionBudget {
         }
         if command.is_publish() {
             self.written_bytes += size_of_args(args);
-            return match publish(replica, routed, cx) {
+            return match publish(copy, routed, cx) {
                 Ok(published) => Ok(published.reply),
                 // The error is true only if the earlier commands are undone (rule C8, not executed).
                 Err(error) if error.promises_no_effect() && !mutant!("refused_message_keeps_earlier_writes") => {
@@ -151,7 +151,7 @@ impl ExecutionBudget {
             let mut values = Vec::with_capacity(args.len() - 1);
             for key in &args[1..] {
                 let one = RoutedCommand { command: CommandId::Get.row(), args: &[&b"get"[..], *key], ..routed };
-                match self.execute_step(replica, runner, one, cx)? {
+                match self.execute_step(copy, runner, one, cx)? {
                     reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
                     // After any other error, such as `NOTLOADED`, the key may exist.
                     error if error.is_error() => return Ok(error),
@@ -161,8 +161,8 @@ impl ExecutionBudget {
             return Ok(Reply::Array(values));
         }
         let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
-        let done = runner.execute_on_store(replica, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
-        if undoes_request(&done.reply) && replica.is_undoable() {
+        let done = runner.execute_on_store(copy, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
+        if undoes_request(&done.reply) && copy.is_undoable() {
             return Err(Halt::Failed(done.reply));
         }
         if done.last_change.is_some() {
@@ -176,14 +176,14 @@ impl ExecutionBudget {
 
 /// Replicates the changes after `before` atomically (rule W11, atomicity), and makes the reply wait for them.
 pub(super) fn answer_together(
-    replica: &mut Replica,
+    copy: &mut PartitionCopy,
     origin: &Origin,
     reply: Reply,
     before: u64,
     cx: &mut CallContext<'_>,
 ) -> Option<Reply> {
-    cx.schedule_replication(replica);
-    replica.mark_atomic_since(before, cx.now());
-    let last = mutant!("transaction_is_answered_before_a_copy_has_it", replica.last().sequence, before);
-    replica.answer_write(origin, reply, last, cx.now())
+    cx.schedule_replication(copy);
+    copy.mark_atomic_since(before, cx.now());
+    let last = mutant!("transaction_is_answered_before_a_copy_has_it", copy.last().sequence, before);
+    copy.answer_write(origin, reply, last, cx.now())
 }

@@ -23,7 +23,7 @@ use crate::{
     call::CallContext,
     protocol::origin::Origin,
     replica::{
-        Replica,
+        PartitionCopy,
         locks::{Attempt, LOCK_LEASE},
     },
     requests::Execution,
@@ -48,11 +48,11 @@ impl RoutedCall<'_> {
         let Self { scope: Scope { runner, partition, .. }, call, wanted } = self;
         let now = cx.now();
         free_memory_for_call(call, cx);
-        let mut replica = cx.shared.partitions.lock(partition);
-        if !can_serve(&mut replica, now, cx.shared) && call.action != CallAction::Release {
+        let mut copy = cx.shared.partitions.lock(partition);
+        if !can_serve(&mut copy, now, cx.shared) && call.action != CallAction::Release {
             return declined(Declined::NotNow);
         }
-        let Some(locks) = replica.locks_mut() else { return declined(Declined::NotNow) };
+        let Some(locks) = copy.locks_mut() else { return declined(Declined::NotNow) };
         let known = locks.take(call.attempt, now);
         let has_left = cx.shared.view.routing().topology.as_ref().is_some_and(|it| it.lacks_owner(call.attempt));
         let new = || Attempt::new(now, cx.shared.partitions.uncommitted.clone());
@@ -75,22 +75,22 @@ impl RoutedCall<'_> {
                 locks.insert(call.attempt, attempt);
                 Execution::Answered { reply: Reply::OK, near_cache_ms: 0 }
             }
-            (CallAction::Begin(commands), known) => self.run(&mut replica, known.unwrap_or_else(new), commands, cx),
-            (CallAction::Run(commands), Some(attempt)) => self.run(&mut replica, attempt, commands, cx),
+            (CallAction::Begin(commands), known) => self.run(&mut copy, known.unwrap_or_else(new), commands, cx),
+            (CallAction::Run(commands), Some(attempt)) => self.run(&mut copy, attempt, commands, cx),
             (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
-                self.run(&mut replica, new(), commands, cx)
+                self.run(&mut copy, new(), commands, cx)
             }
-            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut replica, runner.origin, attempt, Reply::OK, cx),
+            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut copy, runner.origin, attempt, Reply::OK, cx),
             // Only the earlier `Commit` can have ended the attempt. The reply waits until the replicas have that one.
             (CallAction::Commit { repeats: Some(epoch) }, None)
-                if replica.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
+                if copy.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
             {
-                commit(&mut replica, runner.origin, new(), Reply::OK, cx)
+                commit(&mut copy, runner.origin, new(), Reply::OK, cx)
             }
             (CallAction::Commit { repeats: Some(epoch) }, None)
-                if replica.has_inherited(*epoch) && !mutant!("commit_in_doubt_fails_after_a_handover") =>
+                if copy.has_inherited(*epoch) && !mutant!("commit_in_doubt_fails_after_a_handover") =>
             {
-                commit(&mut replica, runner.origin, new(), INHERITED, cx)
+                commit(&mut copy, runner.origin, new(), INHERITED, cx)
             }
             (CallAction::Run(_) | CallAction::Commit { .. }, None) => declined(Declined::LeaseExpired),
         }
@@ -100,7 +100,7 @@ impl RoutedCall<'_> {
     /// locks here.
     fn run(
         self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         mut attempt: Attempt,
         commands: &Transaction,
         cx: &mut CallContext<'_>,
@@ -112,21 +112,21 @@ impl RoutedCall<'_> {
         if keys.is_everything {
             return declined(Declined::TooLarge);
         }
-        if replica.is_locked(&keys, now) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
+        if copy.is_locked(&keys, now) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
             if mutant!("run_waits_for_locks") {
-                keep(replica, call.attempt, attempt);
+                keep(copy, call.attempt, attempt);
                 return Execution::Locked(keys);
             }
             return declined(Declined::Conflict);
         }
-        if let Some(refusal) = refusal(replica, &attempt, commands, cx) {
+        if let Some(refusal) = refusal(copy, &attempt, commands, cx) {
             return Execution::Answered { reply: refusal, near_cache_ms: 0 };
         }
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
         // Extend the lease on the first `Run`, and later if no request waits for these keys, so that slow attempts can
         // finish.
-        let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
+        let is_closing = copy.locks_mut().is_some_and(|locks| locks.is_closing);
         if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
             attempt.until = now + LOCK_LEASE;
         }
@@ -135,18 +135,18 @@ impl RoutedCall<'_> {
                 && let Some(command) = known_command(args)
             {
                 let map = command.map_in(args).unwrap_or_else(|| database.map(&partitions.default_map));
-                command.keys_in(args).for_each(|key| attempt.keep(map, key, &replica.store));
+                command.keys_in(args).for_each(|key| attempt.keep(map, key, &copy.store));
             }
         }
         let present = cx.clock;
         cx.clock = *attempt.clock.get_or_insert(present);
-        partitions.accounted(replica, |replica| replica.begin_private(&attempt));
-        let result = execute_steps(replica, self.scope, commands, cx);
+        partitions.accounted(copy, |copy| copy.begin_private(&attempt));
+        let result = execute_steps(copy, self.scope, commands, cx);
         if mutant!("run_writes_to_the_store") {
-            replica.keep_changes();
-            cx.schedule_replication(replica);
+            copy.keep_changes();
+            cx.schedule_replication(copy);
         }
-        partitions.accounted(replica, |replica| replica.end_private(&mut attempt));
+        partitions.accounted(copy, |copy| copy.end_private(&mut attempt));
         cx.clock = present;
         let reply = match result {
             Ok(reply) if attempt.changed_bytes() <= MAX_PROCESSED_BYTES => reply,
@@ -154,15 +154,15 @@ impl RoutedCall<'_> {
             Ok(_) | Err(Halt::Locked(_)) => return declined(Declined::TooLarge),
         };
         let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
-        let needs_commit = replica.primary_epoch().filter(|_| attempt.needs_commit());
+        let needs_commit = copy.primary_epoch().filter(|_| attempt.needs_commit());
         let reply = RunReply { lease, needs_commit, reply }.into_reply();
-        keep(replica, call.attempt, attempt);
+        keep(copy, call.attempt, attempt);
         if needs_commit.is_some() && !mutant!("replicas_read_during_a_commit") {
-            replica.suspend_readers(now);
+            copy.suspend_readers(now);
         }
-        let reply = replica.answer_read(runner.origin, reply, now);
+        let reply = copy.answer_read(runner.origin, reply, now);
         if reply.is_none() {
-            cx.schedule_replication(replica);
+            cx.schedule_replication(copy);
         }
         Execution::of(reply)
     }
@@ -171,17 +171,17 @@ impl RoutedCall<'_> {
 /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
 /// locks).
 fn commit(
-    replica: &mut Replica,
+    copy: &mut PartitionCopy,
     origin: &Origin,
     attempt: Attempt,
     reply: Reply,
     cx: &mut CallContext<'_>,
 ) -> Execution {
-    let before = replica.last().sequence;
+    let before = copy.last().sequence;
     cx.effects.work += attempt.changed_bytes() / 4;
     cx.shared.partitions.count_growth(attempt.changed_bytes());
-    cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
-    Execution::of(answer_together(replica, origin, reply, before, cx))
+    cx.shared.partitions.accounted(copy, |copy| copy.commit(attempt));
+    Execution::of(answer_together(copy, origin, reply, before, cx))
 }
 
 /// Frees the memory that the commands of a `Run` will need. Call this without holding a partition lock.
@@ -195,23 +195,23 @@ fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
 }
 
 /// Puts an attempt back into the lock table, so that it keeps its locks.
-fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
-    if let Some(locks) = replica.locks_mut() {
+fn keep(copy: &mut PartitionCopy, id: AttemptId, attempt: Attempt) {
+    if let Some(locks) = copy.locks_mut() {
         locks.insert(id, attempt);
     }
 }
 
 /// Checks up front the conditions that an ordinary write would wait for or fail on, because a commit must neither wait
 /// nor fail.
-fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
+fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
     if commands.access() == Access::Read {
-        return replica.read_quorum_error();
+        return copy.read_quorum_error();
     }
     let partitions = &cx.shared.partitions;
-    let must_wait = !replica.has_log_capacity(partitions.log_limit())
+    let must_wait = !copy.has_log_capacity(partitions.log_limit())
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > partitions.max_value();
-    (replica.write_quorum_error(cx.now()).or_else(|| replica.read_quorum_error()))
+    (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
 }

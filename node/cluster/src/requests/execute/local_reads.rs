@@ -15,7 +15,7 @@ use super::admission::{can_serve, may_read_replica, read_time, reads_ignore_lock
 use crate::{
     call::Shared,
     protocol::origin::RequestOptions,
-    replica::Replica,
+    replica::PartitionCopy,
     requests::{BatchContext, ListPart, RoutedCommand, queue::Queues},
 };
 
@@ -36,10 +36,10 @@ pub(crate) fn try_local_get(
     };
     let map = &shared.partitions.default_map;
     let key = Key::at(key, routed.hint);
-    let mut replica = shared.partitions.lock(routed.partition);
-    if !can_serve(&mut replica, now, shared)
-        || !needs_no_other_copy(&replica, key, now, shared) && !mutant!("fast_path_ignores_the_read_quorum")
-        || replica.has_locks() && !reads_ignore_locks()
+    let mut copy = shared.partitions.lock(routed.partition);
+    if !can_serve(&mut copy, now, shared)
+        || !needs_no_other_copy(&copy, key, now, shared) && !mutant!("fast_path_ignores_the_read_quorum")
+        || copy.has_locks() && !reads_ignore_locks()
     {
         return false;
     }
@@ -48,18 +48,18 @@ pub(crate) fn try_local_get(
     if rules.hide_keys() || loaded.is_some_and(|template| template.usable_until() <= now) {
         return false;
     }
-    let found = commands::write_value(&mut replica.store, map, key, now, writer);
+    let found = commands::write_value(&mut copy.store, map, key, now, writer);
     if found == Lookup::WrongKind || found == Lookup::Miss && loaded.is_some() {
         return false;
     }
     if found == Lookup::Miss {
         // An expired value may still be served stale (rule R1, fills).
-        if rules.any_serves_stale() && replica.store.get_including_expired(map, key).is_some() {
+        if rules.any_serves_stale() && copy.store.get_including_expired(map, key).is_some() {
             return false;
         }
         writer.nil();
     }
-    replica.counts.count_read(found == Lookup::Hit);
+    copy.counts.count_read(found == Lookup::Hit);
     true
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn try_local_mget(
     let mut order: SmallVec<[(Partition, usize); 64]> =
         keys.iter().enumerate().map(|(at, (partition, _))| (*partition, at)).collect();
     order.sort_unstable();
-    let mut replicas: Vec<MutexGuard<'_, Replica>> = Vec::with_capacity(keys.len());
+    let mut replicas: Vec<MutexGuard<'_, PartitionCopy>> = Vec::with_capacity(keys.len());
     let mut last = None;
     for (partition, at) in order {
         if last.replace(partition) != Some(partition) {
@@ -140,22 +140,22 @@ pub(crate) fn try_local_mget(
 }
 
 #[inline]
-fn needs_no_other_copy(replica: &Replica, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
-    replica.can_read_locally() || replica.is_key_clean(&shared.partitions.default_map, key, read_time(now, shared))
+fn needs_no_other_copy(copy: &PartitionCopy, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
+    copy.can_read_locally() || copy.is_key_clean(&shared.partitions.default_map, key, read_time(now, shared))
 }
 
 /// Writes a key's value, or nil.
-fn write_value(replica: &mut Replica, key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>, shared: &Shared) {
-    let found = commands::write_value(&mut replica.store, &shared.partitions.default_map, key, now, writer);
+fn write_value(copy: &mut PartitionCopy, key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>, shared: &Shared) {
+    let found = commands::write_value(&mut copy.store, &shared.partitions.default_map, key, now, writer);
     if found != Lookup::Hit {
         writer.nil();
     }
-    replica.counts.count_read(found != Lookup::Miss);
-    replica.record_hit(&shared.partitions.default_map, key);
+    copy.counts.count_read(found != Lookup::Miss);
+    copy.record_hit(&shared.partitions.default_map, key);
 }
 
 /// For such an entry, the command itself decides whether the stale value is served (rule R1, fills).
-fn is_expired_but_stored(replica: &mut Replica, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
+fn is_expired_but_stored(copy: &mut PartitionCopy, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
     let map = &shared.partitions.default_map;
-    replica.store.peek(map, key, now).is_none() && replica.store.get_including_expired(map, key).is_some()
+    copy.store.peek(map, key, now).is_none() && copy.store.get_including_expired(map, key).is_some()
 }

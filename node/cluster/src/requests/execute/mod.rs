@@ -39,7 +39,7 @@ use crate::{
     call::{CallContext, Shared},
     partitions::pinned::Allowance,
     protocol::origin::Origin,
-    replica::Replica,
+    replica::PartitionCopy,
 };
 
 /// A command whose changes are applied, but possibly not replicated yet.
@@ -86,18 +86,18 @@ impl<'a> CommandRunner<'a> {
             return execute_publish(origin, routed, deadline, cx);
         }
         let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
-        let mut replica = match requirements.admit(partition, deadline, cx) {
-            Ok(replica) => replica,
+        let mut copy = match requirements.admit(partition, deadline, cx) {
+            Ok(copy) => copy,
             Err(execution) => return execution,
         };
-        if replica.has_locks()
-            && let Some(keys) = locked_keys(&replica, routed, cx.now())
+        if copy.has_locks()
+            && let Some(keys) = locked_keys(&copy, routed, cx.now())
         {
             return Execution::Locked(keys);
         }
         let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
-        let near_cache_ms = if wants_near_cache { near_cache.allow(&mut replica, routed, origin, cx) } else { 0 };
-        let reply = self.execute_locked(&mut replica, routed, writer, cx);
+        let near_cache_ms = if wants_near_cache { near_cache.allow(&mut copy, routed, origin, cx) } else { 0 };
+        let reply = self.execute_locked(&mut copy, routed, writer, cx);
         reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
     }
 
@@ -143,34 +143,34 @@ impl<'a> CommandRunner<'a> {
     ) -> Option<Reply> {
         let partitions = &cx.shared.partitions;
         let now = cx.now();
-        let mut replica = partitions.lock(routed.partition);
+        let mut copy = partitions.lock(routed.partition);
         let rules = partitions.protection.rules();
         let map = routed.options.database.map(&partitions.default_map);
         let may_miss =
-            |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&replica.store, map, &key, now, rules.loads());
-        if !may_read_replica(&replica, now, cx.shared)
-            || !are_keys_clean(&replica, routed, now, cx.shared)
+            |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&copy.store, map, &key, now, rules.loads());
+        if !may_read_replica(&copy, now, cx.shared)
+            || !are_keys_clean(&copy, routed, now, cx.shared)
             || routed.keys().any(may_miss)
         {
             return None;
         }
-        replica.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
-        routed.keys().for_each(|key| replica.record_hit(map, key));
-        replica.store.no_touch = false;
+        copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
+        routed.keys().for_each(|key| copy.record_hit(map, key));
+        copy.store.no_touch = false;
         if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
-            && commands::write_value(&mut replica.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
+            && commands::write_value(&mut copy.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
         {
-            replica.counts.count_read(true);
+            copy.counts.count_read(true);
             return Some(Reply::Written);
         }
-        Some(self.execute_on_store(&mut replica, routed, Allowance::Normal, writer, cx).reply)
+        Some(self.execute_on_store(&mut copy, routed, Allowance::Normal, writer, cx).reply)
     }
 
     /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
     /// replicas.
     fn execute_locked(
         self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         routed: RoutedCommand<'_>,
         writer: Option<ReplyWriter<'_>>,
         cx: &mut CallContext<'_>,
@@ -178,38 +178,38 @@ impl<'a> CommandRunner<'a> {
         let origin = self.origin;
         let command = routed.command;
         let clock = cx.clock;
-        let before = replica.last().sequence;
+        let before = copy.last().sequence;
         let Executed { reply, last_change, changes, .. } =
-            self.execute_on_store(replica, routed, Allowance::Normal, writer, cx);
+            self.execute_on_store(copy, routed, Allowance::Normal, writer, cx);
         if let Some(sequence) = last_change {
             // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
             if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
-                replica.mark_atomic_since(before, cx.now());
+                copy.mark_atomic_since(before, cx.now());
             }
-            cx.schedule_replication(replica);
+            cx.schedule_replication(copy);
             if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
                 || command.id == CommandId::Del && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
             {
                 return Some(reply);
             }
-            return replica.answer_write(origin, reply, sequence, clock.now);
+            return copy.answer_write(origin, reply, sequence, clock.now);
         }
         // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
         // be lost after this write has reported the key as missing.
         let reply = match command.access {
             Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
-            Access::Write => replica.answer_write(origin, reply, replica.last().sequence, clock.now),
+            Access::Write => copy.answer_write(origin, reply, copy.last().sequence, clock.now),
             // A `wait` reply reveals nothing about the value, so it needs no confirmation.
             Access::Read if command.id == CommandId::Fetch && commands::is_wait_reply(&reply) => Some(reply),
-            Access::Read if replica.can_read_locally() || are_keys_clean(replica, routed, clock.now, cx.shared) => {
+            Access::Read if copy.can_read_locally() || are_keys_clean(copy, routed, clock.now, cx.shared) => {
                 Some(reply)
             }
-            Access::Read => replica.answer_read(origin, reply, clock.now),
+            Access::Read => copy.answer_read(origin, reply, clock.now),
         };
         if reply.is_none() {
-            cx.schedule_replication(replica);
+            cx.schedule_replication(copy);
         } else {
-            replica.release_events(cx.effects);
+            copy.release_events(cx.effects);
         }
         reply
     }
@@ -217,7 +217,7 @@ impl<'a> CommandRunner<'a> {
     /// Runs a command and applies its changes, without waiting for replicas.
     pub(super) fn execute_on_store(
         self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         routed: RoutedCommand<'_>,
         allowance: Allowance,
         writer: Option<ReplyWriter<'_>>,
@@ -232,12 +232,12 @@ impl<'a> CommandRunner<'a> {
         let rules = protection.rules();
         // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
         let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
-        let never_waits = || replica.can_read_locally() || !replica.is_primary();
+        let never_waits = || copy.can_read_locally() || !copy.is_primary();
         let writer = writer.filter(|_| is_plain && command.access == Access::Read && never_waits());
         let can_change = command.access == Access::Write
-            || replica.is_primary()
-                && replica.has_log_capacity(partitions.log_limit())
-                && replica.write_quorum_error(clock.now).is_none();
+            || copy.is_primary()
+                && copy.has_log_capacity(partitions.log_limit())
+                && copy.write_quorum_error(clock.now).is_none();
         let context = Context {
             clock,
             random,
@@ -252,56 +252,56 @@ impl<'a> CommandRunner<'a> {
             samples: &protection.samples,
         };
         let mut outcome = CommandOutcome::default();
-        replica.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
-        let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut outcome);
-        replica.store.no_touch = false;
-        replica.counts.count(&outcome);
+        copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
+        let reply = commands::execute(command, args, &mut copy.store, &context, writer, &mut outcome);
+        copy.store.no_touch = false;
+        copy.counts.count(&outcome);
         protection.count(&rules, &outcome);
         cx.effects.work += outcome.work;
-        if rules.pin_keys() && partitions.refuses_pinned(replica, command, &outcome.changes, allowance) {
+        if rules.pin_keys() && partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
             return Executed::unchanged(commands::pinned_memory_full());
         }
         let is_watched = partitions.events.watches_changes();
         if is_watched {
-            replica.writer = origin.connection(cx.shared.config.identity.generation);
-            replica.announce_command(command, args, &outcome.changes, &context);
+            copy.events.writer = origin.connection(cx.shared.config.identity.generation);
+            copy.announcer().announce_command(command, args, &outcome.changes, &context);
         }
         if outcome.changes.is_empty() {
             return Executed::unchanged(reply);
         }
-        let written = outcome.changes.iter().map(|change| change.value_len() + replica.copied_by(change)).sum();
+        let written = outcome.changes.iter().map(|change| change.value_len() + copy.copied_by(change)).sum();
         cx.effects.work += written / 4;
-        if command.cost == Cost::Large && !replica.is_private() {
+        if command.cost == Cost::Large && !copy.is_private() {
             partitions.count_growth(written);
         }
         let changes = outcome.changes.len();
-        let sequence = partitions.apply_within_budget(replica, outcome.changes, random);
+        let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
         if is_watched {
-            replica.queue_command_messages();
+            copy.announcer().queue_command_messages();
         }
         if command.writes_all_keys() {
-            replica.observe_all_keys();
+            copy.observe_all_keys();
         }
         Executed { reply, last_change: Some(sequence), changes, written }
     }
 }
 
 /// Whether a read has keys, and this copy may answer for each of them at once.
-fn are_keys_clean(replica: &Replica, routed: RoutedCommand<'_>, now: Millis, shared: &Shared) -> bool {
+fn are_keys_clean(copy: &PartitionCopy, routed: RoutedCommand<'_>, now: Millis, shared: &Shared) -> bool {
     let RoutedCommand { command, options, args, .. } = routed;
     let map = command.map_in(args).unwrap_or_else(|| options.database.map(&shared.partitions.default_map));
     let time = read_time(now, shared);
     let mut keys = routed.keys().peekable();
-    keys.peek().is_some() && keys.all(|key| replica.is_key_clean(map, key, time))
+    keys.peek().is_some() && keys.all(|key| copy.is_key_clean(map, key, time))
 }
 
 /// Returns the command's keys if any of them is locked.
 #[cold]
-fn locked_keys(replica: &Replica, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
+fn locked_keys(copy: &PartitionCopy, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
     let keys = KeySet::of(routed.command, routed.args);
     let ignores_locks = routed.command.access == Access::Read && reads_ignore_locks()
         || keys.is_everything && mutant!("flush_ignores_locks");
-    (replica.is_locked(&keys, now) && !ignores_locks).then_some(keys)
+    (copy.is_locked(&keys, now) && !ignores_locks).then_some(keys)
 }
 
 /// Looks up a request from another member in the command table. Returns `None` if this version doesn't know the

@@ -15,7 +15,7 @@ use crate::{
         event::{Event, Publication},
         origin::Origin,
     },
-    replica::Replica,
+    replica::PartitionCopy,
     requests::{Execution, RoutedCommand},
 };
 
@@ -44,31 +44,31 @@ pub(super) fn execute_publish(
 ) -> Execution {
     // A message is not stored, so its arguments need no memory.
     let requirements = Requirements { access: Access::Write, may_grow: false, args: &[] };
-    let mut replica = match requirements.admit(routed.partition, deadline, cx) {
-        Ok(replica) => replica,
+    let mut copy = match requirements.admit(routed.partition, deadline, cx) {
+        Ok(copy) => copy,
         Err(execution) => return execution,
     };
-    let Published { reply, recipients, paced_backlog } = match publish(&mut replica, routed, cx) {
+    let Published { reply, recipients, paced_backlog } = match publish(&mut copy, routed, cx) {
         Ok(published) => published,
         Err(error) => return Execution::Answered { reply: error, near_cache_ms: 0 },
     };
-    let sequence = replica.last().sequence;
+    let sequence = copy.last().sequence;
     let reply = if recipients.backlog() > paced_backlog {
-        replica.events.pace(origin.clone(), reply, recipients.catch_up(paced_backlog), cx.now());
+        copy.events.interests.pace(origin.clone(), reply, recipients.catch_up(paced_backlog), cx.now());
         None
     } else {
-        replica.answer_write(origin, reply, sequence, cx.now())
+        copy.answer_write(origin, reply, sequence, cx.now())
     };
     if reply.is_none() {
-        cx.schedule_replication(&mut replica);
+        cx.schedule_replication(&mut copy);
     }
-    replica.release_events(cx.effects);
+    copy.release_events(cx.effects);
     Execution::of(reply)
 }
 
 /// Queues a message behind the partition's changes.
 pub(super) fn publish(
-    replica: &mut Replica,
+    copy: &mut PartitionCopy,
     routed: RoutedCommand<'_>,
     cx: &mut CallContext<'_>,
 ) -> Result<Published, Reply> {
@@ -81,8 +81,8 @@ pub(super) fn publish(
         key: None,
     });
     // The commit addresses the message again, so an attempt keeps it even without a subscriber.
-    let unaddressed = replica.is_private().then(|| AddressedEvent::new(message.clone(), Recipients::default()));
-    let addressing = replica.events.address(message);
+    let unaddressed = copy.is_private().then(|| AddressedEvent::new(message.clone(), Recipients::default()));
+    let addressing = copy.events.interests.address(message);
     cx.effects.work += MESSAGE_WORK + addressing.work + args[2].len() / 4;
     let reply = Reply::Integer(addressing.receivers as i64);
     let recipients = addressing.event.as_ref().map(|event| event.recipients.clone()).unwrap_or_default();
@@ -91,12 +91,12 @@ pub(super) fn publish(
             "OVERLOADED not executed: messages are published faster than a node can deliver them; try again later",
         ));
     }
-    replica.counts.commands += 1;
+    copy.counts.commands += 1;
     let mut paced_backlog = PACED_BACKLOG;
     if let Some(event) = addressing.event.or(unaddressed) {
         let work = MESSAGE_WORK + addressing.work + SUBSCRIBER_WORK * addressing.receivers as usize;
         paced_backlog = paced_backlog.min(event.weight() * PACED_WORK.div_ceil(work));
-        replica.queue_addressed(event);
+        copy.announcer().queue_addressed(event);
     }
     Ok(Published { reply, recipients, paced_backlog })
 }

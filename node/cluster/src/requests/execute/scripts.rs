@@ -29,7 +29,7 @@ use crate::{
     call::{CallContext, Shared},
     effects::Effects,
     partitions::pinned::Allowance,
-    replica::{MAX_QUEUE_WAIT, Replica},
+    replica::{MAX_QUEUE_WAIT, PartitionCopy},
     requests::{BatchContext, Execution, RoutedCommand},
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
 };
@@ -55,7 +55,7 @@ struct Invocation<'a> {
 impl Invocation<'_> {
     fn run(
         self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         scope: Scope<'_>,
         budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
@@ -87,8 +87,8 @@ impl Invocation<'_> {
             if !command.is_publish() && needed != Some(partition) {
                 return Err(Reply::Declined(Declined::NeedsOtherPartitions));
             }
-            if replica.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
-                locked = Some(KeySet::of(command, args)).filter(|keys| replica.is_locked(keys, clock.now));
+            if copy.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
+                locked = Some(KeySet::of(command, args)).filter(|keys| copy.is_locked(keys, clock.now));
             }
             if locked.is_some() {
                 return Err(Reply::Declined(Declined::Conflict));
@@ -97,7 +97,7 @@ impl Invocation<'_> {
             if command.may_free_memory() {
                 budget.allowance = Allowance::Reserve;
             }
-            budget.execute_step(replica, runner, routed, cx).map_err(|halt| match halt {
+            budget.execute_step(copy, runner, routed, cx).map_err(|halt| match halt {
                 Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
                 _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
@@ -150,7 +150,7 @@ pub(in crate::requests) fn run_local_script(
 
 /// Runs a script that a task or another member has sent.
 pub(super) fn run_sent_script(
-    replica: &mut Replica,
+    copy: &mut PartitionCopy,
     scope: Scope<'_>,
     script: &Script,
     budget: &mut ExecutionBudget,
@@ -158,5 +158,5 @@ pub(super) fn run_sent_script(
 ) -> Result<Reply, Halt> {
     let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
     let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
-    invocation.run(replica, scope, budget, cx)
+    invocation.run(copy, scope, budget, cx)
 }

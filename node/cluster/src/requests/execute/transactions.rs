@@ -22,7 +22,7 @@ use super::{
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
-    replica::Replica,
+    replica::PartitionCopy,
     requests::{Execution, queue::Queued},
 };
 
@@ -54,14 +54,14 @@ pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &
 
 /// Executes a transaction's steps, and returns its reply. After an `Err` the caller undoes the changes.
 pub(super) fn execute_steps(
-    replica: &mut Replica,
+    copy: &mut PartitionCopy,
     scope: Scope<'_>,
     transaction: &Transaction,
     cx: &mut CallContext<'_>,
 ) -> Result<Reply, Halt> {
     let Transaction { watched, steps, at_limit, uses_reserve } = transaction;
     let has_changed = |WatchedKey { database, key, version }: &WatchedKey| {
-        let entry = replica.store.peek(database.map(&cx.shared.partitions.default_map), &key[..], cx.clock.now);
+        let entry = copy.store.peek(database.map(&cx.shared.partitions.default_map), &key[..], cx.clock.now);
         version::watched(entry.map(|entry| entry.version())) != *version
     };
     if watched.iter().any(has_changed) && !mutant!("transaction_ignores_changes_of_watched_keys") {
@@ -79,13 +79,13 @@ pub(super) fn execute_steps(
             Step::Command(database, args) => {
                 let args = &borrow_args(args);
                 command_table::lookup(args).map_or_else(Ok, |command| {
-                    budget.execute_step(replica, scope.runner, scope.in_database(*database).route(command, args), cx)
+                    budget.execute_step(copy, scope.runner, scope.in_database(*database).route(command, args), cx)
                 })
             }
             Step::Script(..) if stops || budget.is_used_up(cx) => Err(Halt::TOO_LARGE),
             Step::Script(database, script) => {
                 let scope = scope.in_database(*database);
-                let result = run_sent_script(replica, scope, script, &mut budget, cx);
+                let result = run_sent_script(copy, scope, script, &mut budget, cx);
                 result.inspect(|reply| budget.reply_bytes += reply.size_hint())
             }
         };

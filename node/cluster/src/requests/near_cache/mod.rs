@@ -46,7 +46,7 @@ use crate::{
     call::{CallContext, Shared},
     config::NearCacheConfig,
     protocol::origin::Origin,
-    replica::{Replica, near_cache_grants::hash_key},
+    replica::{PartitionCopy, near_cache_grants::hash_key},
     topology::Routing,
 };
 
@@ -362,17 +362,17 @@ impl NearCache {
     /// Call this before the partition changes.
     pub(super) fn allow(
         &self,
-        replica: &mut Replica,
+        copy: &mut PartitionCopy,
         routed: RoutedCommand<'_>,
         origin: &Origin,
         cx: &CallContext<'_>,
     ) -> u64 {
         let [_, key] = routed.args else { return 0 };
         let Origin::Peer { name, .. } = origin else { return 0 };
-        if !self.is_on() || routed.command.id != CommandId::Get || !replica.can_read_locally() {
+        if !self.is_on() || routed.command.id != CommandId::Get || !copy.can_read_locally() {
             return 0;
         }
-        let entry = replica.store.peek(&cx.shared.partitions.default_map, *key, cx.now());
+        let entry = copy.store.peek(&cx.shared.partitions.default_map, *key, cx.now());
         let Some(entry) = entry.filter(|entry| entry.string().is_some_and(|value| value.len() <= MAX_VALUE)) else {
             return 0;
         };
@@ -380,7 +380,7 @@ impl NearCache {
         let usable_until = cx.shared.partitions.protection.rules().loads().find(key).map(Template::usable_until);
         let left = entry.expires().into_iter().chain(usable_until).min().map_or(u64::MAX, |at| at.since(cx.now()));
         let millis = left.min(self.config.ttl.as_millis() as u64);
-        replica.near_cache_grants.add(key, name, cx.now() + Duration::from_millis(millis), self.config.ttl);
+        copy.near_cache_grants.add(key, name, cx.now() + Duration::from_millis(millis), self.config.ttl);
         millis
     }
 }

@@ -87,8 +87,8 @@ impl TransactionState {
     /// `None` if the command must be executed now.
     #[cold]
     pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>, max_request: usize) -> Option<Reply> {
-        let Transaction { queue, is_refused, database } = self.open.as_deref_mut()?;
         use CommandId::{Discard, Exec, Multi, Quit, Reset, Watch};
+        let Transaction { queue, is_refused, database } = self.open.as_deref_mut()?;
         if matches!(command.id, Multi | Exec | Discard | Watch | Quit | Reset) {
             return None;
         }

@@ -151,7 +151,7 @@ export class CurveChart {
     this.#card.querySelector(".chart").ariaLabel = `Miss ratio with ${points.join(", ")}`;
     this.#slider.min = curve.smallest;
     this.#slider.max = curve.largest;
-    this.#slider.value = this.#chosen ?? curve.suggestedSize();
+    this.#slider.value = this.#chosen ?? curve.suggestedSize;
     this.#showChoice();
   }
 

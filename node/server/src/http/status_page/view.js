@@ -33,7 +33,7 @@ export function showStats(stats, rates, unixMs) {
   showVerdict(byId("size"), sizeVerdict(stats));
   showProblems(stats.problems, shorten);
   showMetrics(stats, rates, unixMs);
-  curveChart.show(Curve.of(stats.sizing));
+  curveChart.show(Curve.of(stats));
   showPartitions(stats, members, shorten);
   showMembers(stats, members, rates, shorten);
 }

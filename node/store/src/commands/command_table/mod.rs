@@ -556,7 +556,7 @@ impl Command {
         Self { moves_data: true, ..self }
     }
 
-    const fn as_task(self) -> Self {
+    const fn in_steps(self) -> Self {
         Self { needs_task: true, ..self }
     }
 
@@ -808,7 +808,7 @@ commands![
     // Not `SingleKey`, because the client's node retries this command while the lock is busy.
     DmLock = of_keys("dm.lock", -4, WRITE_MEMORY, "string", SECOND_IS_KEY, olric::locks::lock, CrossSlot::Combine)
         .of_olric()
-        .as_task(),
+        .in_steps(),
     DmLocklease = olric_key("dm.locklease", 5, WRITE_FAST, "string", olric::locks::lease_in_seconds),
     DmPexpire = olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
     DmPlocklease = olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
@@ -978,7 +978,7 @@ commands![
     Sadd = of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::sadd).uses(WRITES),
     Scan = key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
     Scard = of_key("scard", 2, READ_FAST, "set", sets::scard).uses(METADATA),
-    Script = parent("script", -2, "scripting", SCRIPT).as_task(),
+    Script = parent("script", -2, "scripting", SCRIPT).in_steps(),
     Sdiff = combine("sdiff", -2, READ, "set", ALL_KEYS, sets::sdiff),
     Sdiffstore = combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sdiffstore),
     Select = connection("select", 2, &["loading", "stale", "fast"], "connection"),
@@ -1023,7 +1023,7 @@ commands![
     Unsubscribe = unsubscribing("unsubscribe"),
     Unwatch = connection("unwatch", 1, TRANSACTION, "transaction"),
     Wait = connection("wait", 3, &["blocking"], "connection"),
-    Watch = watching("watch", keys::watch).split_when_strict().as_task(),
+    Watch = watching("watch", keys::watch).split_when_strict().in_steps(),
     Zadd = of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
     Zcard = of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
     Zcount = of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),

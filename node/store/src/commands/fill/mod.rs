@@ -384,10 +384,10 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     if name.len() > MAX_PREFIX {
         return Err(Reply::error(format!("ERR the prefix or tag is longer than {MAX_PREFIX} bytes")));
     }
-    let first = call.store.invalidation_began(kind, name);
+    let first = call.store.invalidated.began(kind, name);
     // The change stream falls back on these prefixes, so no client may crowd them out. The settings limit their number.
     let is_reserved = kind == INVALIDATIONS && call.context.rules.names_prefix(name);
-    if first.is_none() && !is_reserved && !call.store.has_invalidation_capacity(kind, name, MAX_INVALIDATIONS) {
+    if first.is_none() && !is_reserved && !call.store.invalidated.has_capacity(kind, name, MAX_INVALIDATIONS) {
         return Err(Reply::error(format!(
             "OVERLOADED too many prefixes or tags were invalidated in the last {} seconds; try again later, with fewer \
              or shorter prefixes and tags",
@@ -526,7 +526,7 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Whether one of these tags was invalidated after the key's fill began.
     fn was_overtaken(&self, key: &[u8], tags: &Tags) -> bool {
-        self.store.has_tag_overtaken_fill(tags, self.refill_begun(key).unwrap_or_default())
+        self.store.invalidated.has_tag_overtaken_fill(tags, self.refill_begun(key).unwrap_or_default())
     }
 
     /// Returns the change that issued the key's current token.
@@ -606,14 +606,15 @@ impl<'a> CommandCall<'a, '_> {
         };
         let markers =
             (!lasts.is_zero()).then(|| [deleted(DELETIONS, key), deleted(FLUSHES, b""), deleted(FLUSHES, self.map)]);
-        let prefixes = (!lasts.is_zero()).then(|| store.invalidations_of(self.map, key).map(|at| (at, None)));
+        let prefixes =
+            (!lasts.is_zero()).then(|| store.invalidated.times_of_prefixes(self.map, key).map(|at| (at, None)));
         let all = markers.into_iter().flatten().flatten().chain(prefixes.into_iter().flatten());
         all.map(move |(start, deleted)| FillWindow { end: start + lasts, deleted })
     }
 
     /// Returns the end of the fill window opened by the latest invalidation of one of these tags.
     pub(super) fn fill_window_of_tags(&self, key: &[u8], tags: &Tags) -> Option<Millis> {
-        let (at, _) = self.store.last_invalidation_of(tags)?;
+        let (at, _) = self.store.invalidated.last_of_tags(tags)?;
         let lasts = self.context.rules.fill_window(self.map, key);
         (!lasts.is_zero()).then_some(at + lasts)
     }

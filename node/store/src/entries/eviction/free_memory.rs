@@ -1,8 +1,8 @@
-//! Evicts entries from a [`Store`], and keeps the byte counts by which a node decides which kind of entries to evict.
+//! Evicts entries from a [`Store`].
 
 use bytes::Bytes;
 
-use super::{Policy, Victims, window::Window};
+use super::{Policy, Victims, accounting::Accounting, window::Window};
 use crate::{
     entries::{
         Cause, Store, Value, collection::Kind, entry::EntryBox, hash::mix, hash_table::Location,
@@ -41,33 +41,23 @@ impl Evicted {
 impl Store {
     /// Accounted bytes of the entries that `victims` allows to evict.
     pub fn evictable_bytes(&self, victims: Victims) -> u64 {
+        let counts = &self.accounting;
         match victims {
-            Victims::Old => self.bytes - self.protected_bytes - self.window.bytes(),
-            Victims::Unprotected => self.bytes - self.protected_bytes,
-            Victims::Any if self.len() == self.invalidations_len() + self.pinned.entries => 0,
-            Victims::Any => self.bytes - self.pinned.bytes,
+            Victims::Old => counts.bytes - counts.protected_bytes() - counts.window.bytes(),
+            Victims::Unprotected => counts.bytes - counts.protected_bytes(),
+            Victims::Any if self.len() == self.invalidations_len() + counts.pinned_entries => 0,
+            Victims::Any => counts.bytes - counts.pinned_bytes(),
         }
-    }
-
-    /// Accounted bytes of the entries that are evicted last or never.
-    pub fn protected_bytes(&self) -> u64 {
-        self.protected_bytes
-    }
-
-    /// Accounted bytes of the entries that are never evicted.
-    #[inline]
-    pub fn pinned_bytes(&self) -> u64 {
-        self.pinned.bytes
     }
 
     /// Returns this partition's relative share of the node's evictions. 0 only if the partition has no such victims.
     pub fn eviction_weight(&self, victims: Victims) -> u64 {
         let is_victim = |entry: &&EntryBox| match victims {
-            Victims::Old => !entry.uses().is_protected() && !self.window.contains(entry.version()),
+            Victims::Old => !entry.uses().is_protected() && !self.accounting.window.contains(entry.version()),
             Victims::Unprotected => !entry.uses().is_protected(),
-            Victims::Any => !self.groups.is_pinned(self.maps.name(entry.map()), entry.key()),
+            Victims::Any => !self.accounting.groups.is_pinned(self.maps.name(entry.map()), entry.key()),
         };
-        let huge = self.largest.hashes_above(HUGE_BYTES).flat_map(|hash| self.with_hash(hash));
+        let huge = self.statistics.largest.hashes_above(HUGE_BYTES).flat_map(|hash| self.with_hash(hash));
         let huge = huge.filter(|entry| entry.large_collection().is_some()).filter(is_victim);
         let discount: u64 = huge.map(|entry| entry.bytes().saturating_sub(WEIGHT_OF_HUGE)).sum();
         self.evictions.weight(self.evictable_bytes(victims).saturating_sub(discount))
@@ -90,7 +80,7 @@ impl Store {
         while self.bytes() > target {
             let first = Victims::ALL.into_iter().find(|first| self.evictable_bytes(*first) > 0);
             let Some(first) = first.filter(|first| *first <= victims) else { break };
-            let Self { table, evictions, window, maps, groups, .. } = self;
+            let Self { table, evictions, maps, accounting: Accounting { window, groups, .. }, .. } = self;
             let may_go = |entry: &EntryBox| match first {
                 Victims::Old => !window.contains(entry.version()),
                 Victims::Unprotected => true,
@@ -165,27 +155,11 @@ impl Store {
         evicted
     }
 
-    /// Bytes that were written since the last call. Entries that are only copied from another node don't count.
-    pub fn take_written(&mut self) -> u64 {
-        self.window.take_written()
-    }
-
-    /// Moves older entries out of the window of new entries. `written` is the sum of [`Store::take_written`] over all
-    /// partitions and all time, and `size` the window's size in bytes.
-    pub fn advance_window(&mut self, written: u64, size: u64) {
-        self.window.advance(written, size);
-    }
-
-    /// Returns the start of the window of new entries: entries with higher versions are new.
-    pub fn window_start(&self) -> Version {
-        self.window.start()
-    }
-
     /// Begins a window for entries that will be copied from a primary or a snapshot: `last` is the source's last
     /// change, and entries up to `start` are old. Call this while the store is empty, because it iterates over all
     /// entries.
     pub fn restart_window(&mut self, start: Version, last: Version) {
-        self.window = Window::new(start, last);
+        self.accounting.window = Window::new(start, last);
         self.recount();
     }
 }

@@ -24,6 +24,7 @@
 //! An eviction spends most of its time on CPU cache misses. So several victims are chosen at a time, and their memory
 //! is prefetched together.
 
+pub(super) mod accounting;
 pub(super) mod free_memory;
 pub(super) mod groups;
 pub(super) mod loading;

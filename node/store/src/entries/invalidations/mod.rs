@@ -82,13 +82,48 @@ pub(super) struct Sweep {
 
 /// Everything that was invalidated in a store.
 #[derive(Default)]
-pub(super) struct Invalidated {
+pub struct Invalidated {
     pub(super) prefixes: Invalidations,
     pub(super) tags: Invalidations,
     pub(super) retired_tags: RetiredTags,
 }
 
 impl Invalidated {
+    /// Returns when a prefix or tag was first invalidated, if values that expired then may still be stored. `kind` is
+    /// the hidden map for prefixes or for tags.
+    pub fn began(&self, kind: &[u8], name: &[u8]) -> Option<Millis> {
+        self.of_kind(kind).began(name)
+    }
+
+    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the
+    /// change `last`.
+    pub fn forget_details(&mut self, last: Version) {
+        self.retired_tags.mark_incomplete_through(last);
+        self.prefixes.forget_details();
+        self.tags.forget_details();
+    }
+
+    /// When one of these tags was last invalidated, and by which change.
+    pub fn last_of_tags(&self, tags: &Tags) -> Option<(Millis, Version)> {
+        tags.iter().filter_map(|tag| self.tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
+    }
+
+    /// Whether one of these tags may have been invalidated after the version `begun`, at which a fill began.
+    pub fn has_tag_overtaken_fill(&self, tags: &Tags, begun: Version) -> bool {
+        self.last_of_tags(tags).is_some_and(|(_, version)| version > begun)
+            || self.retired_tags.may_be_newer_than(tags, begun) && !mutant!("swept_tag_invalidations_are_forgotten")
+    }
+
+    /// When a key was last invalidated with each of its prefixes, whether or not it had an entry.
+    pub fn times_of_prefixes(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = Millis> {
+        self.prefixes.times(map, key)
+    }
+
+    /// Whether one more prefix or tag can be invalidated, with a limit of about `most` bytes for each of the two kinds.
+    pub fn has_capacity(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
+        self.of_kind(kind).has_capacity(name, most)
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.prefixes.is_empty() && self.tags.is_empty()

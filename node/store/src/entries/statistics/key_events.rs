@@ -11,11 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::sampler::KEPT_CAPACITY;
+use super::{Statistics, sampler::KEPT_CAPACITY};
 use crate::entries::{
     Cause, Entry, Key, Store,
     hash::{HASH_BITS, mix},
     map_names::is_hidden,
+    maps::MapName,
 };
 
 /// Longer keys are truncated.
@@ -118,17 +119,9 @@ impl KeyEvents {
     }
 }
 
-impl Store {
-    /// Counts an access for which [`Store::read`] was not called.
-    #[inline]
-    pub(crate) fn sample_access(&mut self, map: &[u8], key: Key<'_>, access: impl FnOnce() -> KeyUse) {
-        if self.key_events.draws() {
-            self.record_access(self.position_in(map, key), map, &key, access());
-        }
-    }
-
+impl Statistics {
     #[cold]
-    pub(crate) fn record_access(&mut self, hash: u64, map: &[u8], key: &[u8], access: KeyUse) {
+    pub(crate) fn record_access(&mut self, hash: u64, map: MapName<'_>, key: &[u8], access: KeyUse) {
         let weight = u64::from(u32::MAX / self.key_events.threshold);
         self.record_event(hash, map, key, EventKind::Access(access), weight);
         self.key_events.drawn += 1;
@@ -141,7 +134,7 @@ impl Store {
 
     /// Records an event in a value's life. Call it only for a key that the sampler selects.
     #[cold]
-    pub(crate) fn record_life(&mut self, hash: u64, map: &[u8], key: &[u8], event: LifeEvent) {
+    pub(crate) fn record_life(&mut self, hash: u64, map: MapName<'_>, key: &[u8], event: LifeEvent) {
         if self.key_events.waiting.len() >= MAX_WAITING {
             return;
         }
@@ -156,10 +149,19 @@ impl Store {
         }
     }
 
-    fn record_event(&mut self, hash: u64, map: &[u8], key: &[u8], kind: EventKind, weight: u64) {
-        if !is_hidden(map) {
-            let map = self.maps.find(map).map_or_else(|| Bytes::copy_from_slice(map), |id| self.maps.name(id).clone());
-            self.key_events.waiting.push(KeyEvent { name: KeyName::new(hash, map, key), kind, weight });
+    fn record_event(&mut self, hash: u64, map: MapName<'_>, key: &[u8], kind: EventKind, weight: u64) {
+        if !is_hidden(map.name) {
+            self.key_events.waiting.push(KeyEvent { name: KeyName::new(hash, map.to_bytes(), key), kind, weight });
+        }
+    }
+}
+
+impl Store {
+    /// Counts an access for which [`Store::read`] was not called.
+    #[inline]
+    pub(crate) fn sample_access(&mut self, map: &[u8], key: Key<'_>, access: impl FnOnce() -> KeyUse) {
+        if self.statistics.key_events.draws() {
+            self.statistics.record_access(self.position_in(map, key), self.maps.named(map), &key, access());
         }
     }
 }

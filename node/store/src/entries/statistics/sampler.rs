@@ -90,8 +90,8 @@ impl Store {
     /// Notes the deletion of a key that this store lacks. A larger cache might still have had it.
     pub(crate) fn sample_deletion(&mut self, map: &[u8], key: Key<'_>) {
         let hash = self.position_in(map, key);
-        if self.sampler.selects(hash) {
-            self.sampler.record(hash, Access::Delete);
+        if self.statistics.sampler.selects(hash) {
+            self.statistics.sampler.record(hash, Access::Delete);
         }
     }
 }

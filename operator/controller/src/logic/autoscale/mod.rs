@@ -5,24 +5,23 @@
 //! state is its previous result, stored in `status.internal.sizing`. With `spec.autoscaling` the next reconcile follows
 //! that status, so a decision is persisted before it takes effect and survives an operator restart.
 
-pub mod curve;
-
 use std::time::Duration;
 
-use super::wording::counted;
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mizuya_wire::{
     admin::SizingWindow,
-    sizing::{KEPT_WINDOWS, is_settled},
+    sizing::{
+        KEPT_WINDOWS, recent,
+        verdict::{Assessment, FILLING, FULL, Occupancy, POOR_MISS_RATIO, Verdict, assess, why_unsettled},
+    },
+    wording::counted,
 };
 
-use self::curve::{Curve, percent};
 use crate::crd::{SizingReason, SizingState};
+use mizuya_wire::{sizing::curve::Curve, wording::percent};
 
-/// Memory utilization thresholds. A cache counts as full from `FULL`. From `FILLING`, nodes are added for protected
-/// entries, and nodes that were removed as underused are added back. `COMFORTABLE` is the target after scaling.
-const FULL: f64 = 0.9;
-const FILLING: f64 = 0.8;
+/// The memory utilization to aim for after scaling. From `FILLING`, nodes are added for protected entries, and nodes
+/// that were removed as underused are added back.
 const COMFORTABLE: f64 = 0.65;
 /// Divisors of `shrinkAfter` that give the rules' other periods, named after their length at the default of 24 hours.
 const WINDOWS: u32 = 288;
@@ -35,8 +34,6 @@ const CAUTION: f64 = 3.0;
 /// CPU utilization thresholds: nodes are added above `BUSY`, and a scale-down must not exceed `RELAXED`.
 const BUSY: f64 = 0.7;
 const RELAXED: f64 = 0.5;
-/// Miss ratio above which a cache performs poorly, and the advice names the size that reaches 80 % hits.
-const POOR_MISS_RATIO: f64 = 0.2;
 
 /// Returns the length of the window over which nodes estimate the curve.
 pub fn window(shrink_after: Duration) -> Duration {
@@ -137,10 +134,8 @@ pub fn decide(previous: Option<&SizingState>, goal: SizingGoal, usage: &Usage<'_
         next.observed_replicas = nodes;
     }
     next.needed_replicas = next.needed_replicas.max(nodes);
-    // An idle cache closes no windows, so its last windows may be too old to use.
     let max_age = (goal.shrink_after / HOURS).max(window(goal.shrink_after) * KEPT_WINDOWS as u32);
-    let is_recent = usage.windows.last().is_some_and(|last| Duration::from_millis(last.age_ms) <= max_age);
-    let usage = &Usage { windows: if is_recent { usage.windows } else { &[] }, ..usage.clone() };
+    let usage = &Usage { windows: recent(usage.windows, max_age), ..usage.clone() };
     let mut decider = Decider { goal, usage, hour: Curve::of(usage.windows), now, next };
     decider.update_acceptable_capacity();
     let recommendation = decider.recommendation();
@@ -196,9 +191,7 @@ impl Decider<'_> {
             return None;
         }
         let curve = Curve::of(last)?;
-        let best = curve.best_size(self.goal.max);
-        let limit = curve.miss_ratio(best) + curve.miss_tolerance(best, self.goal.extra_misses);
-        let replicas = curve.smallest_size_within(nodes + 1, limit)?.min((3 * nodes).div_ceil(2));
+        let replicas = curve.next_size(self.goal.max, self.goal.extra_misses)?;
         let message = format!(
             "{nodes} → {replicas} nodes: {} of reads miss; with {replicas} nodes {} would miss",
             percent(curve.present_miss_ratio()),
@@ -264,7 +257,7 @@ impl Decider<'_> {
             return None;
         }
         self.next.needed_replicas = replicas as i32;
-        let message = format!("{} → {replicas} nodes: {}", self.usage.nodes, compare(self.hour.as_ref()?, replicas));
+        let message = format!("{} → {replicas} nodes: {}", self.usage.nodes, self.hour.as_ref()?.compare(replicas));
         Some(Recommendation { replicas, reason: SizingReason::Oversized, message })
     }
 
@@ -303,52 +296,24 @@ impl Decider<'_> {
             let due = Timestamp::from_second(since.0.as_second() + self.goal.shrink_after.as_secs() as i64)
                 .unwrap_or(self.now);
             let message =
-                format!("{}; if this holds, the smaller size is recommended at {due}", compare(hour, replicas as u32));
+                format!("{}; if this holds, the smaller size is recommended at {due}", hour.compare(replicas as u32));
             return recommendation(SizingReason::ShrinkPending, message);
         }
-        let misses = percent(hour.present_miss_ratio());
-        let fill = self.usage.fill(bytes, nodes);
-        let best = hour.best_size(u32::MAX);
-        if full_nodes > 0 && fill < FILLING {
-            let message = format!(
-                "{full_nodes} of {nodes} nodes are full and the others are not, because keys share a hash tag or are \
-                 very large. More nodes won't help; raise the memory of each"
-            );
-            recommendation(SizingReason::Uneven, message)
-        } else if hour.certain_excess(best) <= hour.miss_tolerance(best, self.goal.extra_misses) {
-            // A cache with free memory and few misses needs no estimate. Many misses may be about to fill it.
-            let is_in_doubt = full_nodes > 0 || fill >= FULL || hour.present_miss_ratio() > POOR_MISS_RATIO;
-            if let Some(why) = self.unsettled().filter(|_| is_in_doubt) {
-                let message =
-                    format!("{misses} of reads miss; it is not known yet whether more memory would help: {why}");
-                return recommendation(SizingReason::WarmingUp, message);
-            }
-            let message = format!(
-                "{misses} of reads miss, and more memory would hardly help: these keys are new or have expired"
-            );
-            recommendation(SizingReason::RightSized, message)
-        } else if fill < FULL {
-            recommendation(
-                SizingReason::WarmingUp,
-                format!("waiting for {} to fill up ({} used)", counted(nodes, "node"), percent(fill)),
-            )
-        } else if nodes >= self.goal.max {
-            recommendation(
+        let occupancy = Occupancy { fill: self.usage.fill(bytes, nodes), full_nodes };
+        let Assessment { verdict, message, .. } = assess(self.usage.windows, occupancy, self.goal.extra_misses);
+        match verdict {
+            Verdict::TooFewReads => recommendation(SizingReason::TooFewReads, message),
+            Verdict::Uneven => recommendation(SizingReason::Uneven, message),
+            Verdict::Unsettled | Verdict::WarmingUp => recommendation(SizingReason::WarmingUp, message),
+            Verdict::LargeEnough => recommendation(SizingReason::RightSized, message),
+            Verdict::TooSmall if nodes >= self.goal.max => recommendation(
                 SizingReason::AtMaximum,
-                format!("maxReplicas is {}; {}", self.goal.max, compare(hour, best)),
-            )
-        } else {
-            recommendation(SizingReason::RightSized, compare(hour, hour.best_size(self.goal.max).max(nodes + 1)))
+                format!("maxReplicas is {}; {}", self.goal.max, hour.compare(hour.best_size(u32::MAX))),
+            ),
+            Verdict::TooSmall => {
+                recommendation(SizingReason::RightSized, hour.compare(hour.best_size(self.goal.max).max(nodes + 1)))
+            }
         }
-    }
-
-    /// Returns why the curve can't show yet what larger sizes achieve.
-    fn unsettled(&self) -> Option<String> {
-        let windows = self.usage.windows;
-        if windows.len() < KEPT_WINDOWS {
-            return Some(format!("the estimate needs {KEPT_WINDOWS} windows of reads at this size"));
-        }
-        (!is_settled(windows)).then(|| "the estimated miss ratio is still falling".to_owned())
     }
 
     /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most
@@ -371,7 +336,7 @@ impl Decider<'_> {
         let replicas = recommendation.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
         let is_same = self.next.recommended_replicas == replicas && self.next.reason == recommendation.reason;
-        let advice = match (&self.hour, self.unsettled()) {
+        let advice = match (&self.hour, why_unsettled(self.usage.windows)) {
             (None, _) => String::new(),
             (Some(_), Some(why)) => format!("the best size is not known yet: {why}"),
             (Some(hour), None) => advice(hour),
@@ -403,21 +368,11 @@ fn advice(curve: &Curve) -> String {
     let most = if enough < largest {
         format!("more than {} would not help", counted(enough, "node"))
     } else {
-        compare(curve, largest)
+        curve.compare(largest)
     };
     match curve.smallest_size_within(curve.nodes(), POOR_MISS_RATIO) {
         Some(nodes) if nodes == curve.nodes() => most,
         Some(nodes) => format!("an 80 % hit ratio needs {nodes} nodes; {most}"),
         None => format!("no size up to {largest} nodes reaches an 80 % hit ratio; {most}"),
     }
-}
-
-/// Returns a clause such as `with 3 nodes 29 % of reads would miss instead of 13 %`.
-pub fn compare(curve: &Curve, nodes: u32) -> String {
-    format!(
-        "with {} {} of reads would miss instead of {}",
-        counted(nodes, "node"),
-        percent(curve.miss_ratio(nodes)),
-        percent(curve.present_miss_ratio())
-    )
 }

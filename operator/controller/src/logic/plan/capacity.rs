@@ -5,19 +5,15 @@
 
 use std::fmt;
 
-use crate::logic::wording::counted;
 use mizuya_settings::memory::PINNED_PERCENT;
-use mizuya_wire::{Reason, admin::Totals};
+use mizuya_wire::{Reason, admin::Totals, wording::counted};
 
 use super::{newest_files::are_loaded, progress::ClusterProgress};
 use crate::{
     crd::RuleEviction,
-    logic::{
-        autoscale::{compare, curve::Curve},
-        observed::Observed,
-        quantity::human_readable,
-    },
+    logic::{observed::Observed, quantity::human_readable},
 };
+use mizuya_wire::sizing::curve::Curve;
 
 /// Utilization at which a cache counts as full. Some nodes evict before all are full, because partitions differ in
 /// size.
@@ -206,7 +202,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
     if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
         return Err(format!(
             "{}, while scaleDown.maxMissIncreasePercent allows {limit} % more",
-            compare(&curve, cluster_size.nodes)
+            curve.compare(cluster_size.nodes)
         ));
     }
     Err(match acceptable {

@@ -4,10 +4,10 @@
 //! one remedy, so its roll begins with a pod that can stop without losing a key. The replacement then takes the missing
 //! copies, and the other pods can follow.
 
-use crate::logic::wording::counted;
 use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary, StatusReply},
+    wording::counted,
 };
 
 use super::{newest_files, progress::ClusterProgress, safety_checks::gets_more_memory};

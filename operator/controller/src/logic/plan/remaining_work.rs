@@ -1,10 +1,10 @@
 //! Reports what still differs from the spec when no operation runs: children just written, starting pods, and replicas
 //! being built.
 
-use crate::logic::wording::counted;
 use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary},
+    wording::counted,
 };
 
 use super::{paused, pod_problems::pod_problem, progress::ClusterProgress, quota};

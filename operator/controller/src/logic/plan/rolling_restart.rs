@@ -26,11 +26,11 @@
 
 use std::cmp::Ordering;
 
-use crate::logic::wording::counted;
 use mizuya_settings::memory::is_same_budget;
 use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary},
+    wording::counted,
 };
 
 use super::{

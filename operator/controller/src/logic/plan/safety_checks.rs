@@ -9,9 +9,11 @@
 //! A lost pod is ignored if the others suffice for all copies and for the quorum. Otherwise one machine that never
 //! returns would block every change of a large cluster.
 
-use crate::logic::wording::counted;
 use mizuya_settings::memory::is_same_budget;
-use mizuya_wire::admin::{MemberState, StatusReply};
+use mizuya_wire::{
+    admin::{MemberState, StatusReply},
+    wording::counted,
+};
 
 use super::capacity::{self, ClusterSize};
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};

@@ -23,12 +23,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::logic::wording::counted;
 use k8s_openapi::jiff::Timestamp;
 use mizuya_settings::quorum::MemberQuorum;
 use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary, StatusReply},
+    wording::counted,
 };
 
 use super::{

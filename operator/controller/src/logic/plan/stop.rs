@@ -5,8 +5,7 @@
 //! had. Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the
 //! third.
 
-use crate::logic::wording::counted;
-use mizuya_wire::Reason;
+use mizuya_wire::{Reason, wording::counted};
 
 use super::{
     capacity,

@@ -22,10 +22,10 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-use crate::logic::wording::counted;
 use mizuya_wire::{
     Reason,
     admin::{MemberSummary, StatusReply},
+    wording::counted,
 };
 
 use super::{Failure, FailureKind, Reconciled, failure_domains, text_limits};

@@ -1,7 +1,6 @@
 //! Events for `kubectl describe` and `kubectl get events`: what the operator did, and what changed.
 
-use crate::logic::wording::counted;
-use mizuya_wire::Reason;
+use mizuya_wire::{Reason, wording::counted};
 
 use super::{Reconciled, text_limits};
 use crate::{

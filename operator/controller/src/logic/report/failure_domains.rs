@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::logic::wording::counted;
-use mizuya_wire::admin::MemberSummary;
+use mizuya_wire::{admin::MemberSummary, wording::counted};
 
 use crate::logic::observed::Observed;
 

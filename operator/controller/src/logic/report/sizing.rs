@@ -1,7 +1,10 @@
 //! Computes `status.sizing` and `status.unmatchedRules` from the nodes' statistics.
 
 use mizuya_settings::KeyRule;
-use mizuya_wire::admin::{MemberState, MemberSummary, StatusReply, Totals};
+use mizuya_wire::{
+    admin::{MemberState, MemberSummary, StatusReply, Totals},
+    sizing::verdict::Occupancy,
+};
 
 use super::Reconciled;
 use crate::{
@@ -12,9 +15,6 @@ use crate::{
         plan::{capacity::ClusterSize, progress::ClusterProgress},
     },
 };
-
-/// A node counts as full from this percentage of its budget on.
-const FULL_PERCENT: u64 = 95;
 
 /// Recomputes the recommendation, unless the size is changing or a member is missing.
 pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingState> {
@@ -71,14 +71,13 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     let cluster_size = ClusterSize { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
     let once =
         |bytes: fn(&Totals) -> u64| all.iter().map(bytes).sum::<u64>() / u64::from(cluster_size.copies(observed));
-    let is_full = |totals: &&Totals| totals.bytes >= totals.max_bytes / 100 * FULL_PERCENT;
     let per_node = Size::of_spec(&observed.kubernetes.cluster.spec).millicores;
     (all.len() == nodes as usize).then(|| Usage {
         nodes,
         node_capacity: cluster_size.capacity(observed) / u64::from(nodes),
         bytes: once(|totals| totals.bytes),
         protected_bytes: once(|totals| totals.protected_bytes),
-        full_nodes: all.iter().filter(is_full).count() as u32,
+        full_nodes: Occupancy::of(reply.members.iter().filter_map(|member| member.totals.as_ref())).full_nodes,
         windows: &reply.sizing_windows,
         cpu: (per_node > 0).then_some(CpuUsage { per_node, used: reply.cpu_millicores }),
     })

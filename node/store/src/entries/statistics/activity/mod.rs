@@ -94,7 +94,8 @@ impl Pace {
 /// Calls `visit` with a store's largest entries and a sample of the others, each with the number of entries that it
 /// stands for. `all_entries` is the number of entries in all stores together.
 fn sample_entries<'a>(store: &'a Store, all_entries: usize, mut visit: impl FnMut(&'a EntryBox, u64)) {
-    let largest: Vec<&EntryBox> = store.largest.hashes().filter_map(|hash| store.with_hash(hash).next()).collect();
+    let largest: Vec<&EntryBox> =
+        store.statistics.largest.hashes().filter_map(|hash| store.with_hash(hash).next()).collect();
     let represented = store.len() - largest.len();
     let others = (0..store.table.buckets()).flat_map(|bucket| store.table.bucket(bucket));
     let others = others.filter(|entry| !largest.iter().any(|large| std::ptr::eq(*large, *entry)));
@@ -132,14 +133,16 @@ impl KeyStatistics {
     /// Takes the events that a primary has recorded.
     #[inline]
     pub fn collect(&mut self, store: &mut Store) {
-        if !store.key_events.waiting.is_empty() || store.key_events.revision != self.revision.get() {
+        if !store.statistics.key_events.waiting.is_empty()
+            || store.statistics.key_events.revision != self.revision.get()
+        {
             self.collect_news(store);
         }
     }
 
     fn collect_news(&mut self, store: &mut Store) {
-        self.lives.limit_to(store.sampler.threshold);
-        let key_events = &mut store.key_events;
+        self.lives.limit_to(store.statistics.sampler.threshold);
+        let key_events = &mut store.statistics.key_events;
         if key_events.revision == 0 {
             // With equal phases, either all partitions or none would sample their nth access.
             self.phases += 1;
@@ -153,7 +156,7 @@ impl KeyStatistics {
 
     /// Stops the sampling in a store of which this node is not the primary.
     pub fn exclude(store: &mut Store) {
-        store.key_events = KeyEvents::default();
+        store.statistics.key_events = KeyEvents::default();
     }
 
     /// Counts `weight` hits that the near cache answered. `key` must have its hint.
@@ -307,7 +310,7 @@ impl Store {
     pub(crate) fn frequency(&self, map: &[u8], key: &[u8]) -> Option<u8> {
         let entry = self.stored(map, key)?;
         let hash = self.hash_of(entry);
-        let mut hot_keys = self.key_events.frequencies.iter().flat_map(|frequencies| frequencies.iter());
+        let mut hot_keys = self.statistics.key_events.frequencies.iter().flat_map(|frequencies| frequencies.iter());
         let recent = hot_keys.find(|(hot, _)| *hot == hash).map_or(0, |(_, frequency)| *frequency);
         Some(entry.uses().count().saturating_add(recent))
     }

@@ -225,13 +225,13 @@ impl Miniatures {
     /// Takes the accesses that a primary has recorded. Also reads its entries that are new to the sample.
     #[inline]
     pub fn collect(&mut self, partition: Partition, store: &mut Store) {
-        if !store.sampler.samples.is_empty() || store.sampler.threshold != self.threshold {
+        if !store.statistics.sampler.samples.is_empty() || store.statistics.sampler.threshold != self.threshold {
             self.collect_news(partition, store);
         }
     }
 
     fn collect_news(&mut self, partition: Partition, store: &mut Store) {
-        let known = std::mem::replace(&mut store.sampler.threshold, self.threshold);
+        let known = std::mem::replace(&mut store.statistics.sampler.threshold, self.threshold);
         if known == 0 && !self.partitions.insert(partition) {
             self.outdated.insert(partition);
         }
@@ -246,13 +246,13 @@ impl Miniatures {
                 uses: entry.uses(),
             }));
         }
-        self.samples.extend(store.sampler.samples.drain(..).map(|sample| (partition, sample)));
-        store.sampler.samples.shrink_to(KEPT_CAPACITY);
+        self.samples.extend(store.statistics.sampler.samples.drain(..).map(|sample| (partition, sample)));
+        store.statistics.sampler.samples.shrink_to(KEPT_CAPACITY);
     }
 
     /// Stops sampling a partition of which this node is not the primary. The next replay drops its entries.
     pub fn exclude(&mut self, partition: Partition, store: &mut Store) {
-        store.sampler = Sampler::default();
+        store.statistics.sampler = Sampler::default();
         if self.partitions.remove(&partition) {
             self.outdated.insert(partition);
         }

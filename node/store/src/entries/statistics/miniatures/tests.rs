@@ -81,8 +81,8 @@ impl Cache {
         for (map, key) in self.store.expired(now, usize::MAX, |_, _, _| false) {
             self.store.apply(&Op::Remove { map, key, cause: Cause::Expired }, Version::default());
         }
-        self.written += self.store.take_written();
-        self.store.advance_window(self.written, self.budget / WINDOW_SHARE);
+        self.written += self.store.accounting.take_written();
+        self.store.accounting.advance_window(self.written, self.budget / WINDOW_SHARE);
         let capacity = Capacity { scale: Scale::of(NODES), factor: 1, bytes: self.budget, entries: self.store.len() };
         self.miniatures.prepare(capacity, now);
         self.miniatures.collect(Partition(0), &mut self.store);

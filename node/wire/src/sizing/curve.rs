@@ -1,6 +1,9 @@
 //! Queries on the miss-ratio curve of one window (rule Z3, the goal).
 
-use mizuya_wire::admin::SizingWindow;
+use crate::{
+    admin::SizingWindow,
+    wording::{counted, percent},
+};
 
 /// Miss ratio that is always tolerated. Without it, a cache that rarely misses would scale on noise.
 const TOLERANCE: f64 = 0.001;
@@ -62,6 +65,24 @@ impl Curve {
         (min..=self.largest_size()).find(|nodes| self.0.miss_ratio(*nodes).is_some_and(|ratio| ratio <= limit))
     }
 
+    /// Returns the size that the autoscaler grows to: the smallest that meets the target, but at most half as many
+    /// nodes more, rounded up (rule Z4, growth).
+    pub fn next_size(&self, max: u32, extra_percent: u32) -> Option<u32> {
+        let best = self.best_size(max);
+        let limit = self.miss_ratio(best) + self.miss_tolerance(best, extra_percent);
+        Some(self.smallest_size_within(self.nodes() + 1, limit)?.min((3 * self.nodes()).div_ceil(2)))
+    }
+
+    /// Returns a clause such as `with 3 nodes 29 % of reads would miss instead of 13 %`.
+    pub fn compare(&self, nodes: u32) -> String {
+        format!(
+            "with {} {} of reads would miss instead of {}",
+            counted(nodes, "node"),
+            percent(self.miss_ratio(nodes)),
+            percent(self.present_miss_ratio())
+        )
+    }
+
     /// Returns the smallest fractional number of nodes at which misses rise by at most `extra_percent`.
     pub fn acceptable_nodes(&self, extra_percent: u32) -> f64 {
         let limit = self.present_miss_ratio() + self.miss_tolerance(self.nodes(), extra_percent);
@@ -76,15 +97,4 @@ impl Curve {
         }
         f64::from(nodes)
     }
-}
-
-/// Formats a ratio as a percentage with two significant digits, such as `18 %` or `0.25 %`.
-pub fn percent(share: f64) -> String {
-    let percent = 100.0 * share;
-    let decimals = match percent {
-        9.95.. => 0,
-        0.995.. => 1,
-        _ => 2,
-    };
-    format!("{percent:.decimals$} %")
 }

@@ -9,6 +9,17 @@ pub fn counted(number: impl Into<u64>, noun: &str) -> String {
     }
 }
 
+/// Formats a ratio as a percentage with two significant digits, such as `18 %` or `0.25 %`.
+pub fn percent(share: f64) -> String {
+    let percent = 100.0 * share;
+    let decimals = match percent {
+        9.95.. => 0,
+        0.995.. => 1,
+        _ => 2,
+    };
+    format!("{percent:.decimals$} %")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,10 @@
 //! Arithmetic on the miss-ratio curves that nodes report (rule Z2, windows).
 
+pub mod curve;
+pub mod verdict;
+
+use std::time::Duration;
+
 use crate::admin::{CurvePoint, SizingWindow};
 
 /// Closed windows that a node keeps: an hour by default.
@@ -7,6 +12,12 @@ pub const KEPT_WINDOWS: usize = 12;
 /// A miss ratio counts as falling if it has dropped by this share of itself, plus this share of the reads.
 const FALL_SHARE: f64 = 0.05;
 const FALL_MARGIN: f64 = 0.002;
+
+/// Returns the windows, or none if the newest closed more than `max_age` ago. An idle cache closes no windows, and its
+/// old ones say nothing about now.
+pub fn recent(windows: &[SizingWindow], max_age: Duration) -> &[SizingWindow] {
+    if windows.last().is_some_and(|last| Duration::from_millis(last.age_ms) <= max_age) { windows } else { &[] }
+}
 
 /// Whether these windows, oldest first, can show that more memory would not help.
 ///
