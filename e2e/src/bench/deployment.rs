@@ -1,16 +1,21 @@
 //! The command lines and configuration files of a server's processes. Each process has its own address, and all use
 //! the same port.
 
-use super::hosts::{Hosts, ZONES};
-use super::server_kind::ServerKind;
-use super::workload::{ReadFrom, Workload};
+use super::{
+    hosts::{Hosts, ZONES},
+    server_kind::ServerKind,
+    workload::Workload,
+};
 use anyhow::{Context, Result, bail, ensure};
-use std::ffi::OsStr;
-use std::fmt::Write;
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use mizuya_settings::ReadFrom;
+use std::{
+    ffi::OsStr,
+    fmt::Write,
+    fs,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 use tempfile::TempDir;
 
 /// Replicas of the primary behind `ServerKind::HaProxy`.

@@ -1,10 +1,13 @@
 //! The setups that clients reach through one address, as an SVG bar chart. Each command has its own scale.
 
-use super::report::format_number;
-use super::server_kind::ServerKind;
-use super::setup::Client;
-use super::table::{Table, TableRow};
-use super::workload::{COPIES, ReadFrom};
+use super::{
+    report::format_number,
+    server_kind::ServerKind,
+    setup::Client,
+    table::{Table, TableRow},
+    workload::COPIES,
+};
+use mizuya_settings::ReadFrom;
 use std::fmt::{self, Write};
 
 const WIDTH: f64 = 760.0;

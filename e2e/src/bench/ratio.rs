@@ -23,10 +23,10 @@ impl Ratio {
     /// Divides the costs round by round. Returns `None` without rounds.
     pub(super) fn of(costs: &[f64], reference: &[f64]) -> Option<Self> {
         let mut ratios: Vec<f64> = costs.iter().zip(reference).map(|(cost, reference)| cost / reference).collect();
-        ratios.sort_by(f64::total_cmp);
-        let last = ratios.len().checked_sub(1)?;
+        let median = median(&mut ratios)?;
+        let last = ratios.len() - 1;
         Some(Self {
-            median: f64::midpoint(ratios[last / 2], ratios[last.div_ceil(2)]),
+            median,
             interval: outside_interval(ratios.len()).map(|outside| [ratios[outside], ratios[last - outside]]),
         })
     }
@@ -34,6 +34,13 @@ impl Ratio {
     pub(super) fn json(self) -> Value {
         json!({ "median": self.median, "interval": self.interval })
     }
+}
+
+/// Sorts the samples, and returns their median. `None` without samples.
+pub(super) fn median(samples: &mut [f64]) -> Option<f64> {
+    samples.sort_by(f64::total_cmp);
+    let last = samples.len().checked_sub(1)?;
+    Some(f64::midpoint(samples[last / 2], samples[last.div_ceil(2)]))
 }
 
 /// Returns how many sorted samples lie below the interval, and as many above. The number of samples below the true

@@ -1,7 +1,7 @@
 //! Results with one row for each workload and one column for each kind of server, as a table or JSON.
 
 use super::goal::Goal;
-use super::ratio::Ratio;
+use super::ratio::{Ratio, median};
 use super::server_kind::ServerKind;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,14 +18,11 @@ pub(super) struct Cell {
     pub(super) kind: ServerKind,
     /// The result of each round, in the order of the rounds.
     costs: Vec<f64>,
-    sorted: Vec<f64>,
 }
 
 impl Cell {
     pub(super) fn new(kind: ServerKind, costs: Vec<f64>) -> Self {
-        let mut sorted = costs.clone();
-        sorted.sort_by(f64::total_cmp);
-        Self { kind, costs, sorted }
+        Self { kind, costs }
     }
 
     /// Both cells have to come from the same rounds.
@@ -34,7 +31,7 @@ impl Cell {
     }
 
     pub(super) fn median(&self) -> f64 {
-        self.sorted.get(self.sorted.len() / 2).copied().unwrap_or(f64::NAN)
+        median(&mut self.costs.clone()).unwrap_or(f64::NAN)
     }
 
     pub(super) fn rounds(&self) -> usize {
@@ -53,8 +50,8 @@ impl Cell {
 
     /// The smallest and the largest result.
     fn spread(&self) -> (f64, f64) {
-        let end = |cost: Option<&f64>| cost.copied().unwrap_or(f64::NAN);
-        (end(self.sorted.first()), end(self.sorted.last()))
+        let extreme = |pick: fn(f64, f64) -> f64| self.costs.iter().copied().fold(f64::NAN, pick);
+        (extreme(f64::min), extreme(f64::max))
     }
 }
 

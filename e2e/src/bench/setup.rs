@@ -1,8 +1,11 @@
 //! A way to deploy a cache and to connect to it: one row of a comparison.
 
-use super::deployment::HAPROXY_REPLICAS;
-use super::server_kind::ServerKind;
-use super::workload::{CLUSTER_CONNECTIONS, COPIES, ReadFrom, Request, Workload};
+use super::{
+    deployment::HAPROXY_REPLICAS,
+    server_kind::ServerKind,
+    workload::{CLUSTER_CONNECTIONS, COPIES, Request, Workload},
+};
+use mizuya_settings::ReadFrom;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Setup {

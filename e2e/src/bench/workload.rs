@@ -1,10 +1,13 @@
 //! The workloads, and their requests in the protocols of Redis and memcached.
 
-use super::collections::{CollectionRequest, HASH_BYTES};
-use super::goal::Goal;
-use super::hosts::Hosts;
-use super::resp::{array_bytes, bulk_bytes, command};
-use super::server_kind::ServerKind;
+use super::{
+    collections::{CollectionRequest, HASH_BYTES},
+    goal::Goal,
+    hosts::Hosts,
+    resp::{array_bytes, bulk_bytes, command},
+    server_kind::ServerKind,
+};
+use mizuya_settings::ReadFrom;
 use std::sync::Arc;
 
 const KEY_BYTES: u64 = 16;
@@ -40,13 +43,6 @@ pub(super) enum Request {
         form: Form,
         is_hot: bool,
     },
-}
-
-/// Mizuya's setting `read_from`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadFrom {
-    Primary,
-    Nearest,
 }
 
 /// How a client groups commands.

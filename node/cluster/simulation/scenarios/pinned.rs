@@ -25,26 +25,33 @@ struct Queues {
     lengths: Vec<(String, i64)>,
 }
 
+/// How the copies of a missing node are rebuilt.
+#[derive(Clone, Copy)]
+enum Rebuild {
+    MayEvict,
+    IntoFreeMemory,
+}
+
 impl Queues {
     /// Creates 64 empty queues whose hosts of primary and replica `is_wanted` accepts.
     fn new(seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
-        Self::with(PARTITIONS, true, seed, is_wanted)
+        Self::with(PARTITIONS, Rebuild::MayEvict, seed, is_wanted)
     }
 
     /// Creates the queues in a cache that is full of other keys, and has more partitions than a node builds at a time.
     fn in_many_partitions(seed: u64) -> Self {
-        let mut queues = Self::with(8 * PARTITIONS, false, seed, |_, _| true);
+        let mut queues = Self::with(8 * PARTITIONS, Rebuild::IntoFreeMemory, seed, |_, _| true);
         queues.write_pages();
         queues
     }
 
-    fn with(partitions: u16, allows_eviction: bool, seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
+    fn with(partitions: u16, rebuild: Rebuild, seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
         let spec = ClusterSpec { max_bytes: MAX_BYTES, partitions, ..ClusterSpec::THREE_NODES };
         let mut cluster = Cluster::seeded(spec, seed);
         let rule = KeyRule { prefix: "queue:".to_owned(), eviction: RuleEviction::Never, ..KeyRule::default() };
         let map = MapSettings { rules: vec![rule], ..MapSettings::default() };
         cluster.maps = vec![map];
-        cluster.repair.allows_eviction = allows_eviction;
+        cluster.repair.allows_eviction = matches!(rebuild, Rebuild::MayEvict);
         cluster.encodes_messages = true;
         cluster.wait_until_healthy();
         let has_wanted_hosts = |name: &String| {
@@ -197,7 +204,8 @@ fn full_nodes_get_all_their_copies_back_after_a_restart() {
 /// The cache is full of other keys, so the missing copies are not rebuilt meanwhile.
 #[test]
 fn a_node_that_returns_has_room_for_its_copies() {
-    let mut queues = Queues::with(PARTITIONS, false, 903, |primary, replica| primary == 2 || replica == 2);
+    let mut queues =
+        Queues::with(PARTITIONS, Rebuild::IntoFreeMemory, 903, |primary, replica| primary == 2 || replica == 2);
     queues.write_pages();
     queues.cluster.faults.no_automatic_restarts = true;
     queues.cluster.crash(2);
@@ -335,7 +343,8 @@ fn nodes_beyond_their_reserve_get_all_their_copies_back() {
 
 #[test]
 fn a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies() {
-    let mut queues = Queues::with(PARTITIONS, false, 925, |primary, replica| primary == 2 || replica == 2);
+    let mut queues =
+        Queues::with(PARTITIONS, Rebuild::IntoFreeMemory, 925, |primary, replica| primary == 2 || replica == 2);
     queues.push(6);
     queues.write_pages();
     let maps = queues.cluster.maps.clone();

@@ -10,7 +10,7 @@ use std::{
 
 use mizuya_node::security::init_secrets;
 use mizuya_settings::{ClientLimits, Settings, Tls, TrafficDistribution};
-use mizuya_testkit::{Client, Cluster, TIMEOUT, root::Split, wait_until, wait_within, workload::fill};
+use mizuya_testkit::{Client, Cluster, TIMEOUT, root::Split, wait_within, workload::fill};
 use rustls::{ClientConnection, StreamOwned, pki_types::ServerName};
 
 use crate::embedded::{Embedded, single};
@@ -32,41 +32,26 @@ impl Pool {
     fn open(&mut self) {
         let node = self.opened % self.nodes.len();
         self.opened += 1;
-        // On a busy machine, a node may be cut off for a moment, and close new connections.
-        let connect = || {
-            let mut client = Client::connect(self.nodes[node]);
-            let is_answered = answers(&mut client, "CLIENT SETINFO LIB-NAME redis-py");
-            self.connections.extend(is_answered.then_some((node, client)));
-            is_answered
-        };
-        wait_until("the node accepts a connection", connect, |is_answered| *is_answered);
+        let mut client = Client::connect(self.nodes[node]);
+        assert_eq!(client.ask("CLIENT SETINFO LIB-NAME redis-py"), "+OK\r\n");
+        self.connections.push((node, client));
     }
 
-    /// Uses each connection once. Those that the node has closed before are replaced, as pools do. Returns the
-    /// number of commands without a reply.
-    fn use_all(&mut self) -> usize {
-        let mut lost = 0;
+    /// Uses each connection once. Those that the node has closed before are replaced, as pools do.
+    fn use_all(&mut self) {
         for (node, mut client) in std::mem::take(&mut self.connections) {
             if !client.is_idle() {
                 self.open();
-            } else if answers(&mut client, "ECHO a") {
-                self.connections.push((node, client));
-            } else {
-                lost += 1;
-                self.open();
+                continue;
             }
+            assert_eq!(client.ask("ECHO a"), "$1\r\na\r\n");
+            self.connections.push((node, client));
         }
-        lost
     }
 
     fn count(&self, node: usize) -> usize {
         self.connections.iter().filter(|(of, _)| *of == node).count()
     }
-}
-
-/// Sends a command, and returns whether a reply arrives before the connection ends.
-fn answers(client: &mut Client, command: &str) -> bool {
-    client.socket().write_all(format!("{command}\r\n").as_bytes()).is_ok() && client.receive_unless_closed().is_some()
 }
 
 #[test]
@@ -92,7 +77,7 @@ fn a_node_that_has_started_gets_its_share_of_pooled_connections() {
     let use_all = || {
         thread::sleep(Duration::from_millis(80));
         use_others();
-        assert_eq!(pool.use_all(), 0, "commands were lost");
+        pool.use_all();
         [0, 1, 2].map(|node| pool.count(node))
     };
     wait_within(2 * TIMEOUT, "the new node has its share", use_all, |counts| counts[2] >= 5);
