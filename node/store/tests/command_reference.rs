@@ -11,7 +11,7 @@ const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|
 const MISSING_HEADER: &str = "
 ## Missing commands
 
-These commands of Redis 8.8 are not supported. Their error replies include the advice below. `make generate` writes this table.
+These commands of Redis 8.8 are not supported. Their error replies include the advice below.
 
 | commands | advice |
 |---|---|
