@@ -7,8 +7,9 @@
 //! Log lines for operators are returned as effects. Details for debugging go to `tracing` at the level `debug`:
 //! promises, topologies, and the roles and states of copies, each with its epoch. Commands log nothing.
 //!
-//! The server calls a [`Node`] through [`api`], in groups such as [`Node::requests`] and [`Node::peers`]. A client's
-//! command passes the data plane in this order:
+//! The server calls a [`Node`] through [`api`], in groups such as [`Node::requests`] and [`Node::peers`]. Each call
+//! gets the node's [`config`] and shared state as a [`call`] context. A client's command passes the data plane in this
+//! order:
 //!
 //! | module | owns |
 //! |---|---|

@@ -9,6 +9,9 @@
 //!
 //! [`get_or_fill`](trait@Cache#method.get_or_fill) reads through the cache with single-flight. In every mode, the
 //! commands `FETCH` and `FILL` of `mizuya_store` decide who loads a key.
+//!
+//! A call enters through the trait in `interface`, or through `read_through`. A client then tries its `near_cache`, and
+//! sends the command over its `connection`, with an `adaptive_timeout`. Mode `single` keeps its `local_leases` itself.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 

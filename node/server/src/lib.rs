@@ -16,8 +16,9 @@
 //! replicas; when they have confirmed it, the reply goes back to the connection. If another member is the primary, the
 //! command is forwarded to it over the peer stream.
 //!
-//! In `mizuya_cluster` the path is `requests/execute/mod.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
-//! replica `replica/following.rs`. Confirmations come back to `PartitionCopy::on_confirm`, which releases the reply.
+//! In `mizuya_cluster` the path is `requests/execute/mod.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on
+//! the replica `replica/following.rs`. Confirmations come back to `PartitionCopy::on_confirm`, which releases the
+//! reply.
 //!
 //! # Where to look
 //!

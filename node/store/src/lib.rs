@@ -8,6 +8,9 @@
 //! 3. [`commands`] has the command table and all commands. A command returns a reply and the changes that it wants.
 //! 4. [`entries`] is the partition's keyspace: hash table, expiry and eviction. It applies the changes.
 //!
+//! Commands follow the per-prefix [`rules`], which use [`loaded_keys`] and `negative_entries` to recognize their keys
+//! and values.
+//!
 //! The crate `mizuya-cluster` calls them, gives each change a [`version`] and replicates it. Start with [`commands`] to
 //! add or change a command, and with [`entries::Store`] to see how data is stored.
 

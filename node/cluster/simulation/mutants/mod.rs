@@ -107,7 +107,8 @@ fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
         if let Some((module, test)) = mutant.caught_by.rsplit_once("::") {
             let folder = if TestKind::of(mutant) == TestKind::Unit { "src" } else { "simulation" };
             let read = |module: &str| {
-                fs::read_to_string(sources().join(format!("cluster/{folder}/{}.rs", module.replace("::", "/"))))
+                let path = sources().join("cluster").join(folder).join(module.replace("::", "/"));
+                fs::read_to_string(path.with_extension("rs")).or_else(|_| fs::read_to_string(path.join("mod.rs")))
             };
             // A module `tests` may be inline, in the file of its parent.
             let tests = read(module).or_else(|_| read(module.trim_end_matches("::tests"))).expect("the file of a test");

@@ -99,7 +99,8 @@ impl Dump {
 impl Steps<'_> {
     async fn set_all(&mut self) -> CommandResult {
         self.check_syntax()?;
-        let MultiSet { pairs, must_exist, expiry } = MultiSet::parse(self.command.id, self.args)?;
+        let parse = if self.command.id == CommandId::Msetnx { MultiSet::of_msetnx } else { MultiSet::of_msetex };
+        let MultiSet { pairs, must_exist, expiry } = parse(self.args)?;
         if let Some(must_exist) = must_exist {
             let found = self.call_all(pairs.iter().map(|[key, _]| vec![b"exists", *key]).collect()).await?;
             if found.iter().any(|found| *found != Reply::Integer(must_exist.into())) {

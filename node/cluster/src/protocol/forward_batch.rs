@@ -1,6 +1,7 @@
 //! The wire formats of batched commands and of their replies (rule F4, batches).
 //!
-//! Both are compact: one allocation holds a whole batch, and the receiver reads it in place. Integers are little-endian.
+//! Both are compact: one allocation holds a whole batch, and the receiver reads it in place. Integers are
+//! little-endian.
 //!
 //! ```text
 //! command = partition:u16  request:u64  count:u16  (length:u16  argument){count}

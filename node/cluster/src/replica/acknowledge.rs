@@ -1,10 +1,10 @@
 //! When a write is acknowledged and when a read is answered (rule W2, acknowledged writes; rule Q1, confirmed reads).
 //!
 //! A write is acknowledged when at least `write_quorum` in-sync copies, including the primary, have it, and so does
-//! every copy that may be promoted: see [`PartitionCopy::answer_write`], and [`Primary::can_acknowledge`] for the condition.
-//! Until then its reply waits here. A read is answered immediately or, with a read quorum above 1, when enough copies
-//! have confirmed that this member is still the primary. If replicas answer reads, it also waits until the
-//! [readers](super::readers) have its value.
+//! every copy that may be promoted: see [`PartitionCopy::answer_write`], and [`Primary::can_acknowledge`] for the
+//! condition. Until then its reply waits here. A read is answered immediately or, with a read quorum above 1, when
+//! enough copies have confirmed that this member is still the primary. If replicas answer reads, it also waits until
+//! the [readers](super::readers) have its value.
 //!
 //! [`Primary::can_acknowledge`]: super::primary::Primary::can_acknowledge
 

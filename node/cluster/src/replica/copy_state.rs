@@ -10,8 +10,8 @@
 //!
 //! Only a topology moves a copy from one variant of [`CopyState`] to another. Within a variant, [`CatchUp`] tracks the
 //! copy's progress. A copy becomes in sync in four steps: `CopyProgress::finish_catch_up` makes writes wait for it,
-//! `PartitionCopy::tick` reports to the coordinator that nothing is missing, `apply_copy_reports` puts that into the next
-//! topology, and [`CopyState::mark`] applies that topology once it is committed.
+//! `PartitionCopy::tick` reports to the coordinator that nothing is missing, `apply_copy_reports` puts that into the
+//! next topology, and [`CopyState::mark`] applies that topology once it is committed.
 
 use mizuya_store::clock::Millis;
 

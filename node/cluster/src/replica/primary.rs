@@ -111,8 +111,8 @@ impl Primary {
             && (self.promotable_copies_have(sequence) || mutant!("read_returns_a_value_that_may_be_lost"))
     }
 
-    /// Returns [`Append::high_watermark`](crate::protocol::replication::Append::high_watermark). A sole replica needs no log, and all
-    /// of its changes are clean.
+    /// Returns [`Append::high_watermark`](crate::protocol::replication::Append::high_watermark). A sole replica needs
+    /// no log, and all of its changes are clean.
     pub(super) fn high_watermark_to_send(&self, last: u64) -> u64 {
         if self.copies.len() == 1 { last } else { self.high_watermark(last) }
     }

@@ -1,8 +1,8 @@
 //! The primary's side of replication: sends changes to each replica, handles confirmations, and resends (rule W3,
 //! replication streams).
 //!
-//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`PartitionCopy::messages_for`]), so all changes
-//! since its last call go into one message.
+//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`PartitionCopy::messages_for`]), so all
+//! changes since its last call go into one message.
 
 use std::{sync::Arc, time::Duration};
 

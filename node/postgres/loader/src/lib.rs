@@ -8,6 +8,10 @@
 //! The tokens of `FETCH` make one node of the cluster query a key. The [`dispatcher`] starts a [`batch`] whenever a
 //! connection is free, so batches grow with the load and no timer collects keys. This crate knows nothing of clients or
 //! of the cluster: the node gives it a [`Host`].
+//!
+//! A key waits in a [`queue`]. Its batch claims it in the [`cache`], runs the table's [`statement`] on a
+//! [`connection`], checks that the row is from the [`same_database`] as the change stream, and may then [`warm`] other
+//! caches.
 
 mod batch;
 mod cache;

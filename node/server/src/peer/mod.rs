@@ -2,8 +2,8 @@
 //!
 //! Each member opens two streams to every other member ([`outgoing`]) and only sends on them. It receives over the
 //! streams that the other members opened ([`incoming`]). The [`listener`] accepts connections for streams and for the
-//! [`admin_service`]. [`frames`] defines a stream's wire format, [`mizuya_cluster::protocol::codec`] turns messages into
-//! protobuf and back, and [`diagnosis`] finds out why a peer cannot be reached.
+//! [`admin_service`]. [`frames`] defines a stream's wire format, [`mizuya_cluster::protocol::codec`] turns messages
+//! into protobuf and back, and [`diagnosis`] finds out why a peer cannot be reached.
 
 mod admin_service;
 mod caller;

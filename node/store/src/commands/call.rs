@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, ops::Range};
 
 use bytes::Bytes;
 
-use super::{Args, CommandOutcome, Context, Lookup, MAX_VALUE_BYTES, command_table::CommandId, errors, write_value};
+use super::{Args, CommandOutcome, Context, Lookup, MAX_VALUE_BYTES, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
@@ -155,7 +155,6 @@ struct Admitted {
 
 /// One call of a command on one partition.
 pub(crate) struct CommandCall<'a, 's> {
-    pub(super) id: CommandId,
     /// The command's name in lower case, for errors.
     pub(super) name: &'static str,
     pub(super) args: &'a Args<'a>,

@@ -180,7 +180,6 @@ pub fn execute<'a>(
     };
     let map = context.database.map(context.default_map);
     let mut call = CommandCall {
-        id: command.id,
         name: command.name,
         args,
         hint: context.hint,

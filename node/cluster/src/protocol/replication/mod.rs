@@ -1,4 +1,5 @@
-//! The compact encoding of the two hot messages of replication: [`Appends`] and [`Confirms`] (rule W14, compact batches).
+//! The compact encoding of the two hot messages of replication: [`Appends`] and [`Confirms`] (rule W14, compact
+//! batches).
 //!
 //! With random keys nearly every change belongs to another partition. So one message carries the appends of all
 //! partitions, and one the confirmations. A change is encoded when it enters the primary's log, and the same bytes are

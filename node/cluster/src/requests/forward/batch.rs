@@ -1,8 +1,8 @@
 //! Forwards a connection's pipelined commands in one message per primary (rule F4, batches).
 //!
-//! Commands are collected first. [`Requests::send_forwards`](crate::requests::Requests::send_forwards) sends the batches after
-//! the last command that was read, and before any other request is forwarded or queued for their partitions. So nothing
-//! overtakes a collected command. No timer delays a batch.
+//! Commands are collected first. [`Requests::send_forwards`](crate::requests::Requests::send_forwards) sends the
+//! batches after the last command that was read, and before any other request is forwarded or queued for their
+//! partitions. So nothing overtakes a collected command. No timer delays a batch.
 
 use super::{
     FORWARD_TIMEOUT, Forwarder, MAX_FORWARDS,

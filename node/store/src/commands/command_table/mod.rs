@@ -920,9 +920,9 @@ commands![
     Move = key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly().moving(),
     Mset = string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::mset, ResponsePolicy::AllOk))
         .uses(WRITES),
-    Msetex = of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::mset_all, CrossSlot::SetAll)
-        .uses(WRITES),
-    Msetnx = of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::mset_all, CrossSlot::SetAll).uses(WRITES),
+    Msetex =
+        of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::msetex, CrossSlot::SetAll).uses(WRITES),
+    Msetnx = of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::msetnx, CrossSlot::SetAll).uses(WRITES),
     Multi = connection("multi", 1, TRANSACTION, "transaction"),
     Object = of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine)
         .uses(METADATA)

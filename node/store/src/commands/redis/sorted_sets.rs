@@ -12,7 +12,6 @@ use super::{
 use crate::{
     commands::{
         call::{CommandCall, CommandResult, FoundCollection, check_elements_at_once, check_range_at_once},
-        command_table::CommandId,
         errors,
     },
     entries::collection::{CollectionView, Edit, Element, Kind, Order, pack},
@@ -427,31 +426,35 @@ pub(crate) fn zrevrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub(crate) fn zrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Ascending, Selection::scores)
+    bounded(call, Order::Ascending, Bounds::Scores)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub(crate) fn zrevrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Descending, Selection::scores)
+    bounded(call, Order::Descending, Bounds::Scores)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub(crate) fn zrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Ascending, Selection::names)
+    bounded(call, Order::Ascending, Bounds::Names)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub(crate) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Descending, Selection::names)
+    bounded(call, Order::Descending, Bounds::Names)
 }
 
-fn bounded<'a>(
-    call: &mut CommandCall<'a, '_>,
-    order: Order,
-    select: impl FnOnce(&'a [u8], &'a [u8]) -> Result<Selection<'a>, Reply>,
-) -> CommandResult {
+/// What the limits of a range are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bounds {
+    Scores,
+    Names,
+}
+
+fn bounded(call: &mut CommandCall<'_, '_>, order: Order, bounds: Bounds) -> CommandResult {
     let options = RangeOptions::parse(&call.args[4..])?;
-    let is_by_name = matches!(call.id, CommandId::Zrangebylex | CommandId::Zrevrangebylex);
+    let is_by_name = bounds == Bounds::Names;
+    let select = if is_by_name { Selection::names } else { Selection::scores };
     if options.by_score || options.by_name || options.order == Order::Descending || options.with_scores && is_by_name {
         return Err(errors::syntax());
     }

@@ -10,7 +10,6 @@ use crate::{
     commands::{
         Args,
         call::{CommandCall, CommandResult, STEP_OF, StoredValue},
-        command_table::CommandId,
         errors,
     },
     entries::{DELETED, NewValue},
@@ -202,11 +201,12 @@ pub struct MultiSet<'a> {
 }
 
 impl<'a> MultiSet<'a> {
-    pub fn parse(id: CommandId, args: &'a Args<'a>) -> Result<Self, Reply> {
-        if id == CommandId::Msetnx {
-            let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity(id.row().name)) };
-            return Ok(Self { pairs, must_exist: Some(false), expiry: Vec::new() });
-        }
+    pub fn of_msetnx(args: &'a Args<'a>) -> Result<Self, Reply> {
+        let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity("msetnx")) };
+        Ok(Self { pairs, must_exist: Some(false), expiry: Vec::new() })
+    }
+
+    pub fn of_msetex(args: &'a Args<'a>) -> Result<Self, Reply> {
         let count = integer::parse(args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
         let count = count.ok_or_else(|| Reply::error("ERR invalid numkeys value"))?;
         let too_few = || Reply::error("ERR wrong number of key-value pairs");
@@ -221,9 +221,17 @@ impl<'a> MultiSet<'a> {
     }
 }
 
-/// `MSETNX` and `MSETEX`: see [`MultiSet`].
-pub(crate) fn mset_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let MultiSet { pairs, must_exist, .. } = MultiSet::parse(call.id, call.args)?;
+/// `MSETNX`: see [`MultiSet`].
+pub(crate) fn msetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    set_all(call, &MultiSet::of_msetnx(call.args)?)
+}
+
+/// `MSETEX`: see [`MultiSet`].
+pub(crate) fn msetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    set_all(call, &MultiSet::of_msetex(call.args)?)
+}
+
+fn set_all<'a>(call: &mut CommandCall<'a, '_>, &MultiSet { pairs, must_exist, .. }: &MultiSet<'a>) -> CommandResult {
     let options = call.args.get(2 + 2 * pairs.len()..).unwrap_or_default();
     let expiry = Options::parse(options, OptionsOf::MSetEx)?.expiry;
     let unix = if let Expiry::At(time) = &expiry { Some(time.to_unix(call)?) } else { None };
