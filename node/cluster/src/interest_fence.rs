@@ -48,5 +48,5 @@ fn dirty_partitions(shared: &Shared) -> Vec<(Partition, u64)> {
         return Vec::new();
     }
     let dirty = shared.partitions.iter().map(Mutex::lock).filter(|it| !it.is_clean_up_to(it.last().sequence));
-    dirty.map(|replica| (replica.partition(), replica.last().sequence)).collect()
+    dirty.map(|copy| (copy.partition(), copy.last().sequence)).collect()
 }

@@ -276,28 +276,28 @@ impl Node {
         let mut lacks_copies = false;
         let replicas = self.wanted_replicas();
         let routing = self.routing();
-        for own in partitions.iter() {
-            let mut own = own.lock();
-            log_bytes += own.log_bytes();
-            own.shrink_log();
-            nonempty_partitions += usize::from(!own.store.is_empty());
+        for copy in partitions.iter() {
+            let mut copy = copy.lock();
+            log_bytes += copy.log_bytes();
+            copy.shrink_log();
+            nonempty_partitions += usize::from(!copy.store.is_empty());
             if counted < MAX_ENTRIES_PER_TICK {
-                counted += partitions.apply_rules(&mut own);
+                counted += partitions.apply_rules(&mut copy);
             }
-            partitions.charge_incoming(&mut own);
-            own.lacks_copy = own.is_primary() && own.replica_members().count() < replicas;
-            lacks_copies |= own.lacks_copy;
-            let partition = own.partition();
-            if !own.is_primary() {
-                if let Some(primary) = own.report_hits() {
+            partitions.charge_incoming(&mut copy);
+            copy.lacks_copy = copy.is_primary() && copy.replica_members().count() < replicas;
+            lacks_copies |= copy.lacks_copy;
+            let partition = copy.partition();
+            if !copy.is_primary() {
+                if let Some(primary) = copy.report_hits() {
                     outboxes.schedule_send(primary, partition, effects);
                 }
                 continue;
             }
-            full_members.extend(own.full_members());
-            primaries.entries += own.store.len();
-            primaries.bytes += own.store.bytes();
-            if let Some(locks) = own.locks_mut().filter(|locks| !locks.is_empty()) {
+            full_members.extend(copy.full_members());
+            primaries.entries += copy.store.len();
+            primaries.bytes += copy.store.bytes();
+            if let Some(locks) = copy.locks_mut().filter(|locks| !locks.is_empty()) {
                 let has_left = |attempt| routing.topology.as_ref().is_some_and(|it| it.lacks_owner(attempt));
                 self.shared.task_resources.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
                 if self.has_lease(clock.now) && !mutant!("owner_is_never_asked") {
@@ -305,16 +305,16 @@ impl Node {
                 }
             }
             if routing.reads_from_replicas {
-                own.grant_reads(routing.epoch, clock.now);
+                copy.grant_reads(routing.epoch, clock.now);
             }
-            let report = own.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
-            if own.is_waiting() {
-                own.release_replies(&mut due);
-                own.time_out_requests(clock.now, &mut due);
-                lag = lag.max(own.replication_lag(clock.now));
+            let report = copy.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
+            if copy.is_waiting() {
+                copy.release_replies(&mut due);
+                copy.time_out_requests(clock.now, &mut due);
+                lag = lag.max(copy.replication_lag(clock.now));
             }
-            own.release_events(effects);
-            drop(own);
+            copy.release_events(effects);
+            drop(copy);
             for name in &report.wake {
                 outboxes.schedule_send(name, partition, effects);
             }
@@ -340,7 +340,7 @@ impl Node {
         partitions.remove_expired(clock, outboxes, effects);
         partitions.drop_outdated_entries(&self.shared.view.routing());
         let shed = partitions.copies_to_shed(&self.shared.view.routing()).into_iter();
-        reports.push(CopyReports { lost: shed.map(|copy| (copy, Demotion::Shed)).collect(), ..CopyReports::default() });
+        reports.push(CopyReports { lost: shed.map(|id| (id, Demotion::Shed)).collect(), ..CopyReports::default() });
         let mut eviction = EvictionContext { clock, random, outboxes, effects };
         partitions.evict_excess(&mut eviction);
         partitions.enforce_quotas(nonempty_partitions, &mut eviction);

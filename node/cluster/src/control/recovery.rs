@@ -148,7 +148,7 @@ impl<'a> Recovery<'a> {
             }
             _ => return,
         };
-        partitions.change(open.partition, |replica| replica.recover_entries(&[record]));
+        partitions.change(open.partition, |copy| copy.recover_entries(&[record]));
         // Free removed collections here, because no tick runs yet.
         partitions.take_discarded(&mut Effects::default());
     }
@@ -188,9 +188,9 @@ impl<'a> Recovery<'a> {
 
     fn drop_open_partition(&mut self) {
         let Some(OpenPartition { partition, recovered, .. }) = self.open.take() else { return };
-        self.shared.partitions.change(partition, |replica| {
-            replica.finish_recovery(recovered);
-            replica.drop_recovered();
+        self.shared.partitions.change(partition, |copy| {
+            copy.finish_recovery(recovered);
+            copy.drop_recovered();
         });
     }
 

@@ -288,13 +288,13 @@ impl Partitions {
             || mutant!("chunks_wait_for_the_eviction_of_pinned_entries") && self.bytes() > self.tolerated(0);
         let is_full =
             (is_over_budget || self.unevictable_bytes() > most_unevictable) && !mutant!("full_member_takes_chunks");
-        self.change(chunk.partition, |replica| {
+        self.change(chunk.partition, |copy| {
             if is_full && !is_pinned && chunk.piece.is_some() && self.unevictable_bytes() > self.budget() {
                 // This member can't complete the collection, so its primary has to evict it.
-                replica.request_eviction(Victims::Any);
+                copy.request_eviction(Victims::Any);
             }
-            let needs_confirm = is_full && replica.decline_chunk(chunk) || replica.apply_chunk(chunk);
-            self.charge_incoming(replica);
+            let needs_confirm = is_full && copy.decline_chunk(chunk) || copy.apply_chunk(chunk);
+            self.charge_incoming(copy);
             needs_confirm
         })
     }

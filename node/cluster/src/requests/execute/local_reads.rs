@@ -89,43 +89,43 @@ pub(crate) fn try_local_mget(
     let mut order: SmallVec<[(Partition, usize); 64]> =
         keys.iter().enumerate().map(|(at, (partition, _))| (*partition, at)).collect();
     order.sort_unstable();
-    let mut replicas: Vec<MutexGuard<'_, PartitionCopy>> = Vec::with_capacity(keys.len());
+    let mut copies: Vec<MutexGuard<'_, PartitionCopy>> = Vec::with_capacity(keys.len());
     let mut last = None;
     for (partition, at) in order {
         if last.replace(partition) != Some(partition) {
-            replicas.push(partitions.lock(partition));
+            copies.push(partitions.lock(partition));
         }
-        sought[at].1 = replicas.len() - 1;
+        sought[at].1 = copies.len() - 1;
     }
-    if !replicas.iter_mut().all(|replica| can_serve(replica, now, shared) || may_read_replica(replica, now, shared))
-        || replicas.iter().any(|replica| replica.has_locks())
+    if !copies.iter_mut().all(|copy| can_serve(copy, now, shared) || may_read_replica(copy, now, shared))
+        || copies.iter().any(|copy| copy.has_locks())
     {
         return false;
     }
     for (hint, place) in &sought {
-        replicas[*place].store.prefetch_bucket(*hint);
+        copies[*place].store.prefetch_bucket(*hint);
     }
     for (hint, place) in &mut sought {
-        *hint = replicas[*place].store.prefetch_entry(*hint);
+        *hint = copies[*place].store.prefetch_entry(*hint);
     }
-    if !replicas.iter().all(|replica| replica.can_read_locally())
+    if !copies.iter().all(|copy| copy.can_read_locally())
         && !keys
             .iter()
             .zip(&sought)
-            .all(|((_, key), (hint, place))| needs_no_other_copy(&replicas[*place], Key::at(key, *hint), now, shared))
+            .all(|((_, key), (hint, place))| needs_no_other_copy(&copies[*place], Key::at(key, *hint), now, shared))
     {
         return false;
     }
     if rules.any_serves_stale()
         && keys.iter().zip(&sought).any(|((_, key), (hint, place))| {
-            is_expired_but_stored(&mut replicas[*place], Key::at(key, *hint), now, shared)
+            is_expired_but_stored(&mut copies[*place], Key::at(key, *hint), now, shared)
         })
     {
         return false;
     }
     if !rules.loads().is_empty()
         && keys.iter().zip(&sought).any(|((_, key), (_, place))| {
-            is_unusable_row(&replicas[*place].store, &partitions.default_map, key, now, rules.loads())
+            is_unusable_row(&copies[*place].store, &partitions.default_map, key, now, rules.loads())
         })
     {
         return false;
@@ -134,7 +134,7 @@ pub(crate) fn try_local_mget(
         writer.array(keys.len());
     }
     for ((_, key), (hint, place)) in keys.iter().zip(sought) {
-        write_value(&mut replicas[place], Key::at(key, hint), now, &mut writer, shared);
+        write_value(&mut copies[place], Key::at(key, hint), now, &mut writer, shared);
     }
     true
 }

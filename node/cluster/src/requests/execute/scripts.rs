@@ -133,9 +133,9 @@ pub(in crate::requests) fn run_local_script(
     let requirements = Requirements { access, may_grow: true, args: &words };
     let scope = Scope { runner, partition, options };
     let cx = &mut batch.call(shared, effects);
-    let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
-        replica.begin_undoable();
-        invocation.run(replica, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+    let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |copy, cx| {
+        copy.begin_undoable();
+        invocation.run(copy, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
     });
     match execution {
         Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {

@@ -32,21 +32,21 @@ pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &
     let words = body.words();
     let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
     let scope = Scope::of(runner, &queued.request);
-    scope.execute_atomically(requirements, queued.deadline, cx, |replica, cx| match body {
+    scope.execute_atomically(requirements, queued.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
-            replica.begin_undoable();
-            run_sent_script(replica, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+            copy.begin_undoable();
+            run_sent_script(copy, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
         }
         Request::Transaction(transaction) => {
-            if let Some(keys) = replica.has_locks().then(|| transaction.keys())
-                && replica.is_locked(&keys, cx.now())
+            if let Some(keys) = copy.has_locks().then(|| transaction.keys())
+                && copy.is_locked(&keys, cx.now())
             {
                 return Err(Halt::Locked(keys));
             }
             if transaction.at_limit == AtLimit::Undo || cx.shared.partitions.protection.rules().pin_keys() {
-                replica.begin_undoable();
+                copy.begin_undoable();
             }
-            execute_steps(replica, scope, transaction, cx)
+            execute_steps(copy, scope, transaction, cx)
         }
         _ => Err(Halt::TOO_LARGE),
     })

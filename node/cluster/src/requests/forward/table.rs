@@ -1,7 +1,7 @@
 //! The forwards of this member that have no reply yet.
 //!
 //! A batch has one entry for all of its commands. When anything unusual happens to one of them, the command is
-//! *unbatched*: it becomes an [`OpenForward`] forward like any other. So only ordinary replies need code that knows
+//! *unbatched*: it becomes an [`OpenForward`] like any other. So only ordinary replies need code that knows
 //! about batches.
 
 use std::collections::BTreeMap;
