@@ -154,6 +154,7 @@ mod tests {
         assert!(cache.0.iter().all(|(_, entry)| entry.expires <= Instant::now() + MAX_TTL));
         assert_eq!(cache.fetch(key.clone(), MAX_TTL).await.unwrap(), Fetched::Wait);
         cache.delete(key.clone()).await.unwrap();
-        assert!(!cache.use_lease(key, token, LeaseCommand::Release).await.unwrap(), "DEL revokes the token");
+        let fill = LeaseCommand::Fill { value: Bytes::new(), ttl: MAX_TTL };
+        assert!(!cache.use_lease(key, token, fill).await.unwrap(), "DEL revokes the token");
     }
 }

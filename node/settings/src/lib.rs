@@ -312,13 +312,9 @@ pub struct Sizing {
     pub max_nodes: u32,
 }
 
-impl Sizing {
-    pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
-}
-
 impl Default for Sizing {
     fn default() -> Self {
-        Self { window: Self::DEFAULT_WINDOW, max_nodes: 0 }
+        Self { window: Duration::from_mins(5), max_nodes: 0 }
     }
 }
 

@@ -11,8 +11,8 @@
 //! Commands follow the per-prefix [`rules`], which use [`loaded_keys`] and `negative_entries` to recognize their keys
 //! and values.
 //!
-//! The crate `mizuya-cluster` calls them, gives each change a [`version`] and replicates it. Start with [`commands`] to
-//! add or change a command, and with [`entries::Store`] to see how data is stored.
+//! The crate `mizuya-cluster` runs the commands, gives each change a [`version`] and replicates it. Start with
+//! [`commands`] to add or change a command, and with [`entries::Store`] to see how data is stored.
 
 #[macro_use]
 pub mod mutant;

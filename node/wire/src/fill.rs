@@ -11,7 +11,7 @@ pub fn encode_fetch(key: &[u8], lease: Duration) -> Vec<Bytes> {
     vec!["fetch".into(), Bytes::copy_from_slice(key), "LEASE".into(), milliseconds(lease)]
 }
 
-/// What the holder of a fill lease does with it. The reply is nil or 0 if the lease has already ended.
+/// A command of a fill lease's holder. The reply is nil or 0 if the lease has already ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseCommand {
     /// Extends the lease to this time from now.
@@ -43,7 +43,7 @@ fn milliseconds(time: Duration) -> Bytes {
     time.as_millis().max(u128::from(!time.is_zero())).to_string().into()
 }
 
-/// What the cache has for a key.
+/// The first item of the reply to `FETCH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum KeyState {
@@ -54,7 +54,7 @@ pub enum KeyState {
     Absent,
 }
 
-/// What the sender of a `FETCH` does next.
+/// The second item of the reply to `FETCH`: the client's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum ReaderRole {

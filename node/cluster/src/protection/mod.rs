@@ -153,11 +153,7 @@ impl Protection {
 
     /// How long the client has to wait for the reply, because a drill slows reads of such keys.
     pub fn read_delay(&self, command: &Command, args: &Args<'_>) -> Duration {
-        if command.id != CommandId::Get
-            && command.id != CommandId::Mget
-            && command.id != CommandId::Fetch
-            && command.id != CommandId::DmGet
-        {
+        if !matches!(command.id, CommandId::Get | CommandId::Mget | CommandId::Fetch | CommandId::DmGet) {
             return Duration::ZERO;
         }
         let rules = self.rules();

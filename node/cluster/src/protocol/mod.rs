@@ -1,4 +1,4 @@
-//! What members send to each other and write to disk, and how it is encoded.
+//! The messages between members, the snapshot format, and their encodings.
 //!
 //! | module | what it holds |
 //! |---|---|

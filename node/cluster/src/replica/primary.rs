@@ -79,8 +79,8 @@ impl Primary {
         let confirmed = || self.copies.iter().filter(|copy| copy.flow.has_confirmed(sequence));
         let holders = 1 + confirmed().filter(|copy| copy.state.in_sync()).count();
         let holders = mutant!("incomplete_copies_count_for_the_write_quorum", holders, 1 + confirmed().count());
-        let survives_failover = self.promotable_copies_have(sequence);
-        holders >= self.write_quorum && (survives_failover || mutant!("silent_copies_are_not_waited_for"))
+        holders >= self.write_quorum
+            && (self.promotable_copies_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
     }
 
     /// Whether every copy that may be promoted has a change.

@@ -1,4 +1,4 @@
-//! What a node says about itself and its cluster: its [`status`], the [`problems`] that need a person's attention, and
+//! A node's reports about itself and its cluster: its [`status`], the [`problems`] that need a person's attention, and
 //! the miss-ratio curve for [`sizing`].
 
 pub(crate) mod problems;

@@ -51,11 +51,7 @@ fn loader_step<'a>(command: &Command, args: &'a Args<'a>) -> Option<&'a Args<'a>
 /// Whether a miss of this command loads the row.
 #[inline]
 pub fn loads_rows(command: &Command) -> bool {
-    command.id == CommandId::Get
-        || command.id == CommandId::Mget
-        || command.id == CommandId::Fetch
-        || command.id == CommandId::Prefetch
-        || command.id == CommandId::DmGet
+    matches!(command.id, CommandId::Get | CommandId::Mget | CommandId::Fetch | CommandId::Prefetch | CommandId::DmGet)
 }
 
 /// Returns the error for a client's command that must be refused, before any part of it runs. [`execute`] refuses all

@@ -986,6 +986,15 @@ fn a_client_that_cannot_fill_a_key_lets_another_one_try() {
     let mut world = World::new(4);
     let token = fetched(&mut world, 1, "a").1;
     assert_eq!(fetched(&mut world, 2, "a").0, "absent wait -");
+    assert_eq!(world.line(&format!("FILL a {} \"\" ABSENT PXAT 1", token.escape_ascii())), OK);
+    assert_eq!(fetched(&mut world, 2, "a").0, "absent refresh -");
+}
+
+#[test]
+fn only_the_holder_releases_a_lease_and_then_another_client_gets_it() {
+    let mut world = World::new(4);
+    let token = fetched(&mut world, 1, "a").1;
+    assert_eq!(fetched(&mut world, 2, "a").0, "absent wait -");
     let token = token.escape_ascii();
     world.play(&format!(
         "FILLRELEASE a wrong → :0\nFILLRELEASE a {token} → :1\nFILLRELEASE a {token} → :0\nFILL a {token} late → $-1"

@@ -85,4 +85,12 @@ mod tests {
         let ratios = [1, 2, 3, 4, 7, 8, 9].map(|nodes| sum.miss_ratio(nodes));
         assert_eq!(ratios, [None, Some(0.5), Some(0.4), Some(0.3), Some(0.15), Some(0.1), None]);
     }
+
+    #[test]
+    fn the_windows_of_an_idle_cache_are_not_recent() {
+        let hour = Duration::from_hours(1);
+        let windows = |age_ms| [5_000_000, age_ms].map(|age_ms| SizingWindow { age_ms, ..SizingWindow::default() });
+        assert_eq!(recent(&windows(3_600_000), hour).len(), 2);
+        assert_eq!(recent(&windows(3_600_001), hour).len(), 0);
+    }
 }

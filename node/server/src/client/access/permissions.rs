@@ -164,7 +164,7 @@ impl Permissions {
         // Every key has the empty prefix, and every tagged key has the empty tag.
         if matches!(command.id, CommandId::Invalidateprefix | CommandId::Invalidatetag)
             && args[1].is_empty()
-            && !self.commands[CommandId::Flushall as usize]
+            && !self.commands[CommandId::Flushall.row().index()]
         {
             return Some(Refusal::AllKeys);
         }
@@ -228,9 +228,8 @@ fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<D
         CommandId::Publish | CommandId::Spublish => Vec::new(),
         // Named maps count as database 0.
         _ if command.names_map() => vec![Database::default()],
-        _ if command.is_for_scripts() || command.id == CommandId::Watch || command.id == CommandId::Fetch => {
-            vec![selected]
-        }
+        CommandId::Watch | CommandId::Fetch => vec![selected],
+        _ if command.is_for_scripts() => vec![selected],
         _ => Vec::new(),
     }
 }

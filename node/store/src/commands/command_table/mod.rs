@@ -286,8 +286,7 @@ impl Command {
     /// Whether a script can run the command on a partition's entries.
     pub fn is_for_scripts(&self) -> bool {
         !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
-            && self.id != CommandId::Fetch
-            && self.id != CommandId::Watch
+            && !matches!(self.id, CommandId::Fetch | CommandId::Watch)
     }
 
     /// Whether the command accesses only the keys in its arguments.

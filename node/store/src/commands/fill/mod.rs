@@ -280,6 +280,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let ttl = call.context.rules.negative_ttl(call.map, key).unwrap_or(ABSENT_TTL);
         match unix.map_or(Some(call.now() + ttl), |unix| call.deadline(key, unix)) {
             Some(deadline) => call.mark(key, options.tags, Bytes::new(), deadline),
+            // The negative entry has already expired.
             None => call.end_refill(key),
         }
     } else {

@@ -444,7 +444,7 @@ pub(crate) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     bounded(call, Order::Descending, Bounds::Names)
 }
 
-/// What the limits of a range are.
+/// The kind of values that limit a range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bounds {
     Scores,

@@ -1,4 +1,4 @@
-//! What a partition records about its keys, and what a node derives from the records of all its primaries.
+//! Each partition's statistics of its keys, and a node's estimates from the statistics of all its primaries.
 //!
 //! | a partition records | the node derives |
 //! |---|---|
