@@ -266,6 +266,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant("owner_is_never_asked", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
     mutant(
+        "handover_gives_up_on_a_late_replica",
+        "scenarios::planned_changes::no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late",
+    ),
+    mutant(
         "successor_may_lack_a_commit",
         "scenarios::commits::a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move",
     ),

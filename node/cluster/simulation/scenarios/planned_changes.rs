@@ -11,12 +11,15 @@ use mizuya_cluster::{
 use mizuya_settings::{Environment, Environments};
 use mizuya_store::resp::Reply;
 
-use super::{isolation::cluster_with_keys, transactions::words};
+use super::{
+    isolation::{cluster_with_keys, with_keys},
+    transactions::words,
+};
 use crate::{
     cluster::Cluster,
     nodes::name_of,
     spec::{ClusterSpec, Variation},
-    world::{Cut, PARTITIONS},
+    world::{Cut, HOSTS, PARTITIONS},
 };
 
 #[test]
@@ -177,6 +180,28 @@ fn no_write_fails_when_its_former_primary_exits_at_once() {
             let items = Reply::Bulk((0..sent).map(|item: u32| item.to_string() + ",").collect::<String>().into());
             assert_eq!(cluster.ask(client, &format!("GET {}", keys[leaving])), items, "{case}");
         }
+    }
+}
+
+/// Rule T2, commits. A large value delays the data stream, while votes pass on the control stream.
+#[test]
+fn no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late() {
+    let lan = Environments::new(Environment::Lan, None);
+    let spec = ClusterSpec { variation: Variation::Environments(lan, lan), ..ClusterSpec::THREE_NODES };
+    let value = "x".repeat(1200 << 10);
+    for leaving in 0..3 {
+        let (mut cluster, keys) = with_keys(Cluster::healthy(spec, 1750));
+        let (key, client) = (&keys[leaving], (leaving + 1) % 3);
+        cluster.world.network.bytes_per_ms[leaving] = [1 << 10; HOSTS];
+        cluster.begin(leaving, &words(&format!("SET {key} {value}")));
+        cluster.begin_leave(leaving, Intent::Restart);
+        for _ in 0..100 {
+            cluster.begin(client, &words(&format!("APPEND {key} y")));
+            cluster.run_for(20);
+        }
+        cluster.wait_until_handed_over(leaving);
+        assert_eq!(cluster.run_until_answers(101).into_iter().find(Reply::is_error), None, "{leaving} leaves");
+        assert_eq!(cluster.ask(client, &format!("STRLEN {key}")), Reply::Integer(value.len() as i64 + 100));
     }
 }
 

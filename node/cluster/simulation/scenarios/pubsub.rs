@@ -4,7 +4,10 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use mizuya_cluster::membership::member::{Intent, MemberState};
+use mizuya_cluster::{
+    membership::member::{Intent, MemberState},
+    replica::FREEZE,
+};
 use mizuya_store::{partition::Partition, resp::Reply};
 
 use crate::{
@@ -253,7 +256,7 @@ fn a_message_waits_for_earlier_writes_and_is_not_dropped_silently() {
     let partition = (0..6).find(|partition| host(*partition, 0) != third && host(*partition, 1) != third).unwrap();
     let primary = host(partition, 0);
     let channel = cluster.pubsub().channels[usize::from(partition)].clone();
-    cluster.world.network.extra_delay[host(partition, 1)][primary] = 800;
+    cluster.world.network.extra_delay[host(partition, 1)][primary] = FREEZE.as_millis() as u64 + 300;
     cluster.execute(primary, &["SET".into(), channel.clone(), "new".into()]);
     cluster.execute(primary, &["PUBLISH".into(), channel, "changed".into()]);
     cluster.begin_leave(primary, Intent::Restart);

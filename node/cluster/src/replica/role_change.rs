@@ -286,7 +286,8 @@ impl PartitionCopy {
         let successor = primary.copies.iter().find(|copy| Some(copy.copy_id.member) == successor);
         let lacks_commit = successor.is_some_and(|copy| copy.last_known() < primary.last_commit)
             && !mutant!("successor_may_lack_a_commit");
-        let over = now >= since + if lacks_commit { SILENCE_LIMIT } else { FREEZE };
+        let limit = if lacks_commit { SILENCE_LIMIT } else { FREEZE };
+        let over = now >= since + mutant!("handover_gives_up_on_a_late_replica", limit, limit / 3);
         let calm = primary.can_acknowledge(last.sequence) && primary.writes.is_empty() && primary.reads.is_empty();
         (calm || over).then_some(last)
     }
