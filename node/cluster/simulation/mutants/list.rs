@@ -270,6 +270,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::planned_changes::no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late",
     ),
     mutant(
+        "lost_keys_are_reported_twice",
+        "scenarios::planned_changes::a_late_node_does_not_report_the_lost_keys_of_one_that_left_with_it",
+    ),
+    mutant(
         "successor_may_lack_a_commit",
         "scenarios::commits::a_restart_beside_a_link_that_has_just_broken_leaves_no_half_move",
     ),

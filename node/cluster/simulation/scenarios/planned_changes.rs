@@ -205,6 +205,24 @@ fn no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late() {
     }
 }
 
+#[test]
+fn a_late_node_does_not_report_the_lost_keys_of_one_that_left_with_it() {
+    let (mut cluster, keys) = cluster_with_keys(1760);
+    cluster.faults.no_automatic_restarts = true;
+    for key in &keys {
+        cluster.ask(0, &format!("SET {key} 1"));
+    }
+    (0..3).for_each(|host| cluster.begin_leave(host, Intent::Restart));
+    (0..3).for_each(|host| cluster.wait_until_handed_over(host));
+    let lost = |cluster: &Cluster, host| cluster.nodes.node(host).unwrap().admin().unreplicated_keys();
+    let first = (0..3).max_by_key(|host| lost(&cluster, *host)).unwrap();
+    let reported = lost(&cluster, first);
+    cluster.leave_topology(first);
+    cluster.run_for(200);
+    let later: u64 = (0..3).filter(|host| *host != first).map(|host| lost(&cluster, host)).sum();
+    assert_eq!(reported + later, 3, "{}", cluster.trace());
+}
+
 /// Writes during the cut leave some partitions with one in-sync copy. The other partitions keep one across the cut.
 #[test]
 fn any_member_restarts_beside_a_broken_link_and_every_key_stays_available() {

@@ -1,7 +1,7 @@
 //! Requests of administrators and the operator.
 
 use mizuya_settings::Sizing;
-use mizuya_store::clock::Clock;
+use mizuya_store::{clock::Clock, partition::Partition};
 
 use crate::{
     Node,
@@ -72,15 +72,17 @@ impl AdminApi<'_> {
     }
 
     /// Counts the keys that would be lost with this member, because no remaining member has an in-sync copy (rule L2,
-    /// shutdown).
+    /// shutdown). If several members leave together, each key counts on one of them.
     pub fn unreplicated_keys(self) -> u64 {
         let routing = self.node.shared.view.routing();
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return 0 };
-
-        let unreplicated =
-            self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
-                assignment.primary() == Some(me) && topology.staying_beside(assignment, me) == 0
-            });
-        unreplicated.map(|(copy, _)| copy.lock().store.len() as u64).sum()
+        let reported = self.node.control.lock().departure.reported_by_others.clone();
+        let partitions = topology.partitions.iter().zip((0..).map(Partition));
+        let unreplicated = partitions.filter(|(assignment, partition)| {
+            assignment.primary() == Some(me)
+                && topology.staying_beside(assignment, me) == 0
+                && !reported.contains(partition)
+        });
+        unreplicated.map(|(_, partition)| self.node.shared.partitions.lock(partition).store.len() as u64).sum()
     }
 }

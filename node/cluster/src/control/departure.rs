@@ -1,8 +1,8 @@
 //! This member's departure: for a restart, or permanently (rules L1 and L2, leaving and returning).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, partition::Partition};
 
 use super::{missing::MissingMembers, volume::Volume};
 use crate::{
@@ -28,6 +28,8 @@ pub(crate) struct Departure {
     pub(super) rejoins: u32,
     /// What changes as long as the handover advances, and when it last changed (rule U5, handover).
     last_advance: Option<((u64, u64), Millis)>,
+    /// Partitions whose primary has left while this member was leaving too, and has reported their keys as lost.
+    pub(crate) reported_by_others: BTreeSet<Partition>,
 }
 
 /// The progress of a leaving member in handing over its partitions.
@@ -183,6 +185,16 @@ impl Departure {
 
     pub(crate) fn is_rejoining(&self) -> bool {
         self.rejoining_since().is_some()
+    }
+
+    /// Notes the partitions whose primary has left in `topology`, although no member that stays had a copy.
+    pub(super) fn notice_exits(&mut self, before: &Topology, topology: &Topology) {
+        let has_left = |id| topology.member(id).is_some_and(|member| member.state == MemberState::Away);
+        for (assignment, number) in before.partitions.iter().zip(0..) {
+            if assignment.primary().is_some_and(|id| has_left(id) && before.staying_beside(assignment, id) == 0) {
+                self.reported_by_others.insert(Partition(number));
+            }
+        }
     }
 
     /// Notes whether the handover has advanced. `moved_bytes` is the sum over all members, because a leaving replica

@@ -164,6 +164,9 @@ impl Control {
         if let Some(before) = &before {
             self.inventory.record(&cx.shared.primary_sizes());
             self.inventory.observe(before, topology, &snapshots, cx.now());
+            if self.departure.has_begun() && !mutant!("lost_keys_are_reported_twice") {
+                self.departure.notice_exits(before, topology);
+            }
         } else if !mutant!("restored_partitions_have_no_size") {
             self.inventory.estimate(&snapshots);
         }
