@@ -234,6 +234,7 @@ impl Profiler {
 fn under_callgrind(node_command: &Command, folder: &Path, node: usize) -> Command {
     let mut command = Command::new("valgrind");
     command.env("GLIBC_TUNABLES", GLIBC_TUNABLES);
+    command.envs(node_command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     command.args(["--tool=callgrind", "--instr-atstart=no", &vgdb_prefix(folder)]);
     command.arg(format!("--callgrind-out-file={}", folder.join(output_name(node)).display()));
     command.args(PERIODIC_WORK.map(|function| format!("--toggle-collect={function}")));
