@@ -191,7 +191,8 @@ fn no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late() {
     let value = "x".repeat(1200 << 10);
     for leaving in 0..3 {
         let (mut cluster, keys) = with_keys(Cluster::healthy(spec, 1750));
-        let (key, client) = (&keys[leaving], (leaving + 1) % 3);
+        let key = &keys[leaving];
+        let client = (leaving + 1) % 3;
         cluster.world.network.bytes_per_ms[leaving] = [1 << 10; HOSTS];
         cluster.begin(leaving, &words(&format!("SET {key} {value}")));
         cluster.begin_leave(leaving, Intent::Restart);
