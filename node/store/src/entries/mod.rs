@@ -191,6 +191,14 @@ impl Written {
     }
 }
 
+/// The entries that [`Store::scan`] visits.
+#[derive(Clone, Copy)]
+pub enum Listed {
+    LiveAt(Millis),
+    /// Includes those that have expired or were invalidated, and may be served stale.
+    Stored,
+}
+
 /// The result of applying a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
@@ -505,15 +513,15 @@ impl Store {
         Record { version, op: Op::Put { map, key, value, expires, tags } }
     }
 
-    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this
-    /// map. It ends soon after `visit` breaks. Returns the next position, or none at the end, and how many entries were
-    /// examined. A key that exists during the whole scan is never missed, whatever changes meanwhile.
+    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the `listed` ones of
+    /// this map. It ends soon after `visit` breaks. Returns the next position, or none at the end, and how many entries
+    /// were examined. A key that exists during the whole scan is never missed, whatever changes meanwhile.
     pub fn scan(
         &self,
         map: &[u8],
         position: u64,
         mut count: usize,
-        now: Millis,
+        listed: Listed,
         mut visit: impl FnMut(&[u8], &Entry<'_>) -> ControlFlow<()>,
     ) -> (Option<u64>, usize) {
         let name = map;
@@ -528,8 +536,12 @@ impl Store {
             last = Some(step);
             seen += 1;
             let is_valid = |entry: &Entry<'_>| self.invalidated.ended(name, entry.key(), *entry).is_none();
-            let live = entry.view(now).filter(|live| entry.map() == map && is_valid(live));
-            if live.is_some_and(|entry| visit(entry.key(), &entry).is_break()) {
+            let view = match listed {
+                _ if entry.map() != map => None,
+                Listed::LiveAt(now) => entry.view(now).filter(is_valid),
+                Listed::Stored => entry.view(Millis(0)),
+            };
+            if view.is_some_and(|entry| visit(entry.key(), &entry).is_break()) {
                 count = 0;
             }
         }

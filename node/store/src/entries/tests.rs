@@ -250,7 +250,7 @@ proptest! {
         while position.is_some() || from.is_some() {
             if let Some(at) = position {
                 let mut keys = Vec::new();
-let (next, _) = store.scan(b"m", at, count, Millis(0), |key, _| { keys.push(Bytes::copy_from_slice(key)); ControlFlow::Continue(()) });
+let (next, _) = store.scan(b"m", at, count, Listed::LiveAt(Millis(0)), |key, _| { keys.push(Bytes::copy_from_slice(key)); ControlFlow::Continue(()) });
                 met.extend(keys);
                 position = next;
             }

@@ -228,6 +228,9 @@ impl<'a> Pair<'a> {
                     Ok(None) => (delete(key), KeyOutcome::Changed),
                     Err(fault) => (delete(key), KeyOutcome::Failed(fault)),
                 };
+            } else if matches!(original, Ok(None)) {
+                // The target may have a stale value, which the reads of a comparison don't see.
+                commands = delete(key);
             }
             requests.push(Request { key, commands });
         }

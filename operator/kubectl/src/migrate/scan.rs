@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use anyhow::Result;
 
 use super::{pair::Pair, scope::Scope, side::Role};
-use crate::replies::{self, FIRST_CURSOR};
+use crate::replies::FIRST_CURSOR;
 
 /// The keys of one database on one node.
 #[derive(Clone, Copy)]
@@ -54,8 +54,7 @@ impl Scan {
     pub(super) async fn page(&self, pair: &mut Pair<'_>, scope: &Scope) -> Result<Option<Page>> {
         let Some(&Part { role, database, node }) = self.parts.front() else { return Ok(None) };
         pair.select(role, database).await?;
-        let (next_cursor, mut keys): (String, Vec<Vec<u8>>) =
-            pair.side(role).ask(node, replies::scan(&self.cursor, &scope.prefix)).await?;
+        let (next_cursor, mut keys) = pair.side(role).scan(node, &self.cursor, &scope.prefix).await?;
         let scanned = keys.len();
         keys.retain(|key| scope.contains(database, key));
         let skipped = if role == Role::Source { scanned - keys.len() } else { 0 };
@@ -81,8 +80,7 @@ pub(super) async fn any_key_of_target(pair: &mut Pair<'_>, scope: &Scope) -> Res
         for node in 0..pair.target.node_count() {
             let mut cursor = FIRST_CURSOR.to_owned();
             loop {
-                let (next, keys): (String, Vec<Vec<u8>>) =
-                    pair.target.ask(node, replies::scan(&cursor, &scope.prefix)).await?;
+                let (next, keys) = pair.target.scan(node, &cursor, &scope.prefix).await?;
                 if let Some(key) = keys.into_iter().find(|key| scope.contains(database, key)) {
                     return Ok(Some((scope.number_in(Role::Target, database), key)));
                 }

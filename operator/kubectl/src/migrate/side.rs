@@ -295,6 +295,15 @@ impl Side {
         Ok(sizes)
     }
 
+    /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.
+    pub(super) async fn scan(&mut self, node: usize, cursor: &str, prefix: &str) -> Result<(String, Vec<Vec<u8>>)> {
+        let mut command = replies::scan(cursor, prefix);
+        if self.is_mizuya && self.role == Role::Target {
+            command.arg("WITHSTALE");
+        }
+        self.ask(node, command).await
+    }
+
     /// Counts the calls of `SWAPDB`, for which Redis sends no invalidation.
     pub(super) async fn swaps(&mut self) -> Result<u64> {
         if self.is_mizuya { Ok(0) } else { self.counter("commandstats", "cmdstat_swapdb").await }

@@ -1,5 +1,7 @@
 //! What can't be migrated is named, and fails the migration.
 
+use std::time::Duration;
+
 use mizuya_settings::{KeyRule, MapSettings, Settings};
 use mizuya_testkit::{Cluster, Redis};
 
@@ -57,6 +59,30 @@ fn a_target_with_keys_is_changed_only_on_request_and_only_within_the_scope() {
     let far = format!("{}/20", url(redis.address()));
     Migration::spawn(&mut Migration::command(&far, &url(to), &["--database=1", "--once"])).succeeds();
     target.expect(&[("DBSIZE", ":3"), ("SELECT 1", "+OK"), ("KEYS *", "*1 $3 far")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn stale_values_in_the_target_count_as_keys_and_are_replaced() {
+    let redis = Redis::start();
+    run(&mut redis.client(), "SET page:kept new");
+    let rule = KeyRule { prefix: "page:".to_owned(), serve_stale: Duration::from_mins(10), ..KeyRule::default() };
+    let maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
+    let cluster = Cluster::new(1).with(move |settings| Settings { maps: maps.clone(), ..settings }).started();
+    let mut target = cluster.client(1);
+    run(&mut target, "MSET page:kept old page:expired old page:old:1 old");
+    run(&mut target, "INVALIDATE page:kept page:expired\nINVALIDATEPREFIX page:old:");
+    // The first read of a stale value is a miss, and takes the lease.
+    let read = "MGET page:kept page:expired page:old:1";
+    target.expect(&[("KEYS *", "*0"), (read, "*3 $-1 $-1 $-1")]);
+    cluster.client(1).expect(&[(read, "*3 $3 old $3 old $3 old")]);
+
+    let migrate = |flags| Migration::start(redis.address(), cluster.client_address(1), flags);
+    migrate(&["--once"]).fails_with(&["the target is not empty"]);
+    migrate(&["--once", "--replace"]).succeeds();
+    for _ in 0..2 {
+        cluster.client(1).expect(&[(read, "*3 $3 new $-1 $-1")]);
+    }
 }
 
 #[test]

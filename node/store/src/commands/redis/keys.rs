@@ -10,7 +10,7 @@ use crate::{
         call::{CommandCall, CommandResult, StoredData, WORK_OF_ELEMENT},
         errors,
     },
-    entries::{HASH_BITS, SCRIPTS, Value, collection::Kind, mix},
+    entries::{HASH_BITS, Listed, SCRIPTS, Value, collection::Kind, mix},
     resp::{Reply, integer},
     version,
 };
@@ -206,7 +206,7 @@ pub(crate) fn randomkey(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut found = Vec::new();
     for position in [random >> (u64::BITS - HASH_BITS), 0] {
         if found.len() < keys.min(CANDIDATES) {
-            let (_, examined) = call.store.scan(call.map, position, usize::MAX, call.now(), |key, _| {
+            let (_, examined) = call.store.scan(call.map, position, usize::MAX, Listed::LiveAt(call.now()), |key, _| {
                 if !found.iter().any(|known: &Bytes| known == key) {
                     found.push(Bytes::copy_from_slice(key));
                 }

@@ -26,7 +26,7 @@ use crate::{
         copy_args, errors,
         glob::Matcher,
     },
-    entries::{Entry, HASH_BITS, SCAN_STEP_BITS, Value, mix},
+    entries::{Entry, HASH_BITS, Listed, SCAN_STEP_BITS, Value, mix},
     partition::Partition,
     resp::{Reply, integer},
 };
@@ -85,16 +85,22 @@ struct Options<'a> {
     count: usize,
     pattern: Option<&'a [u8]>,
     kind: Option<&'a [u8]>,
+    with_stale: bool,
 }
 
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>) -> Result<Self, Reply> {
-        let mut options = Self { count: DEFAULT_COUNT, pattern: None, kind: None };
+        let mut options = Self { count: DEFAULT_COUNT, pattern: None, kind: None, with_stale: false };
         if args.len() > MAX_OPTIONS {
             return Err(errors::syntax());
         }
-        let (pairs, rest) = args.as_chunks();
-        for [name, value] in pairs {
+        let mut words = args.iter().copied();
+        while let Some(name) = words.next() {
+            if name.eq_ignore_ascii_case(b"WITHSTALE") {
+                options.with_stale = true;
+                continue;
+            }
+            let value = words.next().ok_or_else(errors::syntax)?;
             match &name.to_ascii_uppercase()[..] {
                 b"COUNT" => {
                     let count = integer::parse(value).ok_or_else(errors::not_an_integer)?;
@@ -110,7 +116,7 @@ impl<'a> Options<'a> {
                 _ => return Err(errors::syntax()),
             }
         }
-        if rest.is_empty() { Ok(options) } else { Err(errors::syntax()) }
+        Ok(options)
     }
 
     /// Whether an entry passes `TYPE`.
@@ -182,9 +188,10 @@ impl ClusterScan {
     /// Parses a client's `SCAN`.
     pub(crate) fn begin(args: &Args<'_>, partitions: u16) -> Result<Self, Reply> {
         let cursor = Cursor::parse(args[1])?;
-        let Options { count, pattern, kind } = Options::parse(&args[2..])?;
+        let Options { count, pattern, kind, with_stale } = Options::parse(&args[2..])?;
         let filters = [pattern.map(|pattern| [&b"MATCH"[..], pattern]), kind.map(|kind| [&b"TYPE"[..], kind])];
-        let options = filters.iter().flatten().flat_map(|option| copy_args(option)).collect();
+        let mut options: Vec<_> = filters.iter().flatten().flat_map(|option| copy_args(option)).collect();
+        options.extend(with_stale.then_some(Bytes::from_static(b"WITHSTALE")));
         Ok(Self { options, ..Self::new(vec![Bytes::from_static(b"SCAN")], cursor, count, partitions) })
     }
 
@@ -326,8 +333,8 @@ fn parse_page(reply: Reply) -> Result<Page, Reply> {
     Ok(Page { next: (next > 0).then_some(next), keys, examined: usize::try_from(examined).unwrap_or(MAX_EXAMINED) })
 }
 
-/// `SCAN position [MATCH pattern] [COUNT n] [TYPE type]`, in one partition. Replies with position 0 at its end, and
-/// with the number of entries that were examined.
+/// `SCAN position [MATCH pattern] [COUNT n] [TYPE type] [WITHSTALE]`, in one partition. Replies with position 0 at its
+/// end, and with the number of entries that were examined.
 pub(crate) fn scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     scan_partition(call, &call.args[1..])
 }
@@ -340,7 +347,8 @@ pub(crate) fn scan_partition(call: &mut CommandCall<'_, '_>, args: &Args<'_>) ->
     let mut matcher = Matcher::new(options.pattern.unwrap_or(b"*"));
     let mut keys = Vec::new();
     let mut bytes = 0;
-    let (next, examined) = call.store.scan(call.map, position, options.count, call.now(), |key, entry| {
+    let listed = if options.with_stale { Listed::Stored } else { Listed::LiveAt(call.now()) };
+    let (next, examined) = call.store.scan(call.map, position, options.count, listed, |key, entry| {
         if options.accepts(entry) && matcher.matches(key) {
             bytes += key.len();
             keys.push(Bytes::copy_from_slice(key));
