@@ -81,7 +81,7 @@ use crate::{
     events::Events,
     interest_fence::InterestFence,
     membership::member::MemberName,
-    partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
+    partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext, pinned::PinnedReplicas},
     peers::Outboxes,
     protection::Protection,
     protocol::message::Path,
@@ -272,7 +272,7 @@ impl Node {
         let mut counted = 0;
         let mut lag = 0;
         let mut primaries = PrimaryLoad::default();
-        let mut full_members = Vec::new();
+        let mut pinned_replicas = PinnedReplicas::default();
         let mut lacks_copies = false;
         let replicas = self.wanted_replicas();
         let routing = self.routing();
@@ -294,7 +294,7 @@ impl Node {
                 }
                 continue;
             }
-            full_members.extend(copy.full_members());
+            pinned_replicas.add(&mut copy);
             primaries.entries += copy.store.len();
             primaries.bytes += copy.store.bytes();
             if let Some(locks) = copy.locks_mut().filter(|locks| !locks.is_empty()) {
@@ -323,7 +323,7 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
-        partitions.set_full_members(full_members);
+        partitions.set_pinned_replicas(pinned_replicas, routing.topology.as_ref().map_or(0, |it| it.members.len()));
         let had_credit = partitions.has_credit();
         if !lacks_copies || !had_credit {
             partitions.renew_credit(|| status::pinned_credit(&self.shared, &self.control.lock()));

@@ -22,6 +22,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
+    mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::a_paused_replica_is_not_sent_more_than_fits"),
     mutant("missing_copies_need_no_memory", "scenarios::pinned::a_node_that_returns_has_room_for_its_copies"),
     mutant("copies_exceed_the_pinned_memory", "scenarios::pinned::no_copy_is_built_where_its_pinned_entries_dont_fit"),
     mutant(

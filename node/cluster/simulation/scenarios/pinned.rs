@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mizuya_cluster::{LeaveLimits, membership::member::Intent};
 use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
 use mizuya_store::{partition::partition_of, resp::Reply, rules::Rules};
@@ -185,6 +186,28 @@ fn a_full_replica_stops_the_writes_of_its_primaries() {
     cluster.run_for(500);
     let (name, length) = others[0];
     assert_eq!(cluster.ask(0, &format!("RPUSH {name} item")), Reply::Integer(length + 1));
+}
+
+/// The primaries have room for all of these writes, and the replica can't report that it has none.
+#[test]
+fn a_paused_replica_is_not_sent_more_than_fits() {
+    let mut queues = Queues::new(904, |_, replica| replica == 2);
+    queues.push(7);
+    queues.cluster.run_for(100);
+    queues.cluster.pause(2, 150);
+    let item = "x".repeat(ITEM_BYTES);
+    for (name, _) in queues.lengths.iter().cycle().take(4 * queues.lengths.len()) {
+        let (primary, _) = hosts_of(&queues.cluster, partition_of(name.as_bytes(), PARTITIONS).index());
+        queues.cluster.begin(primary, &["RPUSH", name, &item].map(|word| Bytes::from(word.to_owned())));
+    }
+    queues.cluster.run_for(1500);
+    let answers = std::mem::take(&mut queues.cluster.answers);
+    assert_eq!(answers.len(), 4 * queues.lengths.len());
+    assert!(answers.iter().all(|reply| !reply.is_error() || reply.starts_with("OOM ")), "{answers:?}");
+    let pinned = queues.totals(2).pinned_bytes;
+    assert!((97..=106).contains(&(pinned * 100 / MAX_BYTES)), "{pinned}");
+    queues.restart_with(2, MAX_BYTES);
+    queues.cluster.wait_until_healthy();
 }
 
 #[test]

@@ -29,6 +29,32 @@ impl Fullness {
     }
 }
 
+/// By how many bytes a primary's pinned entries have grown in changes that its replicas may lack. Two sums take the
+/// place of one for each change, so a change counts a little longer than it is unconfirmed.
+#[derive(Default)]
+pub(crate) struct UnconfirmedGrowth {
+    /// The growth up to and including the change with the sequence `older_until`.
+    older: i64,
+    older_until: u64,
+    newer: i64,
+}
+
+impl UnconfirmedGrowth {
+    pub(crate) fn add(&mut self, bytes: i64) {
+        self.newer += bytes;
+    }
+
+    /// Forgets the changes up to the sequence `confirmed`, and returns the growth of the others up to `last`.
+    pub(crate) fn after(&mut self, confirmed: u64, last: u64) -> i64 {
+        if confirmed >= last {
+            *self = Self::default();
+        } else if confirmed >= self.older_until {
+            *self = Self { older: self.newer, older_until: last, newer: 0 };
+        }
+        (self.older + self.newer).max(0)
+    }
+}
+
 /// By how many bytes one member's pinned entries may grow in partitions that lack a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Credit {

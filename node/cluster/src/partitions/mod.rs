@@ -357,6 +357,12 @@ impl Partitions {
         if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
     }
 
+    /// Whether writes to a partition must wait for its replicas (rule W12, backpressure; rule W15, pinned entries).
+    #[inline]
+    pub(crate) fn are_replicas_behind(&self, copy: &mut PartitionCopy) -> bool {
+        !copy.has_log_capacity(self.log_limit()) || self.is_pinned_window_full(copy)
+    }
+
     /// Locks a partition, changes it, and charges the bytes that this added or freed.
     pub(crate) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
         self.accounted(&mut self.lock(partition), change)

@@ -4,6 +4,9 @@
 //! how full the replica's member is, and the primary refuses for it. One report stops the writes of all partitions with
 //! a copy on that member: otherwise each of them would send one more value.
 //!
+//! A replica that is late reports nothing. So the pinned bytes that a member has not confirmed are limited by a window,
+//! and further writes wait.
+//!
 //! A member that is away can't report, and still needs room for its copies when it returns. So its last free memory is
 //! divided among the other members, as the [`Credit`] for their partitions that lack a copy.
 
@@ -25,6 +28,7 @@ use crate::{
     membership::member::MemberId,
     protocol::message::Chunk,
     replica::PartitionCopy,
+    topology::memory_map::{IN_FLIGHT_PERCENT, percent_of},
 };
 
 /// Pinned entries are reported as a problem from this percentage of their limit.
@@ -34,12 +38,51 @@ const REPORTED_PERCENT: u64 = 90;
 pub(super) struct PinnedMemory {
     /// Accounted bytes of the pinned entries in all copies on this member.
     bytes: AtomicU64,
-    /// The other members that are not [`Fullness::Free`]. Locked after a partition.
-    full_members: RwLock<BTreeMap<MemberId, Fullness>>,
+    /// Locked after a partition.
+    replicas: RwLock<PinnedReplicas>,
+    /// The limit of each [`PinnedReplica::in_flight`].
+    window: AtomicI64,
     /// By how many bytes the pinned entries have grown in the primaries that lack a copy.
     unreplicated_growth: AtomicI64,
     /// The limit of that growth. Locked after a partition.
     credit: RwLock<Option<Credit>>,
+}
+
+/// The pinned entries on the members that have replicas of this member's primaries.
+#[derive(Default)]
+pub(crate) struct PinnedReplicas {
+    members: BTreeMap<MemberId, PinnedReplica>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct PinnedReplica {
+    fullness: Fullness,
+    /// By how many bytes the changes that the member has not confirmed make its pinned entries grow.
+    in_flight: i64,
+}
+
+impl PinnedReplicas {
+    /// Adds the replicas of a primary.
+    pub(crate) fn add(&mut self, copy: &mut PartitionCopy) {
+        let in_flight = copy.unconfirmed_pinned_growth();
+        self.charge(copy, in_flight);
+        copy.full_members().for_each(|(member, fullness)| self.report(member, fullness));
+    }
+
+    fn charge(&mut self, copy: &PartitionCopy, growth: i64) {
+        if growth != 0 {
+            copy.replica_members().for_each(|member| self.members.entry(member).or_default().in_flight += growth);
+        }
+    }
+
+    fn report(&mut self, member: MemberId, fullness: Fullness) {
+        let known = &mut self.members.entry(member).or_default().fullness;
+        *known = mutant!("full_replica_is_ignored", fullness.max(*known), *known);
+    }
+
+    fn of<'a>(&'a self, copy: &'a PartitionCopy) -> impl Iterator<Item = &'a PinnedReplica> {
+        copy.replica_members().filter_map(|member| self.members.get(&member))
+    }
 }
 
 /// The memory that a command may use for pinned entries.
@@ -48,10 +91,6 @@ pub(crate) enum Allowance {
     Normal,
     /// The command is a step of a script or a move that has removed something.
     Reserve,
-}
-
-fn is_heeded(report: Fullness) -> bool {
-    report != Fullness::Free && !mutant!("full_replica_is_ignored")
 }
 
 impl Partitions {
@@ -66,12 +105,29 @@ impl Partitions {
         let result = change(copy);
         let after = copy.store.accounting.pinned_bytes();
         if after != before {
-            self.pinned.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-            if copy.lacks_copy {
-                self.pinned.unreplicated_growth.fetch_add(after as i64 - before as i64, Ordering::Relaxed);
-            }
+            self.charge_pinned(copy, after as i64 - before as i64);
         }
         result
+    }
+
+    fn charge_pinned(&self, copy: &mut PartitionCopy, growth: i64) {
+        self.pinned.bytes.fetch_add(growth as u64, Ordering::Relaxed);
+        if copy.lacks_copy {
+            self.pinned.unreplicated_growth.fetch_add(growth, Ordering::Relaxed);
+        }
+        if let Some(unconfirmed) = copy.pinned_growth_mut() {
+            unconfirmed.add(growth);
+            self.pinned.replicas.write().charge(copy, growth);
+        }
+    }
+
+    /// Whether a member with a replica of this partition has yet to confirm its whole window of pinned bytes.
+    #[inline]
+    pub(super) fn is_pinned_window_full(&self, copy: &PartitionCopy) -> bool {
+        let is_full = |replica: &PinnedReplica| replica.in_flight > self.pinned.window.load(Ordering::Relaxed);
+        self.pinned_bytes() > 0
+            && self.pinned.replicas.read().of(copy).any(is_full)
+            && !mutant!("pinned_writes_in_flight_are_unlimited")
     }
 
     /// Locks a partition to take its messages, so that a confirmation reports how full this member is now.
@@ -82,22 +138,19 @@ impl Partitions {
         copy
     }
 
-    /// Records a confirmation's report. Only [`Partitions::set_full_members`] takes it back.
+    /// Records a confirmation's report. Only [`Partitions::set_pinned_replicas`] takes it back.
     #[inline]
     pub(crate) fn report_fullness(&self, member: MemberId, fullness: Fullness) {
-        if is_heeded(fullness) {
-            let mut members = self.pinned.full_members.write();
-            let known = members.entry(member).or_default();
-            *known = fullness.max(*known);
+        if fullness != Fullness::Free {
+            self.pinned.replicas.write().report(member, fullness);
         }
     }
 
-    /// Replaces the reports by the latest ones of all replicas. Call it in each tick.
-    pub(crate) fn set_full_members(&self, mut reports: Vec<(MemberId, Fullness)>) {
-        // Of a member's reports, the last one stays.
-        reports.sort_unstable();
-        reports.retain(|(_, fullness)| is_heeded(*fullness));
-        *self.pinned.full_members.write() = reports.into_iter().collect();
+    /// Replaces the reports by the latest ones, and frees what has been confirmed in each window. Call it in each tick.
+    pub(crate) fn set_pinned_replicas(&self, replicas: PinnedReplicas, members: usize) {
+        let senders = members.saturating_sub(1).max(1) as u64;
+        self.pinned.window.store((percent_of(self.budget(), IN_FLIGHT_PERCENT) / senders) as i64, Ordering::Relaxed);
+        *self.pinned.replicas.write() = replicas;
     }
 
     pub(crate) fn has_credit(&self) -> bool {
@@ -154,8 +207,8 @@ impl Partitions {
         if bytes == 0 {
             return false;
         }
-        let members = self.pinned.full_members.read();
-        let of_replicas = copy.replica_members().filter_map(|member| members.get(&member).copied());
+        let replicas = self.pinned.replicas.read();
+        let of_replicas = replicas.of(copy).map(|replica| replica.fullness);
         let own = Fullness::of(self.pinned_bytes() + bytes, self.budget());
         let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
         let missing = self.fullness_of_missing_copies(copy, bytes);

@@ -23,6 +23,7 @@ use super::{
     primary::Primary,
 };
 use crate::{
+    budget::fullness::UnconfirmedGrowth,
     config::SILENCE_LIMIT,
     membership::member::{MemberId, MemberName},
     protocol::origin::Origin,
@@ -210,6 +211,7 @@ impl PartitionCopy {
                 suspended_until: now,
                 frozen_since: None,
                 locks: Locks::default(),
+                pinned_growth: UnconfirmedGrowth::default(),
                 last_commit: None,
                 inherited_epoch: None,
             }));

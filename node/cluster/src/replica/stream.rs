@@ -20,7 +20,7 @@ use super::{
     send_queue::SendQueue,
 };
 use crate::{
-    budget::fullness::Fullness,
+    budget::fullness::{Fullness, UnconfirmedGrowth},
     effects::Effects,
     membership::member::{MemberId, MemberName},
     protocol::{
@@ -327,6 +327,18 @@ impl PartitionCopy {
     pub(crate) fn full_members(&self) -> impl Iterator<Item = (MemberId, Fullness)> {
         let full = self.copies().iter().filter(|copy| copy.fullness != Fullness::Free);
         full.map(|copy| (copy.copy_id.member, copy.fullness))
+    }
+
+    /// Returns `None` if this member is not the primary.
+    pub(crate) fn pinned_growth_mut(&mut self) -> Option<&mut UnconfirmedGrowth> {
+        if let Role::Primary(primary) = &mut self.role { Some(&mut primary.pinned_growth) } else { None }
+    }
+
+    /// Returns the pinned bytes that the replicas which writes wait for have yet to confirm.
+    pub(crate) fn unconfirmed_pinned_growth(&mut self) -> i64 {
+        let last = self.last.sequence;
+        let confirmed = last - self.unconfirmed();
+        self.pinned_growth_mut().map_or(0, |growth| growth.after(confirmed, last))
     }
 
     /// Returns the replicas that are not in sync and have been silent for `time`.

@@ -236,7 +236,7 @@ fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
                 "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
             );
         }
-        let is_behind = !cx.shared.partitions.lock(partition).has_log_capacity(cx.shared.partitions.log_limit());
+        let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));
         return if is_behind { copies_behind(partition) } else { not_begun(partition) };
     }
     let needed = problems::needed(topology);

@@ -48,7 +48,7 @@ impl Requirements<'_> {
                 _ => deadline,
             }));
         }
-        if writes && !copy.has_log_capacity(partitions.log_limit()) {
+        if writes && partitions.are_replicas_behind(&mut copy) {
             return Err(Execution::RetryUntil(deadline));
         }
         let refusal = match self.access {

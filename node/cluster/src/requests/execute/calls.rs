@@ -208,7 +208,7 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
         return copy.read_quorum_error();
     }
     let partitions = &cx.shared.partitions;
-    let must_wait = !copy.has_log_capacity(partitions.log_limit())
+    let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > partitions.max_value();
     (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
