@@ -21,10 +21,10 @@ use mizuya_node::{
 };
 use mizuya_settings::Settings;
 use mizuya_store::{
-    commands::{command_table::CommandId, decode_fetch_reply, was_lease_valid},
+    commands::{command_table::CommandId, decode_fetched, was_lease_valid},
     resp::Reply,
 };
-use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
+use mizuya_wire::fill::{Fetched, LeaseCommand, encode_fetch};
 use parking_lot::Mutex;
 
 use crate::{
@@ -134,7 +134,7 @@ impl Cache for Member {
     fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         async move {
             let reply = self.call_encoded(&encode_fetch(key.as_bytes(), lease)).await?;
-            decode_fetch_reply(&reply).and_then(FetchReply::into_fetched).ok_or_else(|| CacheError::unexpected(&reply))
+            decode_fetched(&reply).ok_or_else(|| CacheError::unexpected(&reply))
         }
         .boxed()
     }

@@ -13,8 +13,8 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::ready};
 use mizuya_settings::Settings;
-use mizuya_store::commands::{borrow_args, decode_fetch_reply, was_lease_valid};
-use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
+use mizuya_store::commands::{borrow_args, decode_fetched, was_lease_valid};
+use mizuya_wire::fill::{Fetched, LeaseCommand, encode_fetch};
 use moka::{Expiry, notification::RemovalCause, sync::Cache as Moka};
 use parking_lot::Mutex;
 
@@ -137,7 +137,7 @@ impl Single {
             return Ok(Fetched::Value(entry.value));
         }
         let reply = leases.execute(&borrow_args(&encode_fetch(key.as_bytes(), lease)))?;
-        decode_fetch_reply(&reply).and_then(FetchReply::into_fetched).ok_or_else(|| CacheError::unexpected(&reply))
+        decode_fetched(&reply).ok_or_else(|| CacheError::unexpected(&reply))
     }
 
     fn use_lease_now(&self, key: &str, token: &Bytes, command: LeaseCommand) -> Result<bool, CacheError> {

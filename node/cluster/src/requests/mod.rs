@@ -18,7 +18,7 @@
 //!
 //! | work | modules |
 //! |---|---|
-//! | executing commands, transactions and scripts on this member | [`execute`] |
+//! | executing commands, transactions and scripts on this member | [`execute`](mod@execute) |
 //! | sending them to another member, and handling the outcome | `forward`; [`near_cache`] answers hot keys instead |
 //! | waiting | `queue`, `delayed` |
 
@@ -55,8 +55,9 @@ use parking_lot::Mutex;
 use self::{
     delayed::{Delayed, FetchDeadline},
     execute::{
-        CommandRunner, known_command,
+        execute, known_command,
         local_reads::try_local_get,
+        read_from_replica,
         scripts::{LocalScript, run_local_script},
     },
     forward::{
@@ -315,13 +316,7 @@ impl Requests {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
-            match CommandRunner::new(&Origin::Client(request_id)).execute(
-                routed,
-                &self.near_cache,
-                deadline,
-                writer,
-                &mut cx,
-            ) {
+            match execute(&Origin::Client(request_id), routed, &self.near_cache, deadline, writer, &mut cx) {
                 Execution::Answered { reply, .. }
                     if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
                 {
@@ -340,9 +335,7 @@ impl Requests {
             if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
                 let cx = &mut CallContext { shared, clock, random, effects };
                 let writer = writer.as_mut().map(ReplyWriter::reborrow);
-                if let Some(reply) =
-                    CommandRunner::new(&Origin::Client(request_id)).read_from_replica(routed, writer, cx)
-                {
+                if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, writer, cx) {
                     return Some(reply);
                 }
             }
@@ -447,7 +440,7 @@ impl Requests {
         if shared.task_resources.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
             return LocalScript::NeedsTask;
         }
-        run_local_script(CommandRunner::new(&Origin::Client(request_id)), batch, routed, permissions, shared, effects)
+        run_local_script(&Origin::Client(request_id), batch, routed, permissions, shared, effects)
     }
 
     /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded

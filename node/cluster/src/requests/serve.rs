@@ -9,7 +9,7 @@ use mizuya_store::{
 
 use super::{
     Execution, Requests, SMALL_REPLY,
-    execute::{CommandRunner, atomic::Scope, calls::RoutedCall, transactions::execute_together},
+    execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     overloaded,
     queue::{Lanes, Queued, Waiters},
@@ -116,12 +116,11 @@ impl Requests {
             }
         }
         let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
-        let runner = CommandRunner::new(&queued.request.origin);
         let execution = match &queued.request.body {
-            Request::Command(_) => runner.execute_queued(&queued, &self.near_cache, &mut encoded, cx),
-            Request::Script(_) | Request::Transaction(_) => execute_together(runner, &queued, cx),
+            Request::Command(_) => execute_queued(&queued, &self.near_cache, &mut encoded, cx),
+            Request::Script(_) | Request::Transaction(_) => execute_together(&queued, cx),
             Request::Call(call) => {
-                RoutedCall { scope: Scope::of(runner, &queued.request), call, wanted: waiters.keys() }.execute(cx)
+                RoutedCall { scope: Scope::of(&queued.request), call, wanted: waiters.keys() }.execute(cx)
             }
             Request::KillScripts => {
                 Execution::Answered { reply: cx.shared.task_resources.running_scripts.kill(), near_cache_ms: 0 }

@@ -13,10 +13,10 @@ use futures::FutureExt;
 use mizuya_http_cache::{Cluster, Comparison, Storage, StorageResult, Unavailable};
 use mizuya_settings::Mode;
 use mizuya_store::{
-    commands::{command_table::CommandId, decode_fetch_reply, was_lease_valid},
+    commands::{command_table::CommandId, decode_fetched, was_lease_valid},
     resp::Reply,
 };
-use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
+use mizuya_wire::fill::{Fetched, LeaseCommand, encode_fetch};
 
 use crate::engine::{Engine, local_client::LocalClient};
 
@@ -103,7 +103,7 @@ impl Storage for ClusterStorage {
                 return Ok(Fetched::Refresh { old: None, token: None });
             }
             let reply = self.call_encoded(&encode_fetch(&key, lease)).await?;
-            match decode_fetch_reply(&reply).and_then(FetchReply::into_fetched) {
+            match decode_fetched(&reply) {
                 // The partition can't be written, for example without a write quorum.
                 Some(Fetched::Refresh { token: None, .. }) | None => Err(Unavailable),
                 Some(fetched) => Ok(fetched),

@@ -49,7 +49,7 @@ pub use self::{
     fill::{
         asks_for_long_lease,
         budget::{Fill, FillBudget},
-        decode_fetch_reply, fetch_wait_time, is_wait_reply,
+        decode_fetched, fetch_wait_time, is_wait_reply,
         samples::Samples,
         wait_reply, was_lease_valid,
     },

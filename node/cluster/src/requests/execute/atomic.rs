@@ -16,7 +16,7 @@ use mizuya_store::{
     resp::{Declined, Reply},
 };
 
-use super::{CommandRunner, admission::Requirements, publish::publish};
+use super::{admission::Requirements, execute_on_store, publish::publish};
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
@@ -40,14 +40,14 @@ impl Halt {
 /// The origin, partition and options for the commands of a transaction or script.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
-    pub(super) runner: CommandRunner<'a>,
+    pub(super) origin: &'a Origin,
     pub(super) partition: Partition,
     pub(super) options: RequestOptions,
 }
 
 impl<'a> Scope<'a> {
-    pub(in crate::requests) fn of(runner: CommandRunner<'a>, request: &Envelope) -> Self {
-        Self { runner, partition: request.partition, options: request.options }
+    pub(in crate::requests) fn of(request: &'a Envelope) -> Self {
+        Self { origin: &request.origin, partition: request.partition, options: request.options }
     }
 
     pub(super) fn in_database(self, database: Database) -> Self {
@@ -68,7 +68,7 @@ impl<'a> Scope<'a> {
         cx: &mut CallContext<'_>,
         run: impl FnOnce(&mut PartitionCopy, &mut CallContext<'_>) -> Result<Reply, Halt>,
     ) -> Execution {
-        let origin = self.runner.origin;
+        let origin = self.origin;
         let mut copy = match requirements.admit(self.partition, deadline, cx) {
             Ok(copy) => copy,
             Err(execution) => return execution,
@@ -125,7 +125,7 @@ impl ExecutionBudget {
     pub(super) fn execute_step(
         &mut self,
         copy: &mut PartitionCopy,
-        runner: CommandRunner<'_>,
+        origin: &Origin,
         routed: RoutedCommand<'_>,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
@@ -151,7 +151,7 @@ impl ExecutionBudget {
             let mut values = Vec::with_capacity(args.len() - 1);
             for key in &args[1..] {
                 let one = RoutedCommand { command: CommandId::Get.row(), args: &[&b"get"[..], *key], ..routed };
-                match self.execute_step(copy, runner, one, cx)? {
+                match self.execute_step(copy, origin, one, cx)? {
                     reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
                     // After any other error, such as `NOTLOADED`, the key may exist.
                     error if error.is_error() => return Ok(error),
@@ -161,7 +161,7 @@ impl ExecutionBudget {
             return Ok(Reply::Array(values));
         }
         let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
-        let done = runner.execute_on_store(copy, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
+        let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
         if undoes_request(&done.reply) && copy.is_undoable() {
             return Err(Halt::Failed(done.reply));
         }

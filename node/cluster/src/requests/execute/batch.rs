@@ -11,7 +11,7 @@ use mizuya_store::{
 };
 use smallvec::SmallVec;
 
-use super::{CommandRunner, local_reads::try_local_get};
+use super::{execute, local_reads::try_local_get};
 use crate::{
     call::{CallContext, Shared},
     effects::Effects,
@@ -123,7 +123,7 @@ impl<'a> BatchRun<'a> {
         } else {
             let writer = (command.access == Access::Read).then_some(writer);
             let mut cx = self.context.call(self.shared, self.effects);
-            CommandRunner::new(&origin()).execute(routed, self.near_cache, clock + MAX_QUEUE_WAIT, writer, &mut cx)
+            execute(&origin(), routed, self.near_cache, clock + MAX_QUEUE_WAIT, writer, &mut cx)
         };
         match execution {
             Execution::Answered { reply: Reply::Written, .. } => {

@@ -45,7 +45,7 @@ fn declined(reason: Declined) -> Execution {
 
 impl RoutedCall<'_> {
     pub(crate) fn execute(self, cx: &mut CallContext<'_>) -> Execution {
-        let Self { scope: Scope { runner, partition, .. }, call, wanted } = self;
+        let Self { scope: Scope { origin, partition, .. }, call, wanted } = self;
         let now = cx.now();
         free_memory_for_call(call, cx);
         let mut copy = cx.shared.partitions.lock(partition);
@@ -80,17 +80,17 @@ impl RoutedCall<'_> {
             (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
                 self.run(&mut copy, new(), commands, cx)
             }
-            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut copy, runner.origin, attempt, Reply::OK, cx),
+            (CallAction::Commit { .. }, Some(attempt)) => commit(&mut copy, origin, attempt, Reply::OK, cx),
             // Only the earlier `Commit` can have ended the attempt. The reply waits until the replicas have that one.
             (CallAction::Commit { repeats: Some(epoch) }, None)
                 if copy.primary_epoch() == Some(*epoch) || mutant!("repeated_commit_ignores_the_epoch") =>
             {
-                commit(&mut copy, runner.origin, new(), Reply::OK, cx)
+                commit(&mut copy, origin, new(), Reply::OK, cx)
             }
             (CallAction::Commit { repeats: Some(epoch) }, None)
                 if copy.has_inherited(*epoch) && !mutant!("commit_in_doubt_fails_after_a_handover") =>
             {
-                commit(&mut copy, runner.origin, new(), INHERITED, cx)
+                commit(&mut copy, origin, new(), INHERITED, cx)
             }
             (CallAction::Run(_) | CallAction::Commit { .. }, None) => declined(Declined::LeaseExpired),
         }
@@ -105,7 +105,7 @@ impl RoutedCall<'_> {
         commands: &Transaction,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let Self { scope: Scope { runner, .. }, call, wanted } = self;
+        let Self { scope: Scope { origin, .. }, call, wanted } = self;
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let keys = commands.keys().without(&attempt.keys);
@@ -160,7 +160,7 @@ impl RoutedCall<'_> {
         if needs_commit.is_some() && !mutant!("replicas_read_during_a_commit") {
             copy.suspend_readers(now);
         }
-        let reply = copy.answer_read(runner.origin, reply, now);
+        let reply = copy.answer_read(origin, reply, now);
         if reply.is_none() {
             cx.schedule_replication(copy);
         }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Answers a client's `GET` directly from the store, if that needs no other member. Returns false if nothing was
-/// done. This is the fast path of `CommandRunner::execute` for the most frequent command.
+/// done. This is the fast path of [`execute`](super::execute) for the most frequent command.
 #[allow(clippy::inline_always)] // the call would cost a pipelined `GET` one percent
 #[inline(always)]
 pub(crate) fn try_local_get(

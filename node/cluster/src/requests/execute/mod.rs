@@ -2,8 +2,8 @@
 //! confirmed reads).
 //!
 //! 1. [`Requirements::admit`] frees memory for a write, locks the partition, and checks the lease and the quorums.
-//! 2. [`CommandRunner::execute_locked`] keeps the reply until enough copies have confirmed.
-//! 3. [`CommandRunner::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and
+//! 2. [`execute_locked`] keeps the reply until enough copies have confirmed.
+//! 3. [`execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and
 //!    makes its changes.
 //!
 //! Most `GET` and `MGET` commands skip these steps: see [`local_reads`](self::local_reads).
@@ -59,231 +59,206 @@ impl Executed {
     }
 }
 
-/// Runs commands on behalf of one client or peer.
-#[derive(Clone, Copy)]
-pub(super) struct CommandRunner<'a> {
-    pub(super) origin: &'a Origin,
+/// Executes a command if this member is the partition's primary and may serve it. `deadline` is the time until
+/// which the command may be retried if it can't run now. It doesn't limit the execution or the wait for replicas.
+pub(super) fn execute(
+    origin: &Origin,
+    routed: RoutedCommand<'_>,
+    near_cache: &NearCache,
+    deadline: Millis,
+    writer: Option<ReplyWriter<'_>>,
+    cx: &mut CallContext<'_>,
+) -> Execution {
+    let RoutedCommand { command, partition, args, .. } = routed;
+    if command.is_publish() {
+        return execute_publish(origin, routed, deadline, cx);
+    }
+    let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
+    let mut copy = match requirements.admit(partition, deadline, cx) {
+        Ok(copy) => copy,
+        Err(execution) => return execution,
+    };
+    if copy.has_locks()
+        && let Some(keys) = locked_keys(&copy, routed, cx.now())
+    {
+        return Execution::Locked(keys);
+    }
+    let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
+    let near_cache_ms = if wants_near_cache { near_cache.allow(&mut copy, routed, origin, cx) } else { 0 };
+    let reply = execute_locked(origin, &mut copy, routed, writer, cx);
+    reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
 }
 
-impl<'a> CommandRunner<'a> {
-    pub(super) fn new(origin: &'a Origin) -> Self {
-        Self { origin }
-    }
-
-    /// Executes a command if this member is the partition's primary and may serve it. `deadline` is the time until
-    /// which the command may be retried if it can't run now. It doesn't limit the execution or the wait for replicas.
-    pub(super) fn execute(
-        self,
-        routed: RoutedCommand<'_>,
-        near_cache: &NearCache,
-        deadline: Millis,
-        writer: Option<ReplyWriter<'_>>,
-        cx: &mut CallContext<'_>,
-    ) -> Execution {
-        let origin = self.origin;
-        let RoutedCommand { command, partition, args, .. } = routed;
-        if command.is_publish() {
-            return execute_publish(origin, routed, deadline, cx);
-        }
-        let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
-        let mut copy = match requirements.admit(partition, deadline, cx) {
-            Ok(copy) => copy,
-            Err(execution) => return execution,
+/// Executes a queued command like [`execute`]. A value for another member is written to `encoded`.
+pub(super) fn execute_queued(
+    queued: &Queued,
+    near_cache: &NearCache,
+    encoded: &mut OutputBuffer,
+    cx: &mut CallContext<'_>,
+) -> Execution {
+    let Envelope { origin, partition, options, command, .. } = &queued.request;
+    let args = queued.request.args();
+    let args = &borrow_args(args);
+    let Some(command) = command else {
+        let error = command_table::lookup(args).err();
+        return Execution::Answered {
+            reply: error.unwrap_or_else(|| Reply::error("ERR unknown command")),
+            near_cache_ms: 0,
         };
-        if copy.has_locks()
-            && let Some(keys) = locked_keys(&copy, routed, cx.now())
+    };
+    let hint = cx.shared.partitions.hint_for(command, options.database, args);
+    let routed =
+        RoutedCommand { command, partition: *partition, options: *options, args, hint, source: ReadSource::Primary };
+    let goes_back = command.access == Access::Read && matches!(origin, Origin::Peer { .. });
+    let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
+    execute(origin, routed, near_cache, queued.deadline, writer, cx)
+}
+
+/// Answers a read from this member's replica. Returns `None`, without any effect, unless all keys are clean hits
+/// (rule H4, clean hits).
+pub(super) fn read_from_replica(
+    origin: &Origin,
+    routed: RoutedCommand<'_>,
+    mut writer: Option<ReplyWriter<'_>>,
+    cx: &mut CallContext<'_>,
+) -> Option<Reply> {
+    let partitions = &cx.shared.partitions;
+    let now = cx.now();
+    let mut copy = partitions.lock(routed.partition);
+    let rules = partitions.protection.rules();
+    let map = routed.options.database.map(&partitions.default_map);
+    let may_miss = |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&copy.store, map, &key, now, rules.loads());
+    if !may_read_replica(&copy, now, cx.shared)
+        || !are_keys_clean(&copy, routed, now, cx.shared)
+        || routed.keys().any(may_miss)
+    {
+        return None;
+    }
+    copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
+    routed.keys().for_each(|key| copy.record_hit(map, key));
+    copy.store.no_touch = false;
+    if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
+        && commands::write_value(&mut copy.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
+    {
+        copy.counts.count_read(true);
+        return Some(Reply::Written);
+    }
+    Some(execute_on_store(origin, &mut copy, routed, Allowance::Normal, writer, cx).reply)
+}
+
+/// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
+/// replicas.
+fn execute_locked(
+    origin: &Origin,
+    copy: &mut PartitionCopy,
+    routed: RoutedCommand<'_>,
+    writer: Option<ReplyWriter<'_>>,
+    cx: &mut CallContext<'_>,
+) -> Option<Reply> {
+    let command = routed.command;
+    let clock = cx.clock;
+    let before = copy.last().sequence;
+    let Executed { reply, last_change, changes, .. } =
+        execute_on_store(origin, copy, routed, Allowance::Normal, writer, cx);
+    if let Some(sequence) = last_change {
+        // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
+        if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
+            copy.mark_atomic_since(before, cx.now());
+        }
+        cx.schedule_replication(copy);
+        if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
+            || command.id == CommandId::Del && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
         {
-            return Execution::Locked(keys);
+            return Some(reply);
         }
-        let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
-        let near_cache_ms = if wants_near_cache { near_cache.allow(&mut copy, routed, origin, cx) } else { 0 };
-        let reply = self.execute_locked(&mut copy, routed, writer, cx);
-        reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
+        return copy.answer_write(origin, reply, sequence, clock.now);
     }
+    // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
+    // be lost after this write has reported the key as missing.
+    let reply = match command.access {
+        Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
+        Access::Write => copy.answer_write(origin, reply, copy.last().sequence, clock.now),
+        // A `wait` reply reveals nothing about the value, so it needs no confirmation.
+        Access::Read if command.id == CommandId::Fetch && commands::is_wait_reply(&reply) => Some(reply),
+        Access::Read if copy.can_read_locally() || are_keys_clean(copy, routed, clock.now, cx.shared) => Some(reply),
+        Access::Read => copy.answer_read(origin, reply, clock.now),
+    };
+    if reply.is_none() {
+        cx.schedule_replication(copy);
+    } else {
+        copy.release_events(cx.effects);
+    }
+    reply
+}
 
-    /// Executes a queued command like [`Self::execute`]. A value for another member is written to `encoded`.
-    pub(super) fn execute_queued(
-        self,
-        queued: &Queued,
-        near_cache: &NearCache,
-        encoded: &mut OutputBuffer,
-        cx: &mut CallContext<'_>,
-    ) -> Execution {
-        let Envelope { partition, options, command, .. } = &queued.request;
-        let args = queued.request.args();
-        let args = &borrow_args(args);
-        let Some(command) = command else {
-            let error = command_table::lookup(args).err();
-            return Execution::Answered {
-                reply: error.unwrap_or_else(|| Reply::error("ERR unknown command")),
-                near_cache_ms: 0,
-            };
-        };
-        let hint = cx.shared.partitions.hint_for(command, options.database, args);
-        let routed = RoutedCommand {
-            command,
-            partition: *partition,
-            options: *options,
-            args,
-            hint,
-            source: ReadSource::Primary,
-        };
-        let goes_back = command.access == Access::Read && matches!(self.origin, Origin::Peer { .. });
-        let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
-        self.execute(routed, near_cache, queued.deadline, writer, cx)
+/// Runs a command and applies its changes, without waiting for replicas.
+pub(super) fn execute_on_store(
+    origin: &Origin,
+    copy: &mut PartitionCopy,
+    routed: RoutedCommand<'_>,
+    allowance: Allowance,
+    writer: Option<ReplyWriter<'_>>,
+    cx: &mut CallContext<'_>,
+) -> Executed {
+    let RoutedCommand { command, args, hint, .. } = routed;
+    let clock = cx.clock;
+    let random = cx.random;
+    let partitions = &cx.shared.partitions;
+    let protection = &partitions.protection;
+    let rules = protection.rules();
+    // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
+    let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
+    let never_waits = || copy.can_read_locally() || !copy.is_primary();
+    let writer = writer.filter(|_| is_plain && command.access == Access::Read && never_waits());
+    let can_change = command.access == Access::Write
+        || copy.is_primary()
+            && copy.has_log_capacity(partitions.log_limit())
+            && copy.write_quorum_error(clock.now).is_none();
+    let context = Context {
+        clock,
+        random,
+        database: routed.options.database,
+        default_map: &partitions.default_map,
+        max_value: partitions.max_value(),
+        max_collection: partitions.max_collection(),
+        hint,
+        rules: &rules,
+        reader: origin.request(cx.shared.config.identity.generation),
+        fills: can_change.then_some(&protection.fills),
+        samples: &protection.samples,
+    };
+    let mut outcome = CommandOutcome::default();
+    copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
+    let reply = commands::execute(command, args, &mut copy.store, &context, writer, &mut outcome);
+    copy.store.no_touch = false;
+    copy.counts.count(&outcome);
+    protection.count(&rules, &outcome);
+    cx.effects.work += outcome.work;
+    if rules.pin_keys() && partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
+        return Executed::unchanged(commands::pinned_memory_full());
     }
-
-    /// Answers a read from this member's replica. Returns `None`, without any effect, unless all keys are clean hits
-    /// (rule H4, clean hits).
-    pub(super) fn read_from_replica(
-        self,
-        routed: RoutedCommand<'_>,
-        mut writer: Option<ReplyWriter<'_>>,
-        cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let partitions = &cx.shared.partitions;
-        let now = cx.now();
-        let mut copy = partitions.lock(routed.partition);
-        let rules = partitions.protection.rules();
-        let map = routed.options.database.map(&partitions.default_map);
-        let may_miss =
-            |key: Key<'_>| rules.hides(map, &key) || is_unusable_row(&copy.store, map, &key, now, rules.loads());
-        if !may_read_replica(&copy, now, cx.shared)
-            || !are_keys_clean(&copy, routed, now, cx.shared)
-            || routed.keys().any(may_miss)
-        {
-            return None;
-        }
-        copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
-        routed.keys().for_each(|key| copy.record_hit(map, key));
-        copy.store.no_touch = false;
-        if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
-            && commands::write_value(&mut copy.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
-        {
-            copy.counts.count_read(true);
-            return Some(Reply::Written);
-        }
-        Some(self.execute_on_store(&mut copy, routed, Allowance::Normal, writer, cx).reply)
+    let is_watched = partitions.events.watches_changes();
+    if is_watched {
+        copy.events.writer = origin.connection(cx.shared.config.identity.generation);
+        copy.announcer().announce_command(command, args, &outcome.changes, &context);
     }
-
-    /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
-    /// replicas.
-    fn execute_locked(
-        self,
-        copy: &mut PartitionCopy,
-        routed: RoutedCommand<'_>,
-        writer: Option<ReplyWriter<'_>>,
-        cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let origin = self.origin;
-        let command = routed.command;
-        let clock = cx.clock;
-        let before = copy.last().sequence;
-        let Executed { reply, last_change, changes, .. } =
-            self.execute_on_store(copy, routed, Allowance::Normal, writer, cx);
-        if let Some(sequence) = last_change {
-            // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
-            if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
-                copy.mark_atomic_since(before, cx.now());
-            }
-            cx.schedule_replication(copy);
-            if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
-                || command.id == CommandId::Del && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
-            {
-                return Some(reply);
-            }
-            return copy.answer_write(origin, reply, sequence, clock.now);
-        }
-        // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
-        // be lost after this write has reported the key as missing.
-        let reply = match command.access {
-            Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
-            Access::Write => copy.answer_write(origin, reply, copy.last().sequence, clock.now),
-            // A `wait` reply reveals nothing about the value, so it needs no confirmation.
-            Access::Read if command.id == CommandId::Fetch && commands::is_wait_reply(&reply) => Some(reply),
-            Access::Read if copy.can_read_locally() || are_keys_clean(copy, routed, clock.now, cx.shared) => {
-                Some(reply)
-            }
-            Access::Read => copy.answer_read(origin, reply, clock.now),
-        };
-        if reply.is_none() {
-            cx.schedule_replication(copy);
-        } else {
-            copy.release_events(cx.effects);
-        }
-        reply
+    if outcome.changes.is_empty() {
+        return Executed::unchanged(reply);
     }
-
-    /// Runs a command and applies its changes, without waiting for replicas.
-    pub(super) fn execute_on_store(
-        self,
-        copy: &mut PartitionCopy,
-        routed: RoutedCommand<'_>,
-        allowance: Allowance,
-        writer: Option<ReplyWriter<'_>>,
-        cx: &mut CallContext<'_>,
-    ) -> Executed {
-        let origin = self.origin;
-        let RoutedCommand { command, args, hint, .. } = routed;
-        let clock = cx.clock;
-        let random = cx.random;
-        let partitions = &cx.shared.partitions;
-        let protection = &partitions.protection;
-        let rules = protection.rules();
-        // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
-        let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
-        let never_waits = || copy.can_read_locally() || !copy.is_primary();
-        let writer = writer.filter(|_| is_plain && command.access == Access::Read && never_waits());
-        let can_change = command.access == Access::Write
-            || copy.is_primary()
-                && copy.has_log_capacity(partitions.log_limit())
-                && copy.write_quorum_error(clock.now).is_none();
-        let context = Context {
-            clock,
-            random,
-            database: routed.options.database,
-            default_map: &partitions.default_map,
-            max_value: partitions.max_value(),
-            max_collection: partitions.max_collection(),
-            hint,
-            rules: &rules,
-            reader: origin.request(cx.shared.config.identity.generation),
-            fills: can_change.then_some(&protection.fills),
-            samples: &protection.samples,
-        };
-        let mut outcome = CommandOutcome::default();
-        copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
-        let reply = commands::execute(command, args, &mut copy.store, &context, writer, &mut outcome);
-        copy.store.no_touch = false;
-        copy.counts.count(&outcome);
-        protection.count(&rules, &outcome);
-        cx.effects.work += outcome.work;
-        if rules.pin_keys() && partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
-            return Executed::unchanged(commands::pinned_memory_full());
-        }
-        let is_watched = partitions.events.watches_changes();
-        if is_watched {
-            copy.events.writer = origin.connection(cx.shared.config.identity.generation);
-            copy.announcer().announce_command(command, args, &outcome.changes, &context);
-        }
-        if outcome.changes.is_empty() {
-            return Executed::unchanged(reply);
-        }
-        let written = outcome.changes.iter().map(|change| change.value_len() + copy.copied_by(change)).sum();
-        cx.effects.work += written / 4;
-        if command.cost == Cost::Large && !copy.is_private() {
-            partitions.count_growth(written);
-        }
-        let changes = outcome.changes.len();
-        let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
-        if is_watched {
-            copy.announcer().queue_command_messages();
-        }
-        if command.writes_all_keys() {
-            copy.observe_all_keys();
-        }
-        Executed { reply, last_change: Some(sequence), changes, written }
+    let written = outcome.changes.iter().map(|change| change.value_len() + copy.copied_by(change)).sum();
+    cx.effects.work += written / 4;
+    if command.cost == Cost::Large && !copy.is_private() {
+        partitions.count_growth(written);
     }
+    let changes = outcome.changes.len();
+    let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
+    if is_watched {
+        copy.announcer().queue_command_messages();
+    }
+    if command.writes_all_keys() {
+        copy.observe_all_keys();
+    }
+    Executed { reply, last_change: Some(sequence), changes, written }
 }
 
 /// Whether a read has keys, and this copy may answer for each of them at once.

@@ -21,7 +21,6 @@ use mizuya_store::{
 use smallvec::SmallVec;
 
 use super::{
-    CommandRunner,
     admission::Requirements,
     atomic::{ExecutionBudget, Halt, Scope},
 };
@@ -29,6 +28,7 @@ use crate::{
     call::{CallContext, Shared},
     effects::Effects,
     partitions::pinned::Allowance,
+    protocol::origin::Origin,
     replica::{MAX_QUEUE_WAIT, PartitionCopy},
     requests::{BatchContext, Execution, RoutedCommand},
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
@@ -60,7 +60,7 @@ impl Invocation<'_> {
         budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
-        let Scope { runner, partition, options } = scope;
+        let Scope { origin, partition, options } = scope;
         let Invocation { source, arguments: Arguments { keys, args }, rights } = self;
         let task_resources = &cx.shared.task_resources;
         let clock = cx.clock;
@@ -97,7 +97,7 @@ impl Invocation<'_> {
             if command.may_free_memory() {
                 budget.allowance = Allowance::Reserve;
             }
-            budget.execute_step(copy, runner, routed, cx).map_err(|halt| match halt {
+            budget.execute_step(copy, origin, routed, cx).map_err(|halt| match halt {
                 Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
                 _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
@@ -112,7 +112,7 @@ impl Invocation<'_> {
 
 /// Runs `EVAL` or a variant from the client's buffer, unless the script has ever needed another partition.
 pub(in crate::requests) fn run_local_script(
-    runner: CommandRunner<'_>,
+    origin: &Origin,
     batch: &mut BatchContext,
     routed: RoutedCommand<'_>,
     permissions: Option<&[u8]>,
@@ -131,7 +131,7 @@ pub(in crate::requests) fn run_local_script(
     words.extend_from_slice(arguments.keys);
     words.extend_from_slice(arguments.args);
     let requirements = Requirements { access, may_grow: true, args: &words };
-    let scope = Scope { runner, partition, options };
+    let scope = Scope { origin, partition, options };
     let cx = &mut batch.call(shared, effects);
     let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |copy, cx| {
         copy.begin_undoable();

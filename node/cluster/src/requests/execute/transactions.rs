@@ -14,7 +14,6 @@ use mizuya_store::{
 };
 
 use super::{
-    CommandRunner,
     admission::Requirements,
     atomic::{ExecutionBudget, Halt, Scope},
     scripts::run_sent_script,
@@ -27,11 +26,11 @@ use crate::{
 };
 
 /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
-pub(crate) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
+pub(crate) fn execute_together(queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
     let body = &queued.request.body;
     let words = body.words();
     let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
-    let scope = Scope::of(runner, &queued.request);
+    let scope = Scope::of(&queued.request);
     scope.execute_atomically(requirements, queued.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
             copy.begin_undoable();
@@ -79,7 +78,7 @@ pub(super) fn execute_steps(
             Step::Command(database, args) => {
                 let args = &borrow_args(args);
                 command_table::lookup(args).map_or_else(Ok, |command| {
-                    budget.execute_step(copy, scope.runner, scope.in_database(*database).route(command, args), cx)
+                    budget.execute_step(copy, scope.origin, scope.in_database(*database).route(command, args), cx)
                 })
             }
             Step::Script(..) if stops || budget.is_used_up(cx) => Err(Halt::TOO_LARGE),

@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mizuya_settings::{DEFAULT_LEASE, MAX_LEASE, invalidation::MAX_PREFIX};
-use mizuya_wire::fill::{FetchReply, KeyState, ReaderRole};
+use mizuya_wire::fill::{FetchReply, Fetched, KeyState, ReaderRole};
 use smallvec::SmallVec;
 
 use self::budget::Fill;
@@ -166,7 +166,11 @@ pub fn asks_for_long_lease(args: &Args<'_>) -> bool {
 }
 
 /// Decodes a reply of `FETCH`. Returns `None` for any other reply, such as an error.
-pub fn decode_fetch_reply(reply: &Reply) -> Option<FetchReply> {
+pub fn decode_fetched(reply: &Reply) -> Option<Fetched> {
+    decode_fetch_reply(reply)?.into_fetched()
+}
+
+fn decode_fetch_reply(reply: &Reply) -> Option<FetchReply> {
     let Reply::Array(parts) = reply else { return None };
     FetchReply::decode(std::array::from_fn(|at| match parts.get(at) {
         Some(Reply::Bulk(part)) => Some(part.clone()),

@@ -206,12 +206,13 @@ pub(crate) fn randomkey(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut found = Vec::new();
     for position in [random >> (u64::BITS - HASH_BITS), 0] {
         if found.len() < keys.min(CANDIDATES) {
-            let (_, examined) = call.store.scan(call.map, position, usize::MAX, Listed::LiveAt(call.now()), |key, _| {
-                if !found.iter().any(|known: &Bytes| known == key) {
-                    found.push(Bytes::copy_from_slice(key));
-                }
-                if found.len() < CANDIDATES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
+            let (_, examined) =
+                call.store.scan(call.map, position, usize::MAX, Listed::LiveAt(call.now()), |key, _| {
+                    if !found.iter().any(|known: &Bytes| known == key) {
+                        found.push(Bytes::copy_from_slice(key));
+                    }
+                    if found.len() < CANDIDATES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                });
             call.outcome.work += examined * WORK_OF_ELEMENT;
         }
     }
