@@ -41,6 +41,7 @@ impl PartitionCopy {
     #[inline]
     pub(crate) fn is_key_clean(&self, map: &[u8], key: Key<'_>, time: ReadTime) -> bool {
         match &self.role {
+            Role::Primary(primary) if primary.readers_have(self.last.sequence) => primary.read_quorum <= 1,
             Role::Primary(primary) => {
                 let seen = match self.store.peek(map, key, time.now) {
                     Some(entry) => entry.version().sequence,

@@ -8,7 +8,7 @@ use std::sync::{
 use arc_swap::{ArcSwap, Guard};
 use mizuya_store::{clock::Millis, partition::Partition};
 
-use super::Topology;
+use super::{Assignment, Topology};
 use crate::membership::member::{MemberId, MemberName};
 
 /// The committed topology and this member's ID in it.
@@ -24,21 +24,43 @@ pub struct Routing {
     pub rejoined_at: u64,
     /// Caches [`Topology::reads_from_replicas`].
     pub reads_from_replicas: bool,
+    /// By partition. Each command needs its role, and the topology's assignments rarely stay in the CPU's cache.
+    roles: Box<[LocalRole]>,
+}
+
+/// What this member does for a partition's commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LocalRole {
+    Primary,
+    ReadableReplica,
+    None,
 }
 
 impl Routing {
+    pub(crate) fn new(topology: Arc<Topology>, me: Option<MemberId>) -> Self {
+        let reads_from_replicas = topology.reads_from_replicas();
+        let role = |assignment: &Assignment| {
+            if assignment.primary() == me {
+                LocalRole::Primary
+            } else if reads_from_replicas && assignment.in_sync().any(|member| Some(member) == me) {
+                LocalRole::ReadableReplica
+            } else {
+                LocalRole::None
+            }
+        };
+        let roles = topology.partitions.iter().map(role).collect();
+        Self { me, epoch: topology.epoch.counter, rejoined_at: 0, reads_from_replicas, roles, topology: Some(topology) }
+    }
+
     #[inline]
     pub(crate) fn is_primary_of(&self, partition: Partition) -> bool {
-        self.topology.as_ref().is_some_and(|topology| topology.assignment(partition).primary() == self.me)
+        self.roles.get(partition.index()) == Some(&LocalRole::Primary)
     }
 
     /// Whether this member has an in-sync replica of the partition, and replicas answer reads.
     #[inline]
     pub(crate) fn has_readable_replica(&self, partition: Partition) -> bool {
-        self.reads_from_replicas
-            && self.topology.as_ref().is_some_and(|topology| {
-                topology.assignment(partition).in_sync().skip(1).any(|member| Some(member) == self.me)
-            })
+        self.roles.get(partition.index()) == Some(&LocalRole::ReadableReplica)
     }
 
     /// Returns the name of a partition's primary, or `None` if it has none or there is no topology yet.
@@ -74,9 +96,7 @@ impl View {
         let epoch = topology.epoch.counter;
         let before = self.routing();
         let rejoined_at = if before.topology.is_some() && before.me != me { epoch } else { before.rejoined_at };
-        let reads_from_replicas = topology.reads_from_replicas();
-        let topology = Some(topology.clone());
-        self.routing.store(Arc::new(Routing { topology, me, epoch, rejoined_at, reads_from_replicas }));
+        self.routing.store(Arc::new(Routing { rejoined_at, ..Routing::new(topology.clone(), me) }));
     }
 
     /// Whether this member may answer commands (rule W7, leases).

@@ -369,6 +369,12 @@ impl Store {
         (!has_field_ttls).then(|| entry.version())
     }
 
+    /// Loads what [`Store::prefetch_bucket`] reads. Pays only if other work comes between the two.
+    #[inline]
+    pub fn prefetch_bucket_address(&self, hint: LookupHint) {
+        self.table.prefetch(self.table.bucket_of(hint.position()));
+    }
+
     /// The first step to prefetch an entry that will be looked up: its bucket in the hash table. A batch of commands
     /// does each step for all of its keys, so that their cache misses overlap.
     #[inline]

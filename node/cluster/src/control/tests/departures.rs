@@ -37,7 +37,7 @@ fn cluster(states: [MemberState; 3], holders: &[u32]) -> Topology {
 
 /// Returns whether member 0 is drained, without volumes and with them.
 fn is_drained(topology: Topology) -> [bool; 2] {
-    let routing = Routing { topology: Some(Arc::new(topology)), me: Some(ME), epoch: 1, ..Routing::default() };
+    let routing = Routing::new(Arc::new(topology), Some(ME));
     [false, true].map(|has_volumes| {
         let mut missing = MissingMembers::new(node().config(), CLOCK.now);
         missing.has_volumes = has_volumes;

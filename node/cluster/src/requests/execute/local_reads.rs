@@ -78,7 +78,7 @@ pub(crate) fn try_local_mget(
     let partitions = &shared.partitions;
     let rules = partitions.protection.rules();
     let is_here = |partition| {
-        queues.can_execute_locally(&batch.routing, partition) || batch.routing.has_readable_replica(partition)
+        batch.routing.has_readable_replica(partition) || queues.can_execute_locally(&batch.routing, partition)
     };
     if rules.hide_keys() || !keys.iter().all(|(partition, _)| is_here(*partition)) {
         return false;
@@ -95,7 +95,9 @@ pub(crate) fn try_local_mget(
         if last.replace(partition) != Some(partition) {
             copies.push(partitions.lock(partition));
         }
-        sought[at].1 = copies.len() - 1;
+        let place = copies.len() - 1;
+        sought[at].1 = place;
+        copies[place].store.prefetch_bucket_address(sought[at].0);
     }
     if !copies.iter_mut().all(|copy| can_serve(copy, now, shared) || may_read_replica(copy, now, shared))
         || copies.iter().any(|copy| copy.has_locks())
