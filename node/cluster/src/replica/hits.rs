@@ -4,6 +4,10 @@ use std::collections::BTreeSet;
 
 /// Limits each of the two lists. A tick sends them, so this allows 200,000 hits a second in one partition.
 const MAX_POSITIONS: usize = 4096;
+/// Fewer hits wait for more, because each report costs a message, and a packet that may cross zones.
+const FULL_REPORT: usize = 256;
+/// No hit waits for more ticks than this.
+const MAX_TICKS: u8 = 5;
 
 /// Keys are identified by their positions in hash order.
 #[derive(Default)]
@@ -11,8 +15,8 @@ pub(super) struct Hits {
     in_order: Vec<u64>,
     /// Takes over when `in_order` is full, so that a hot key doesn't crowd the others out.
     distinct: BTreeSet<u64>,
-    /// The next frame carries the report.
-    pub(super) is_due: bool,
+    /// The ticks since the first of these hits.
+    ticks: u8,
 }
 
 impl Hits {
@@ -25,8 +29,13 @@ impl Hits {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.in_order.is_empty()
+    pub(super) fn tick(&mut self) {
+        self.ticks = self.ticks.saturating_add(u8::from(!self.in_order.is_empty()));
+    }
+
+    /// Whether the next frame carries the report.
+    pub(super) fn is_due(&self) -> bool {
+        self.ticks >= MAX_TICKS || self.ticks > 0 && self.in_order.len() >= FULL_REPORT
     }
 
     pub(super) fn take(&mut self) -> Vec<u64> {

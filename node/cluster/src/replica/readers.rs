@@ -118,17 +118,17 @@ impl PartitionCopy {
         }
     }
 
-    /// Makes the recorded hits due for the next frame. Returns the primary, unless there are none.
+    /// Returns the primary if the recorded hits are due. Call it in each tick.
     pub(crate) fn report_hits(&mut self) -> Option<&MemberName> {
         let Role::Follower(following) = &mut self.role else { return None };
-        following.hits.is_due = !following.hits.is_empty();
-        following.hits.is_due.then_some(&following.primary)
+        following.hits.tick();
+        following.hits.is_due().then_some(&following.primary)
     }
 
     /// Takes the hits that [`PartitionCopy::report_hits`] has made due, if `to` is the primary.
     pub(super) fn take_due_hits(&mut self, to: &MemberName) -> Option<Message> {
         let Role::Follower(following) = &mut self.role else { return None };
-        if !following.hits.is_due || following.primary != *to {
+        if !following.hits.is_due() || following.primary != *to {
             return None;
         }
         Some(Message::Hits { partition: self.partition, positions: following.hits.take() })
