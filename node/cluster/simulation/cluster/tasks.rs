@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mizuya_cluster::{
     LocalScript, ReadSource, RoutedCommand,
     effects::{Effects, LongReply},
-    multi::{Caller, Output, Task, TaskProgress},
+    multi::{Output, Task, TaskProgress},
     protocol::origin::{RequestId, RequestOptions},
 };
 use mizuya_store::{
@@ -43,18 +43,19 @@ impl Cluster {
             process.node.requests().task_context(
                 RequestId { request: number, ..client },
                 RequestOptions::default(),
+                None,
                 self.world.rng.random(),
             )
         };
         let task = if args[0] == b"MULTI" {
             let mut queue = CommandQueue::default();
             args[1..].split(|word| word == b";").for_each(|command| queue.push(command));
-            Task::transaction(context(), Caller::default(), queue, std::mem::take(&mut process.tasks.watched))
+            Task::transaction(context(), queue, std::mem::take(&mut process.tasks.watched))
         } else {
             let Ok(command) = command_table::lookup(args) else { return false };
             match route(command, args, self.spec.partitions) {
                 Ok(route) if command.id == CommandId::Watch || matches!(route, Route::Script | Route::CrossSlot(_)) => {
-                    Task::command(context(), Caller::default(), command, args, route)
+                    Task::command(context(), command, args, route)
                 }
                 _ => return false,
             }

@@ -102,14 +102,21 @@ impl RequestsApi<'_> {
     }
 
     /// Returns the context for a new [`Task`]. The task's requests differ from `id` only in their part number.
-    pub fn task_context(self, id: RequestId, options: RequestOptions, random: u64) -> TaskContext {
+    /// `permissions` are the user's ACL rules, or `None` if everything is allowed.
+    pub fn task_context(
+        self,
+        id: RequestId,
+        options: RequestOptions,
+        permissions: Option<Bytes>,
+        random: u64,
+    ) -> TaskContext {
         TaskContext {
             options,
             task_resources: self.node.shared.task_resources.clone(),
             rules: self.node.protection().shared_rules(),
             id,
             random,
-            permissions: None,
+            permissions,
             isolation: self.node.shared.task_resources.isolation(),
             has_keyspace_events: self.node.events().keyspace_flags() != 0,
         }

@@ -22,7 +22,7 @@ use super::{
     keys,
     mailbox::{Outgoing, Output},
     router::{CommandResult, Part, Router},
-    script::{self, Caller},
+    script,
 };
 use crate::task_resources::known_scripts::{KnownScript, Locality};
 
@@ -79,7 +79,7 @@ pub(super) fn refuse(router: &Router, body: Body<'_>, limit: Limit) -> CommandRe
 /// and on this node otherwise.
 pub(super) async fn eval(
     router: &mut Router,
-    caller: &Caller,
+    database: Database,
     command: &'static Command,
     args: &Args<'_>,
     known: Option<Arc<KnownScript>>,
@@ -89,16 +89,16 @@ pub(super) async fn eval(
         Some(known) => known,
         None => script::find(router, command, args).await?,
     };
-    let script = script::call_of(&known, command, args, caller)?;
+    let script = script::call_of(&known, command, args, router)?;
     if let Some(partition) = only_partition(command, args, router.task_resources.partitions) {
-        let reply = router.request(partition, caller.database, Request::Script(Box::new(script.clone()))).await;
+        let reply = router.request(partition, database, Request::Script(Box::new(script.clone()))).await;
         match reply {
             Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(Locality::SeveralPartitions),
             Reply::Declined(Declined::TooLarge) => return Err(Reply::error("ERR the script's result is too long")),
             reply => return reply.into_result().inspect(|_| known.record_run(Locality::OnePartition)),
         }
     }
-    isolate_if_possible(router, Body::Script(caller.database, &script), Fallback::StepByStep).await
+    isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await
 }
 
 /// `SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP`

@@ -39,7 +39,6 @@ mod transaction;
 pub use self::{
     mailbox::{Job, Output},
     router::TaskContext,
-    script::Caller,
     task::{Task, TaskProgress},
     transaction::Watched,
 };

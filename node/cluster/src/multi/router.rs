@@ -87,7 +87,7 @@ pub(super) struct Router {
     pub(super) uses_reserve: bool,
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
-    permissions: Option<Bytes>,
+    pub(super) permissions: Option<Bytes>,
     memory: Reservation,
     id: RequestId,
     random: u64,

@@ -46,14 +46,6 @@ const SCAN_COUNT: [Bytes; 2] = [Bytes::from_static(b"count"), Bytes::from_static
 /// call.
 const EVAL_TTL: &[u8] = b"3600";
 
-/// The state of a client's connection that its commands depend on.
-#[derive(Clone, Debug, Default)]
-pub struct Caller {
-    pub database: Database,
-    /// The user's ACL rules. `None` if everything is allowed.
-    pub permissions: Option<Bytes>,
-}
-
 /// Finds the script of `EVAL`, `EVALSHA` or their `_RO` variants, on this node or in the hidden map. A new script is
 /// stored there, so that `EVALSHA` works through every node.
 pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
@@ -78,7 +70,7 @@ pub(super) fn call_of(
     known: &KnownScript,
     command: &Command,
     args: &Args<'_>,
-    caller: &Caller,
+    router: &Router,
 ) -> Result<Script, Reply> {
     let Arguments { keys, args } = Arguments::parse(args)?;
     Ok(Script {
@@ -86,7 +78,7 @@ pub(super) fn call_of(
         keys: copy_args(keys),
         args: copy_args(args),
         access: access_of(&known.source, command)?,
-        permissions: caller.permissions.clone(),
+        permissions: router.permissions.clone(),
     })
 }
 

@@ -16,7 +16,7 @@ use mizuya_store::{
 use super::{
     keys::{self, Scatter},
     router::{CommandResult, Part, Router},
-    script::{self, Caller},
+    script,
 };
 
 /// A command of a transaction.
@@ -49,10 +49,9 @@ impl TransactionCommand {
 pub(super) async fn plan(
     router: &mut Router,
     mut queue: CommandQueue,
-    caller: &Caller,
+    mut database: Database,
 ) -> Result<Vec<TransactionCommand>, Reply> {
     let partitions = router.task_resources.partitions;
-    let mut database = caller.database;
     let mut steps = Vec::with_capacity(queue.len());
     while let Some((command, owned)) = queue.pop() {
         let args: &Args<'_> = &borrow_args(&owned);
@@ -71,7 +70,7 @@ pub(super) async fn plan(
             Ok(Route::Script) => match script::find(router, command, args).await {
                 Err(error) if error.promises_no_effect() => return Err(error),
                 found => found
-                    .and_then(|known| script::call_of(&known, command, args, caller))
+                    .and_then(|known| script::call_of(&known, command, args, router))
                     .map_or_else(Work::Failed, Work::Script),
             },
             Ok(_) => Work::Keys,

@@ -30,7 +30,6 @@ use super::{
     mailbox::{Intent, Job, Mailbox, Outgoing, Output, WAKE_UP},
     olric_lock,
     router::{Router, TaskContext},
-    script::Caller,
     transaction::{self, Watched},
 };
 use crate::{
@@ -112,16 +111,9 @@ impl Task {
     }
 
     /// Creates the task for any command that its connection doesn't answer itself. `route` must be the route of `args`.
-    pub fn command(
-        context: TaskContext,
-        caller: Caller,
-        command: &'static Command,
-        args: &Args<'_>,
-        route: Route<'_>,
-    ) -> Self {
+    pub fn command(context: TaskContext, command: &'static Command, args: &Args<'_>, route: Route<'_>) -> Self {
         let bytes = size_of_args(args);
-        let database = caller.database;
-        let context = TaskContext { permissions: caller.permissions.clone(), ..context };
+        let database = context.options.database;
         let route = match route {
             Route::Split(parts, merge) if command.id != CommandId::Watch => {
                 let scatter = Scatter::split(parts, merge, database);
@@ -147,7 +139,7 @@ impl Task {
                 let pipelined_to = only_partition(command, args, context.task_resources.partitions).filter(|_| stays);
                 let eval = async move |mut router| {
                     FinalReply::new(
-                        commands::eval(&mut router, &caller, command, &borrow_args(&owned), known).await,
+                        commands::eval(&mut router, database, command, &borrow_args(&owned), known).await,
                         &router,
                     )
                 };
@@ -169,8 +161,8 @@ impl Task {
     }
 
     /// Creates the task that runs `MGET`, `MSET`, `DEL` or a relative atomically.
-    pub fn several_keys(context: TaskContext, caller: &Caller, command: &'static Command, args: &Args<'_>) -> Self {
-        let database = caller.database;
+    pub fn several_keys(context: TaskContext, command: &'static Command, args: &Args<'_>) -> Self {
+        let database = context.options.database;
         let owned = (command.keys_in(args).count() <= MAX_ATOMIC_ARGS).then(|| copy_args(args));
         Self::new(context, size_of_args(args), async move |mut router| {
             FinalReply::new(commands::several_keys(&mut router, database, command, owned.as_deref()).await, &router)
@@ -192,19 +184,19 @@ impl Task {
     }
 
     /// Creates the task for `EXEC`.
-    pub fn transaction(context: TaskContext, caller: Caller, queue: CommandQueue, watched: Watched) -> Self {
-        let context = TaskContext { permissions: caller.permissions.clone(), ..context };
+    pub fn transaction(context: TaskContext, queue: CommandQueue, watched: Watched) -> Self {
+        let database = context.options.database;
         let bytes = queue.bytes() + watched.iter().map(|watched| watched.key.len()).sum::<usize>();
         Self::new(context, bytes, async move |mut router| {
-            FinalReply::new(transaction::exec(&mut router, &caller, queue, watched).await, &router)
+            FinalReply::new(transaction::exec(&mut router, database, queue, watched).await, &router)
         })
     }
 
     /// Creates the task for an `EXEC` without `WATCH` that has only [short
     /// writes](CommandQueue::partition_of_short_writes) to this partition.
-    pub fn short_transaction(context: TaskContext, caller: &Caller, queue: CommandQueue, partition: Partition) -> Self {
+    pub fn short_transaction(context: TaskContext, queue: CommandQueue, partition: Partition) -> Self {
         let bytes = queue.bytes();
-        let database = caller.database;
+        let database = context.options.database;
         let task = Self::new(context, bytes, async move |mut router| {
             FinalReply::new(transaction::exec_short(&mut router, database, queue, partition).await, &router)
         });

@@ -27,7 +27,6 @@ use super::{
     isolation::{Body, Fallback, isolated},
     mailbox::{Outgoing, Output},
     router::{CommandResult, Router},
-    script::Caller,
     steps::{self, TransactionCommand, Work},
 };
 
@@ -39,7 +38,7 @@ const TOO_LARGE: Reply = Reply::Declined(Declined::TooLarge);
 /// Runs `EXEC`. Returns [`Reply::Written`] if the reply was emitted in parts.
 pub(super) async fn exec(
     router: &mut Router,
-    caller: &Caller,
+    database: Database,
     mut queue: CommandQueue,
     watched: Watched,
 ) -> CommandResult {
@@ -49,7 +48,7 @@ pub(super) async fn exec(
         router.emit(header(queue.iter().map(|(command, _)| command.access))).await;
         return one_by_one(router, std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
     }
-    let steps = steps::plan(router, queue, caller).await?;
+    let steps = steps::plan(router, queue, database).await?;
     match atomically(router, &steps, &watched).await {
         Ok(Reply::Array(replies)) => answer(router, steps, replies).await,
         Ok(reply) => Ok(reply),

@@ -179,12 +179,11 @@ impl Session {
             return Dispatch::Accepted;
         }
         if self.is_strict() && self.needs_isolation(command, args) {
-            let (context, caller) = self.task_context();
-            self.start(batch, Task::several_keys(context, &caller, command, args));
+            self.start(batch, Task::several_keys(self.task_context(), command, args));
             return Dispatch::Accepted;
         }
         if is_long_list {
-            self.start(batch, Task::long_list(self.task_context().0, args));
+            self.start(batch, Task::long_list(self.task_context(), args));
             return Dispatch::Accepted;
         }
         if command.id == CommandId::Watch
@@ -270,8 +269,7 @@ impl Session {
         args: &Args<'_>,
         route: Route<'_>,
     ) -> Dispatch {
-        let (context, caller) = self.task_context();
-        self.start(batch, Task::command(context, caller, command, args, route));
+        self.start(batch, Task::command(self.task_context(), command, args, route));
         Dispatch::Accepted
     }
 

@@ -7,7 +7,7 @@
 
 use mizuya_cluster::{
     ListPart,
-    multi::{Caller, Output, Task, TaskContext, Watched},
+    multi::{Output, Task, TaskContext, Watched},
     protocol::origin::RequestId,
 };
 use mizuya_store::{
@@ -43,11 +43,15 @@ pub(super) fn script_request(partition: Partition, bytes: usize) -> SingleReques
 
 impl Session {
     /// Builds the context for the newest command's task.
-    pub(super) fn task_context(&self) -> (TaskContext, Caller) {
+    pub(super) fn task_context(&self) -> TaskContext {
         let id =
             RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue().next_request(), part: 0 };
-        let caller = Caller { database: self.database, permissions: self.login.permissions() };
-        (self.port.engine.node().requests().task_context(id, self.request_options(), rand::random()), caller)
+        self.port.engine.node().requests().task_context(
+            id,
+            self.request_options(),
+            self.login.permissions(),
+            rand::random(),
+        )
     }
 
     /// Starts the newest command's task, or queues it behind the connection's earlier commands.
@@ -74,10 +78,10 @@ impl Session {
         if let Some(tracking) = self.pushes.tracking() {
             tracking.track_transaction(&self.port, self.client.id, &queue, &mut self.outbox);
         }
-        let (context, caller) = self.task_context();
+        let context = self.task_context();
         let task = match queue.partition_of_short_writes(self.port.engine.partitions()).filter(|_| watched.is_empty()) {
-            Some(partition) => Task::short_transaction(context, &caller, queue, partition),
-            None => Task::transaction(context, caller, queue, watched),
+            Some(partition) => Task::short_transaction(context, queue, partition),
+            None => Task::transaction(context, queue, watched),
         };
         self.start(batch, task);
     }
