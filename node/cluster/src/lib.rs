@@ -323,15 +323,9 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
-        partitions.set_pinned_replicas(pinned_replicas, routing.topology.as_ref().map_or(0, |it| it.members.len()));
-        let had_credit = partitions.has_credit();
-        if !lacks_copies || !had_credit {
-            partitions.renew_credit(|| status::pinned_credit(&self.shared, &self.control.lock()));
-        }
-        // Entries that a new rule pins count as growth, because the missing member has not reported them.
-        if !lacks_copies || mutant!("new_rule_gets_the_whole_credit") && !had_credit {
-            partitions.reset_unreplicated_growth();
-        }
+        let pinned_reports = status::pinned_reports(&self.shared, &self.control.lock());
+        partitions.set_pinned_replicas(pinned_replicas, &pinned_reports);
+        partitions.renew_credit(lacks_copies, &pinned_reports);
         self.shared.counters.replication_lag_ms.store(lag, Ordering::Relaxed);
         if let Some(topology) = &self.shared.view.routing().topology {
             let max_nodes = self.sizing.lock().max_nodes();

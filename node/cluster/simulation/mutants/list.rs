@@ -23,6 +23,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
     mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::a_paused_replica_is_not_sent_more_than_fits"),
+    mutant(
+        "large_pinned_writes_ignore_each_other",
+        "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",
+    ),
+    mutant(
+        "non_voters_learn_pinned_bytes_late",
+        "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",
+    ),
     mutant("missing_copies_need_no_memory", "scenarios::pinned::a_node_that_returns_has_room_for_its_copies"),
     mutant("copies_exceed_the_pinned_memory", "scenarios::pinned::no_copy_is_built_where_its_pinned_entries_dont_fit"),
     mutant(

@@ -12,15 +12,17 @@ use super::failures::hosts_of;
 use crate::{
     cluster::Cluster,
     nodes::host_of,
-    spec::ClusterSpec,
+    spec::{ClusterSpec, Variation},
     world::{HOSTS, MAPS},
 };
 
 const MAX_BYTES: u64 = 2 << 20;
 const PARTITIONS: u16 = 32;
 const ITEM_BYTES: usize = 4000;
+const THREE_NODES: ClusterSpec =
+    ClusterSpec { max_bytes: MAX_BYTES, partitions: PARTITIONS, ..ClusterSpec::THREE_NODES };
 
-/// Three nodes with two copies of each key, and the lengths of the queues that they have acknowledged.
+/// A cluster with two copies of each key, and the lengths of the queues that they have acknowledged.
 struct Queues {
     cluster: Cluster,
     lengths: Vec<(String, i64)>,
@@ -36,18 +38,18 @@ enum Rebuild {
 impl Queues {
     /// Creates 64 empty queues whose hosts of primary and replica `is_wanted` accepts.
     fn new(seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
-        Self::with(PARTITIONS, Rebuild::MayEvict, seed, is_wanted)
+        Self::with(THREE_NODES, Rebuild::MayEvict, seed, is_wanted)
     }
 
     /// Creates the queues in a cache that is full of other keys, and has more partitions than a node builds at a time.
     fn in_many_partitions(seed: u64) -> Self {
-        let mut queues = Self::with(8 * PARTITIONS, Rebuild::IntoFreeMemory, seed, |_, _| true);
+        let spec = ClusterSpec { partitions: 8 * PARTITIONS, ..THREE_NODES };
+        let mut queues = Self::with(spec, Rebuild::IntoFreeMemory, seed, |_, _| true);
         queues.write_pages();
         queues
     }
 
-    fn with(partitions: u16, rebuild: Rebuild, seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
-        let spec = ClusterSpec { max_bytes: MAX_BYTES, partitions, ..ClusterSpec::THREE_NODES };
+    fn with(spec: ClusterSpec, rebuild: Rebuild, seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
         let mut cluster = Cluster::seeded(spec, seed);
         let rule = KeyRule { prefix: "queue:".to_owned(), eviction: RuleEviction::Never, ..KeyRule::default() };
         let map = MapSettings { rules: vec![rule], ..MapSettings::default() };
@@ -56,7 +58,7 @@ impl Queues {
         cluster.encodes_messages = true;
         cluster.wait_until_healthy();
         let has_wanted_hosts = |name: &String| {
-            let (primary, replica) = hosts_of(&cluster, partition_of(name.as_bytes(), partitions).index());
+            let (primary, replica) = hosts_of(&cluster, partition_of(name.as_bytes(), spec.partitions).index());
             is_wanted(primary, replica)
         };
         let names = (0..).map(|number| format!("queue:{number}")).filter(has_wanted_hosts);
@@ -94,6 +96,21 @@ impl Queues {
             }
             assert!(self.most_bytes() < MAX_BYTES * 102 / 100, "{}", self.most_bytes());
         }
+    }
+
+    /// Sends items of `bytes` to the queues in turn, without waiting for replies. Returns how many were accepted.
+    #[track_caller]
+    fn burst(&mut self, items: usize, bytes: usize) -> usize {
+        let item = "x".repeat(bytes);
+        for (name, _) in self.lengths.iter().cycle().take(items) {
+            let (primary, _) = hosts_of(&self.cluster, partition_of(name.as_bytes(), PARTITIONS).index());
+            self.cluster.begin(primary, &["RPUSH", name, &item].map(|word| Bytes::from(word.to_owned())));
+        }
+        self.cluster.run_for(1500);
+        let answers = std::mem::take(&mut self.cluster.answers);
+        let accepted = answers.iter().filter(|reply| !reply.is_error()).count();
+        assert_eq!(accepted + answers.iter().filter(|reply| reply.starts_with("OOM ")).count(), items, "{answers:?}");
+        accepted
     }
 
     fn restart_with(&mut self, host: usize, max_bytes: u64) {
@@ -195,19 +212,22 @@ fn a_paused_replica_is_not_sent_more_than_fits() {
     queues.push(7);
     queues.cluster.run_for(100);
     queues.cluster.pause(2, 150);
-    let item = "x".repeat(ITEM_BYTES);
-    for (name, _) in queues.lengths.iter().cycle().take(4 * queues.lengths.len()) {
-        let (primary, _) = hosts_of(&queues.cluster, partition_of(name.as_bytes(), PARTITIONS).index());
-        queues.cluster.begin(primary, &["RPUSH", name, &item].map(|word| Bytes::from(word.to_owned())));
-    }
-    queues.cluster.run_for(1500);
-    let answers = std::mem::take(&mut queues.cluster.answers);
-    assert_eq!(answers.len(), 4 * queues.lengths.len());
-    assert!(answers.iter().all(|reply| !reply.is_error() || reply.starts_with("OOM ")), "{answers:?}");
-    let pinned = queues.totals(2).pinned_bytes;
-    assert!((97..=106).contains(&(pinned * 100 / MAX_BYTES)), "{pinned}");
+    queues.burst(256, ITEM_BYTES);
+    let percent = queues.totals(2).pinned_bytes * 100 / MAX_BYTES;
+    assert!((97..=102).contains(&percent), "{percent}");
     queues.restart_with(2, MAX_BYTES);
     queues.cluster.wait_until_healthy();
+}
+
+/// Each item would fit by itself. The last two nodes have no vote, so they rarely send each other heartbeats.
+#[test]
+fn large_writes_that_would_together_overfill_a_replica_are_refused() {
+    let spec = ClusterSpec { members: 5, variation: Variation::FewVoters, ..THREE_NODES };
+    let mut queues = Queues::with(spec, Rebuild::MayEvict, 905, |_, replica| replica == 4);
+    queues.push(6);
+    queues.cluster.run_for(300);
+    assert_eq!(queues.burst(64, MAX_BYTES as usize / 8), 0);
+    assert_eq!(queues.burst(1, MAX_BYTES as usize / 20), 1);
 }
 
 #[test]
@@ -228,7 +248,7 @@ fn full_nodes_get_all_their_copies_back_after_a_restart() {
 #[test]
 fn a_node_that_returns_has_room_for_its_copies() {
     let mut queues =
-        Queues::with(PARTITIONS, Rebuild::IntoFreeMemory, 903, |primary, replica| primary == 2 || replica == 2);
+        Queues::with(THREE_NODES, Rebuild::IntoFreeMemory, 903, |primary, replica| primary == 2 || replica == 2);
     queues.write_pages();
     queues.cluster.faults.no_automatic_restarts = true;
     queues.cluster.crash(2);
@@ -367,7 +387,7 @@ fn nodes_beyond_their_reserve_get_all_their_copies_back() {
 #[test]
 fn a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies() {
     let mut queues =
-        Queues::with(PARTITIONS, Rebuild::IntoFreeMemory, 925, |primary, replica| primary == 2 || replica == 2);
+        Queues::with(THREE_NODES, Rebuild::IntoFreeMemory, 925, |primary, replica| primary == 2 || replica == 2);
     queues.push(6);
     queues.write_pages();
     let maps = queues.cluster.maps.clone();

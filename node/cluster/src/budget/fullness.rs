@@ -2,7 +2,10 @@
 
 use mizuya_settings::memory::PINNED_PERCENT;
 
-use crate::topology::memory_map::RESERVE_END_PERCENT;
+use crate::{
+    membership::member::MemberId,
+    topology::memory_map::{RESERVE_END_PERCENT, TAKE_BACK_PERCENT, percent_of},
+};
 
 /// Which writes to pinned entries a member accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +21,7 @@ pub enum Fullness {
 
 impl Fullness {
     pub(crate) fn of(pinned_bytes: u64, limit: u64) -> Self {
-        let exceeds = |percent| pinned_bytes > (limit / 100).saturating_mul(percent);
+        let exceeds = |percent| pinned_bytes > percent_of(limit, percent);
         if exceeds(RESERVE_END_PERCENT) {
             Self::ReserveUsed
         } else if exceeds(PINNED_PERCENT) {
@@ -27,6 +30,22 @@ impl Fullness {
             Self::Free
         }
     }
+}
+
+/// Another member's memory, as of its last heartbeat.
+#[derive(Clone, Copy)]
+pub(crate) struct PinnedReport {
+    pub(crate) member: MemberId,
+    pub(crate) pinned_bytes: u64,
+    pub(crate) limit: u64,
+}
+
+/// Returns how many pinned bytes each of the members may add to one of them at once, without knowing of each other. If
+/// all do, that member still gets its copies back after a restart.
+pub(crate) fn burst_share(pinned_bytes: u64, limit: u64, members: usize) -> i64 {
+    // Beyond the reserve, `Fullness` refuses the write. That report is never outdated.
+    let free = percent_of(limit, TAKE_BACK_PERCENT) - pinned_bytes.min(percent_of(limit, RESERVE_END_PERCENT));
+    i64::try_from(free / members as u64).unwrap_or(i64::MAX)
 }
 
 /// By how many bytes a primary's pinned entries have grown in changes that its replicas may lack. Two sums take the
@@ -63,12 +82,10 @@ pub(crate) struct Credit {
 }
 
 impl Credit {
-    /// Returns an equal share of the free memory of the fullest other member, given the pinned bytes and the limit of
-    /// each. `None` without other members.
-    pub(crate) fn of(others: &[(u64, u64)]) -> Option<Self> {
+    /// Returns an equal share of the free memory of the fullest other member. `None` without other members.
+    pub(crate) fn of(others: &[PinnedReport]) -> Option<Self> {
         let share = |percent: u64| {
-            let free =
-                others.iter().map(|(pinned, limit)| (limit / 100).saturating_mul(percent).saturating_sub(*pinned));
+            let free = others.iter().map(|other| percent_of(other.limit, percent).saturating_sub(other.pinned_bytes));
             i64::try_from(free.min()? / others.len() as u64).ok()
         };
         Some(Self { normal: share(PINNED_PERCENT)?, with_reserve: share(RESERVE_END_PERCENT)? })

@@ -5,7 +5,8 @@
 //! a copy on that member: otherwise each of them would send one more value.
 //!
 //! A replica that is late reports nothing. So the pinned bytes that a member has not confirmed are limited by a window,
-//! and further writes wait.
+//! and further writes wait. A single write can be larger than that window, and every member may send one at the same
+//! moment. So a write is refused if it exceeds its member's [`burst_share`] of a copy's free memory.
 //!
 //! A member that is away can't report, and still needs room for its copies when it returns. So its last free memory is
 //! divided among the other members, as the [`Credit`] for their partitions that lack a copy.
@@ -24,7 +25,7 @@ use parking_lot::{MutexGuard, RwLock};
 
 use super::Partitions;
 use crate::{
-    budget::fullness::{Credit, Fullness},
+    budget::fullness::{Credit, Fullness, PinnedReport, burst_share},
     membership::member::MemberId,
     protocol::message::Chunk,
     replica::PartitionCopy,
@@ -40,8 +41,6 @@ pub(super) struct PinnedMemory {
     bytes: AtomicU64,
     /// Locked after a partition.
     replicas: RwLock<PinnedReplicas>,
-    /// The limit of each [`PinnedReplica::in_flight`].
-    window: AtomicI64,
     /// By how many bytes the pinned entries have grown in the primaries that lack a copy.
     unreplicated_growth: AtomicI64,
     /// The limit of that growth. Locked after a partition.
@@ -52,6 +51,8 @@ pub(super) struct PinnedMemory {
 #[derive(Default)]
 pub(crate) struct PinnedReplicas {
     members: BTreeMap<MemberId, PinnedReplica>,
+    /// Writes wait while [`PinnedReplica::in_flight`] exceeds this.
+    window: i64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -59,6 +60,15 @@ struct PinnedReplica {
     fullness: Fullness,
     /// By how many bytes the changes that the member has not confirmed make its pinned entries grow.
     in_flight: i64,
+    /// A write is refused if it takes `in_flight` beyond this. `None` until the member has sent a heartbeat.
+    burst_share: Option<i64>,
+}
+
+impl PinnedReplica {
+    fn is_burst_too_large(&self, more: u64) -> bool {
+        self.burst_share.is_some_and(|share| self.in_flight + more as i64 > share)
+            && !mutant!("large_pinned_writes_ignore_each_other")
+    }
 }
 
 impl PinnedReplicas {
@@ -93,6 +103,12 @@ pub(crate) enum Allowance {
     Reserve,
 }
 
+/// Returns the bytes of a change's data, or those by which a `SETRANGE` extends its string if that is more.
+fn most_growth(change: &Change<'_>, copy: &PartitionCopy) -> usize {
+    let Change::Patch { map, key, patch, .. } = change else { return change.value_len() };
+    patch.bytes.len() + patch.offset.saturating_sub(copy.store.string_len(map, key))
+}
+
 impl Partitions {
     pub(crate) fn pinned_bytes(&self) -> u64 {
         self.pinned.bytes.load(Ordering::Relaxed)
@@ -124,10 +140,11 @@ impl Partitions {
     /// Whether a member with a replica of this partition has yet to confirm its whole window of pinned bytes.
     #[inline]
     pub(super) fn is_pinned_window_full(&self, copy: &PartitionCopy) -> bool {
-        let is_full = |replica: &PinnedReplica| replica.in_flight > self.pinned.window.load(Ordering::Relaxed);
-        self.pinned_bytes() > 0
-            && self.pinned.replicas.read().of(copy).any(is_full)
-            && !mutant!("pinned_writes_in_flight_are_unlimited")
+        if self.pinned_bytes() == 0 || mutant!("pinned_writes_in_flight_are_unlimited") {
+            return false;
+        }
+        let replicas = self.pinned.replicas.read();
+        replicas.of(copy).any(|replica| replica.in_flight > replicas.window)
     }
 
     /// Locks a partition to take its messages, so that a confirmation reports how full this member is now.
@@ -147,24 +164,27 @@ impl Partitions {
     }
 
     /// Replaces the reports by the latest ones, and frees what has been confirmed in each window. Call it in each tick.
-    pub(crate) fn set_pinned_replicas(&self, replicas: PinnedReplicas, members: usize) {
-        let senders = members.saturating_sub(1).max(1) as u64;
-        self.pinned.window.store((percent_of(self.budget(), IN_FLIGHT_PERCENT) / senders) as i64, Ordering::Relaxed);
+    pub(crate) fn set_pinned_replicas(&self, mut replicas: PinnedReplicas, others: &[PinnedReport]) {
+        let share = |pinned_bytes, limit| burst_share(pinned_bytes, limit, others.len() + 1);
+        let own_share = share(self.pinned_bytes(), self.budget());
+        for other in others {
+            replicas.members.entry(other.member).or_default().burst_share =
+                Some(share(other.pinned_bytes, other.limit).min(own_share));
+        }
+        replicas.window = (percent_of(self.budget(), IN_FLIGHT_PERCENT) / others.len().max(1) as u64) as i64;
         *self.pinned.replicas.write() = replicas;
     }
 
-    pub(crate) fn has_credit(&self) -> bool {
-        self.pinned.credit.read().is_some()
-    }
-
-    /// Replaces the credit. `new` is only called if a rule pins keys.
-    pub(crate) fn renew_credit(&self, new: impl FnOnce() -> Option<Credit>) {
-        let new = self.protection.rules().pin_keys().then(new).flatten();
-        *self.pinned.credit.write() = new;
-    }
-
-    pub(crate) fn reset_unreplicated_growth(&self) {
-        self.pinned.unreplicated_growth.store(0, Ordering::Relaxed);
+    /// Computes the credit anew, unless it is in use because a primary lacks a copy. Call it in each tick.
+    pub(crate) fn renew_credit(&self, lacks_copies: bool, others: &[PinnedReport]) {
+        let mut credit = self.pinned.credit.write();
+        // Entries that a new rule pins count as growth, because the missing member has not reported them.
+        if !lacks_copies || mutant!("new_rule_gets_the_whole_credit") && credit.is_none() {
+            self.pinned.unreplicated_growth.store(0, Ordering::Relaxed);
+        }
+        if !lacks_copies || credit.is_none() {
+            *credit = Credit::of(others);
+        }
     }
 
     pub(super) fn has_pinned_entries(&self, chunk: &Chunk) -> bool {
@@ -201,13 +221,18 @@ impl Partitions {
         let mut fullness = Fullness::Free;
         for change in stores {
             let Some((map, key)) = change.entry().filter(|(map, key)| rules.is_pinned(map, key)) else { continue };
-            bytes += (key.len() + change.value_len()) as u64;
+            bytes += (key.len() + most_growth(change, copy)) as u64;
             fullness = fullness.max(quotas.fullness(map, key, bytes));
         }
         if bytes == 0 {
             return false;
         }
         let replicas = self.pinned.replicas.read();
+        let is_pinned = |change: &Change<'_>| change.entry().is_some_and(|(map, key)| rules.is_pinned(map, key));
+        let is_neutral = is_move && changes.iter().all(is_pinned);
+        if !is_neutral && replicas.of(copy).any(|replica| replica.is_burst_too_large(bytes)) {
+            return true;
+        }
         let of_replicas = replicas.of(copy).map(|replica| replica.fullness);
         let own = Fullness::of(self.pinned_bytes() + bytes, self.budget());
         let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
