@@ -31,6 +31,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "non_voters_learn_pinned_bytes_late",
         "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",
     ),
+    mutant(
+        "uncommitted_pinned_bytes_dont_count",
+        "scenarios::pinned::a_large_write_to_many_partitions_is_refused_before_its_commit",
+    ),
     mutant("missing_copies_need_no_memory", "scenarios::pinned::a_node_that_returns_has_room_for_its_copies"),
     mutant("copies_exceed_the_pinned_memory", "scenarios::pinned::no_copy_is_built_where_its_pinned_entries_dont_fit"),
     mutant(

@@ -230,6 +230,23 @@ fn large_writes_that_would_together_overfill_a_replica_are_refused() {
     assert_eq!(queues.burst(1, MAX_BYTES as usize / 20), 1);
 }
 
+/// Each partition's part would fit by itself, and no part is stored before the commit.
+#[test]
+fn a_large_write_to_many_partitions_is_refused_before_its_commit() {
+    let mut queues = Queues::new(906, |_, replica| replica == 2);
+    queues.push(6);
+    queues.cluster.run_for(300);
+    let item = "x".repeat(MAX_BYTES as usize / 100);
+    let push_to = |queues: &mut Queues, count| {
+        let pushes: Vec<_> =
+            queues.lengths.iter().take(count).map(|(name, _)| format!("RPUSH {name} {item}")).collect();
+        queues.cluster.ask(0, &format!("MULTI {}", pushes.join(" ; ")))
+    };
+    assert!(push_to(&mut queues, 40).starts_with("OOM "));
+    queues.assert_complete();
+    assert!(!push_to(&mut queues, 8).is_error());
+}
+
 #[test]
 fn full_nodes_get_all_their_copies_back_after_a_restart() {
     let mut queues = Queues::new(901, |_, _| true);

@@ -28,7 +28,7 @@ use crate::{
     budget::fullness::{Credit, Fullness, PinnedReport, burst_share},
     membership::member::MemberId,
     protocol::message::Chunk,
-    replica::PartitionCopy,
+    replica::{PartitionCopy, locks::Attempt},
     topology::memory_map::{IN_FLIGHT_PERCENT, percent_of},
 };
 
@@ -53,6 +53,8 @@ pub(crate) struct PinnedReplicas {
     members: BTreeMap<MemberId, PinnedReplica>,
     /// Writes wait while [`PinnedReplica::in_flight`] exceeds this.
     window: i64,
+    /// The pinned bytes that isolated commands will add to this member's primaries when they commit.
+    uncommitted: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -76,6 +78,7 @@ impl PinnedReplicas {
     pub(crate) fn add(&mut self, copy: &mut PartitionCopy) {
         let in_flight = copy.unconfirmed_pinned_growth();
         self.charge(copy, in_flight);
+        self.uncommitted += copy.locks_mut().map_or(0, |locks| locks.pinned_growth());
         copy.full_members().for_each(|(member, fullness)| self.report(member, fullness));
     }
 
@@ -134,6 +137,15 @@ impl Partitions {
         if let Some(unconfirmed) = copy.pinned_growth_mut() {
             unconfirmed.add(growth);
             self.pinned.replicas.write().charge(copy, growth);
+        }
+    }
+
+    /// Records the pinned bytes that an attempt's commit will add to one partition.
+    pub(crate) fn set_uncommitted_pinned(&self, attempt: &mut Attempt, growth: u64) {
+        let former = std::mem::replace(&mut attempt.pinned_growth, growth);
+        if growth != former {
+            let uncommitted = &mut self.pinned.replicas.write().uncommitted;
+            *uncommitted = (*uncommitted + growth).saturating_sub(former);
         }
     }
 
@@ -230,7 +242,10 @@ impl Partitions {
         let replicas = self.pinned.replicas.read();
         let is_pinned = |change: &Change<'_>| change.entry().is_some_and(|(map, key)| rules.is_pinned(map, key));
         let is_neutral = is_move && changes.iter().all(is_pinned);
-        if !is_neutral && replicas.of(copy).any(|replica| replica.is_burst_too_large(bytes)) {
+        // A commit can't be refused, so the steps before it count each other.
+        let is_step = copy.is_private() && !mutant!("uncommitted_pinned_bytes_dont_count");
+        let burst = if is_step { bytes + replicas.uncommitted } else { bytes };
+        if !is_neutral && replicas.of(copy).any(|replica| replica.is_burst_too_large(burst)) {
             return true;
         }
         let of_replicas = replicas.of(copy).map(|replica| replica.fullness);

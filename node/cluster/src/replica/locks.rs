@@ -59,6 +59,8 @@ pub(crate) struct Attempt {
     changes: Vec<Op>,
     /// Events to send after the commit.
     pub(super) events: Vec<AddressedEvent>,
+    /// By how many bytes the commit will make the pinned entries grow.
+    pub(crate) pinned_growth: u64,
     /// Bytes of `changes`, which are part of `uncommitted`.
     counted: usize,
     /// Uncommitted bytes of all attempts on this node.
@@ -100,6 +102,10 @@ impl Locks {
     /// Whether an attempt has written here, so that other partitions may be committing it.
     pub(super) fn await_commit(&self) -> bool {
         self.attempts.values().any(Attempt::needs_commit) && !mutant!("readers_resume_before_the_commit")
+    }
+
+    pub(crate) fn pinned_growth(&self) -> u64 {
+        self.attempts.values().map(|attempt| attempt.pinned_growth).sum()
     }
 
     pub(crate) fn are_held(&self, now: Millis) -> bool {
@@ -165,6 +171,7 @@ impl Attempt {
             copies: BTreeMap::new(),
             changes: Vec::new(),
             events: Vec::new(),
+            pinned_growth: 0,
             counted: 0,
             uncommitted,
         }
