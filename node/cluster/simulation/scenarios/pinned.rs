@@ -214,7 +214,7 @@ fn a_paused_replica_is_not_sent_more_than_fits() {
     queues.cluster.pause(2, 150);
     queues.burst(256, ITEM_BYTES);
     let percent = queues.totals(2).pinned_bytes * 100 / MAX_BYTES;
-    assert!((97..=102).contains(&percent), "{percent}");
+    assert!((95..=100).contains(&percent), "{percent}");
     queues.restart_with(2, MAX_BYTES);
     queues.cluster.wait_until_healthy();
 }
@@ -227,7 +227,7 @@ fn large_writes_that_would_together_overfill_a_replica_are_refused() {
     queues.push(6);
     queues.cluster.run_for(300);
     assert_eq!(queues.burst(64, MAX_BYTES as usize / 8), 0);
-    assert_eq!(queues.burst(1, MAX_BYTES as usize / 20), 1);
+    assert_eq!(queues.burst(1, MAX_BYTES as usize / 32), 1);
 }
 
 /// Each partition's part would fit by itself, and no part is stored before the commit.

@@ -40,14 +40,6 @@ pub(crate) struct PinnedReport {
     pub(crate) limit: u64,
 }
 
-/// Returns how many pinned bytes each of the members may add to one of them at once, without knowing of each other. If
-/// all do, that member still gets its copies back after a restart.
-pub(crate) fn burst_share(pinned_bytes: u64, limit: u64, members: usize) -> i64 {
-    // Beyond the reserve, `Fullness` refuses the write. That report is never outdated.
-    let free = percent_of(limit, TAKE_BACK_PERCENT) - pinned_bytes.min(percent_of(limit, RESERVE_END_PERCENT));
-    i64::try_from(free / members as u64).unwrap_or(i64::MAX)
-}
-
 /// By how many bytes a primary's pinned entries have grown in changes that its replicas may lack. Two sums take the
 /// place of one for each change, so a change counts a little longer than it is unconfirmed.
 #[derive(Default)]
@@ -74,7 +66,7 @@ impl UnconfirmedGrowth {
     }
 }
 
-/// By how many bytes one member's pinned entries may grow in partitions that lack a copy.
+/// By how many bytes one member may make the pinned entries of another grow before that member reports again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Credit {
     normal: i64,
@@ -89,6 +81,18 @@ impl Credit {
             i64::try_from(free.min()? / others.len() as u64).ok()
         };
         Some(Self { normal: share(PINNED_PERCENT)?, with_reserve: share(RESERVE_END_PERCENT)? })
+    }
+
+    /// Returns one member's share of a copy's free memory, for writes that all members may make at the same moment. If
+    /// they do, ordinary writes still leave a part of the reserve, and the copy's member gets its copies back after a
+    /// restart.
+    pub(crate) fn for_burst(pinned_bytes: u64, limit: u64, members: usize) -> Self {
+        // `pinned_bytes` may be outdated. Above `full`, a newer `Fullness` decides.
+        let share = |full: u64, end: u64| {
+            let free = percent_of(limit, end) - pinned_bytes.min(percent_of(limit, full));
+            i64::try_from(free / members as u64).unwrap_or(i64::MAX)
+        };
+        Self { normal: share(PINNED_PERCENT, 100), with_reserve: share(RESERVE_END_PERCENT, TAKE_BACK_PERCENT) }
     }
 
     pub(crate) fn fullness(self, growth: i64) -> Fullness {

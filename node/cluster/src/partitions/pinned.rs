@@ -6,7 +6,8 @@
 //!
 //! A replica that is late reports nothing. So the pinned bytes that a member has not confirmed are limited by a window,
 //! and further writes wait. A single write can be larger than that window, and every member may send one at the same
-//! moment. So a write is refused if it exceeds its member's [`burst_share`] of a copy's free memory.
+//! moment. So a write is refused if it exceeds its member's share of a copy's free memory
+//! ([`Credit::for_burst`]).
 //!
 //! A member that is away can't report, and still needs room for its copies when it returns. So its last free memory is
 //! divided among the other members, as the [`Credit`] for their partitions that lack a copy.
@@ -25,7 +26,7 @@ use parking_lot::{MutexGuard, RwLock};
 
 use super::Partitions;
 use crate::{
-    budget::fullness::{Credit, Fullness, PinnedReport, burst_share},
+    budget::fullness::{Credit, Fullness, PinnedReport},
     membership::member::MemberId,
     protocol::message::Chunk,
     replica::{PartitionCopy, locks::Attempt},
@@ -53,6 +54,8 @@ pub(crate) struct PinnedReplicas {
     members: BTreeMap<MemberId, PinnedReplica>,
     /// Writes wait while [`PinnedReplica::in_flight`] exceeds this.
     window: i64,
+    /// The share of this member's own free memory. The other members' writes take from that memory too.
+    own_burst: Option<Credit>,
     /// The pinned bytes that isolated commands will add to this member's primaries when they commit.
     uncommitted: u64,
 }
@@ -63,14 +66,7 @@ struct PinnedReplica {
     /// By how many bytes the changes that the member has not confirmed make its pinned entries grow.
     in_flight: i64,
     /// A write is refused if it takes `in_flight` beyond this. `None` until the member has sent a heartbeat.
-    burst_share: Option<i64>,
-}
-
-impl PinnedReplica {
-    fn is_burst_too_large(&self, more: u64) -> bool {
-        self.burst_share.is_some_and(|share| self.in_flight + more as i64 > share)
-            && !mutant!("large_pinned_writes_ignore_each_other")
-    }
+    burst: Option<Credit>,
 }
 
 impl PinnedReplicas {
@@ -91,6 +87,18 @@ impl PinnedReplicas {
     fn report(&mut self, member: MemberId, fullness: Fullness) {
         let known = &mut self.members.entry(member).or_default().fullness;
         *known = mutant!("full_replica_is_ignored", fullness.max(*known), *known);
+    }
+
+    /// Returns how full a partition's copies could be if every member wrote as much as this one, with `more` bytes.
+    fn fullness_after_burst(&self, copy: &PartitionCopy, more: u64) -> Fullness {
+        // A commit can't be refused, so the steps before it count each other.
+        let is_step = copy.is_private() && !mutant!("uncommitted_pinned_bytes_dont_count");
+        let more = if is_step { more + self.uncommitted } else { more };
+        let fullness = self.of(copy).flat_map(|replica| {
+            let credits = replica.burst.into_iter().chain(self.own_burst);
+            credits.map(move |credit| credit.fullness(replica.in_flight + more as i64))
+        });
+        fullness.max().filter(|_| !mutant!("large_pinned_writes_ignore_each_other")).unwrap_or_default()
     }
 
     fn of<'a>(&'a self, copy: &'a PartitionCopy) -> impl Iterator<Item = &'a PinnedReplica> {
@@ -177,12 +185,12 @@ impl Partitions {
 
     /// Replaces the reports by the latest ones, and frees what has been confirmed in each window. Call it in each tick.
     pub(crate) fn set_pinned_replicas(&self, mut replicas: PinnedReplicas, others: &[PinnedReport]) {
-        let share = |pinned_bytes, limit| burst_share(pinned_bytes, limit, others.len() + 1);
-        let own_share = share(self.pinned_bytes(), self.budget());
+        let members = others.len() + 1;
         for other in others {
-            replicas.members.entry(other.member).or_default().burst_share =
-                Some(share(other.pinned_bytes, other.limit).min(own_share));
+            replicas.members.entry(other.member).or_default().burst =
+                Some(Credit::for_burst(other.pinned_bytes, other.limit, members));
         }
+        replicas.own_burst = Some(Credit::for_burst(self.pinned_bytes(), self.budget(), members));
         replicas.window = (percent_of(self.budget(), IN_FLIGHT_PERCENT) / others.len().max(1) as u64) as i64;
         *self.pinned.replicas.write() = replicas;
     }
@@ -242,17 +250,12 @@ impl Partitions {
         let replicas = self.pinned.replicas.read();
         let is_pinned = |change: &Change<'_>| change.entry().is_some_and(|(map, key)| rules.is_pinned(map, key));
         let is_neutral = is_move && changes.iter().all(is_pinned);
-        // A commit can't be refused, so the steps before it count each other.
-        let is_step = copy.is_private() && !mutant!("uncommitted_pinned_bytes_dont_count");
-        let burst = if is_step { bytes + replicas.uncommitted } else { bytes };
-        if !is_neutral && replicas.of(copy).any(|replica| replica.is_burst_too_large(burst)) {
-            return true;
-        }
+        let of_burst = if is_neutral { Fullness::Free } else { replicas.fullness_after_burst(copy, bytes) };
         let of_replicas = replicas.of(copy).map(|replica| replica.fullness);
         let own = Fullness::of(self.pinned_bytes() + bytes, self.budget());
         let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
         let missing = self.fullness_of_missing_copies(copy, bytes);
-        of_replicas.chain([own, fullness, missing]).any(|fullness| fullness > accepted)
+        of_replicas.chain([own, fullness, missing, of_burst]).any(|fullness| fullness > accepted)
     }
 
     /// Whether pinned entries almost fill this member's budget, or one of their quotas.

@@ -13,7 +13,7 @@ use crate::membership::member::MemberId;
 /// Where the reserve for pinned entries ends, in percent of the limit. New copies may fill a member as far.
 pub(crate) const RESERVE_END_PERCENT: u64 = 101;
 /// By how much the writes that a member has not confirmed may make its pinned entries grow, for all primaries together.
-pub(crate) const IN_FLIGHT_PERCENT: u64 = 4;
+pub(crate) const IN_FLIGHT_PERCENT: u64 = 3;
 /// Writes in flight can take a member beyond the reserve. So it gets its own copies back up to this percentage, if they
 /// fit nowhere else.
 pub(crate) const TAKE_BACK_PERCENT: u64 = 112;
