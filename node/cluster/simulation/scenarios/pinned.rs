@@ -401,6 +401,19 @@ fn nodes_beyond_their_reserve_get_all_their_copies_back() {
     }
 }
 
+/// Builds are cancelled only above 103 %.
+#[test]
+fn workers_move_items_on_nodes_that_builds_have_filled() {
+    let mut queues = Queues::new(926, |_, _| true);
+    queues.push(8);
+    (0..3).for_each(|host| queues.resize(host, queues.totals(host).pinned_bytes * 100 / 103));
+    queues.cluster.run_for(500);
+    for (name, _) in &queues.lengths {
+        assert!(queues.cluster.ask(0, &format!("RPUSH {name} item")).starts_with("OOM "));
+        assert!(!queues.cluster.ask(0, &format!("LMOVE {name} queue:{{{name}}}:working LEFT RIGHT")).is_error());
+    }
+}
+
 #[test]
 fn a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies() {
     let mut queues =

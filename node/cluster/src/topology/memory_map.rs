@@ -10,8 +10,10 @@ use mizuya_store::{entries::Store, partition::Partition};
 
 use crate::membership::member::MemberId;
 
-/// Where the reserve for pinned entries ends, in percent of the limit. New copies may fill a member as far.
-pub(crate) const RESERVE_END_PERCENT: u64 = 101;
+/// How far new copies may fill a member with pinned entries, in percent of its limit.
+pub(crate) const PINNED_BUILD_PERCENT: u64 = 101;
+/// Where the reserve for pinned entries ends. Builds leave a part of it, although their partitions grow meanwhile.
+pub(crate) const RESERVE_END_PERCENT: u64 = 105;
 /// By how much the writes that a member has not confirmed may make its pinned entries grow, for all primaries together.
 pub(crate) const IN_FLIGHT_PERCENT: u64 = 3;
 /// Writes in flight can take a member beyond the reserve. So it gets its own copies back up to this percentage, if they

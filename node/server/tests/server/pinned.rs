@@ -128,7 +128,7 @@ fn a_script_that_deletes_first_gets_only_the_reserve() {
     let script = "redis.call('DEL', KEYS[2]) return redis.call('RPUSH', KEYS[1], string.rep('x', 2000))";
     let mut replies = (0..1000).map(|_| client.ask(&format!("EVAL \"{script}\" 2 queue:0 {{queue:0}}other")));
     assert!(replies.position(|reply| reply.starts_with(OOM)).unwrap() > 50);
-    assert!(cluster.status(1).totals.unwrap().pinned_bytes < 8 * MIB * 102 / 100);
+    assert!(cluster.status(1).totals.unwrap().pinned_bytes < 8 * MIB * 106 / 100);
     client.expect(&[("LPOP queue:0", "$2000")]);
 }
 

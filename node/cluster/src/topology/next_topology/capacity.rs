@@ -6,7 +6,7 @@ use crate::{
     membership::member::{MemberId, MemberState},
     topology::{
         Topology,
-        memory_map::{BUILD_BELOW, MemoryMap, RESERVE_END_PERCENT, Size, percent_of},
+        memory_map::{BUILD_BELOW, MemoryMap, PINNED_BUILD_PERCENT, Size, percent_of},
     },
 };
 
@@ -148,7 +148,7 @@ impl<'a> Capacity<'a> {
         let budget = self.memory.budget(member);
         let pinned = self.memory.size(partition).pinned_bytes;
         let pinned_fit = pinned == 0
-            || self.pins_at_most(member, pinned, RESERVE_END_PERCENT)
+            || self.pins_at_most(member, pinned, PINNED_BUILD_PERCENT)
             || mutant!("copies_exceed_the_pinned_memory");
         match limit {
             Limit::None => true,
