@@ -74,6 +74,7 @@ use parking_lot::Mutex;
 
 use crate::{
     api::{AdminApi, MemoryApi, PeersApi, ReportsApi, RequestsApi, SubscriptionsApi, VolumeApi},
+    budget::fullness::{Credit, PinnedReport},
     call::{CallContext, Counters, Shared},
     config::Config,
     control::Control,
@@ -253,10 +254,15 @@ impl Node {
         self.answer_publishers(clock.now, effects);
     }
 
-    /// Returns the number of replicas that each primary has when all members are up.
-    fn wanted_replicas(&self) -> usize {
-        let routing = self.shared.view.routing();
-        routing.topology.as_ref().map_or(0, |it| it.members.len().min(it.live.factor as usize).saturating_sub(1))
+    /// Passes what the heartbeats say about the members' pinned entries to the partitions (rule W15, pinned
+    /// entries).
+    fn limit_pinned_writes(&self, replicas: PinnedReplicas, incomplete: &[PinnedReport], now: Millis) {
+        let Shared { config, partitions, .. } = &self.shared;
+        let others = status::pinned_reports(&self.shared, &self.control.lock());
+        partitions.set_pinned_replicas(replicas, &others);
+        let own = incomplete.iter().find(|report| Some(report.member) == self.routing().me);
+        partitions.set_pinned_bytes_when_complete(own.map_or(0, |own| own.pinned_bytes));
+        partitions.renew_credit(Credit::of(incomplete, others.len() + 1), now, now + config.timing.lease);
     }
 
     /// Resends unconfirmed changes, times out pending requests, removes expired entries, evicts down to the budget, and
@@ -273,8 +279,10 @@ impl Node {
         let mut lag = 0;
         let mut primaries = PrimaryLoad::default();
         let mut pinned_replicas = PinnedReplicas::default();
-        let mut lacks_copies = false;
-        let replicas = self.wanted_replicas();
+        let incomplete = {
+            let control = self.control.lock();
+            control.inventory.incomplete_members(&control.reachability.heartbeats, &self.shared)
+        };
         let routing = self.routing();
         for copy in partitions.iter() {
             let mut copy = copy.lock();
@@ -285,9 +293,9 @@ impl Node {
                 counted += partitions.apply_rules(&mut copy);
             }
             partitions.charge_incoming(&mut copy);
-            copy.lacks_copy = copy.is_primary() && copy.replica_members().count() < replicas;
-            lacks_copies |= copy.lacks_copy;
             let partition = copy.partition();
+            copy.has_incomplete_member =
+                copy.is_primary() && incomplete.iter().any(|it| routing.is_or_will_be_holder(it.member, partition));
             if !copy.is_primary() {
                 if let Some(primary) = copy.report_hits() {
                     outboxes.schedule_send(primary, partition, effects);
@@ -323,9 +331,7 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
-        let pinned_reports = status::pinned_reports(&self.shared, &self.control.lock());
-        partitions.set_pinned_replicas(pinned_replicas, &pinned_reports);
-        partitions.renew_credit(lacks_copies, &pinned_reports);
+        self.limit_pinned_writes(pinned_replicas, &incomplete, clock.now);
         self.shared.counters.replication_lag_ms.store(lag, Ordering::Relaxed);
         if let Some(topology) = &self.shared.view.routing().topology {
             let max_nodes = self.sizing.lock().max_nodes();

@@ -59,8 +59,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::pinned::nodes_beyond_their_reserve_get_all_their_copies_back",
     ),
     mutant(
-        "new_rule_gets_the_whole_credit",
-        "scenarios::pinned::a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies",
+        "returning_member_counts_as_empty",
+        "scenarios::pinned::a_full_node_takes_no_writes_while_its_copies_are_rebuilt",
     ),
     mutant("missing_member_loses_its_place", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     mutant("spare_copies_are_never_dropped", "scenarios::late_pods::writes_drop_spare_copies_before_they_evict"),

@@ -277,6 +277,24 @@ fn a_node_that_returns_has_room_for_its_copies() {
     queues.assert_complete();
 }
 
+/// The node reports that it is empty, and the primaries are only half full.
+#[test]
+fn a_full_node_takes_no_writes_while_its_copies_are_rebuilt() {
+    let mut queues = Queues::with(THREE_NODES, Rebuild::IntoFreeMemory, 907, |_, replica| replica == 2);
+    queues.write_pages();
+    queues.fill();
+    queues.cluster.world.network.bytes_per_ms = [[500; HOSTS]; HOSTS];
+    queues.restart_with(2, MAX_BYTES);
+    queues.cluster.wait_until("all copies are being built", |c| {
+        c.nodes.topology().unwrap().partitions.iter().all(|assignment| assignment.reserved.is_empty())
+    });
+    queues.cluster.run_for(400);
+    assert!(queues.builds() > 0);
+    assert_eq!(queues.burst(64, ITEM_BYTES), 0);
+    queues.cluster.wait_until_healthy();
+    queues.assert_complete();
+}
+
 /// Evictions are allowed, and two nodes can't hold the copies of three.
 #[test]
 fn no_copy_is_built_where_its_pinned_entries_dont_fit() {

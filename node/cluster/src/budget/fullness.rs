@@ -32,7 +32,7 @@ impl Fullness {
     }
 }
 
-/// Another member's memory, as of its last heartbeat.
+/// A member's memory, as of the last heartbeats.
 #[derive(Clone, Copy)]
 pub(crate) struct PinnedReport {
     pub(crate) member: MemberId,
@@ -74,25 +74,32 @@ pub(crate) struct Credit {
 }
 
 impl Credit {
-    /// Returns an equal share of the free memory of the fullest other member. `None` without other members.
-    pub(crate) fn of(others: &[PinnedReport]) -> Option<Self> {
+    /// Returns one member's share of the free memory of the fullest of these. `None` if there are none.
+    pub(crate) fn of(reports: &[PinnedReport], members: usize) -> Option<Self> {
         let share = |percent: u64| {
-            let free = others.iter().map(|other| percent_of(other.limit, percent).saturating_sub(other.pinned_bytes));
-            i64::try_from(free.min()? / others.len() as u64).ok()
+            let free = reports.iter().map(|it| percent_of(it.limit, percent).saturating_sub(it.pinned_bytes));
+            i64::try_from(free.min()? / members as u64).ok()
         };
         Some(Self { normal: share(PINNED_PERCENT)?, with_reserve: share(RESERVE_END_PERCENT)? })
+    }
+
+    /// Returns this credit, but with no more than `newer` left after `growth`.
+    pub(crate) fn limited_by(self, newer: Self, growth: i64) -> Self {
+        Self {
+            normal: self.normal.min(growth.saturating_add(newer.normal)),
+            with_reserve: self.with_reserve.min(growth.saturating_add(newer.with_reserve)),
+        }
     }
 
     /// Returns one member's share of a copy's free memory, for writes that all members may make at the same moment. If
     /// they do, ordinary writes still leave a part of the reserve, and the copy's member gets its copies back after a
     /// restart.
     pub(crate) fn for_burst(pinned_bytes: u64, limit: u64, members: usize) -> Self {
-        // `pinned_bytes` may be outdated. Above `full`, a newer `Fullness` decides.
-        let share = |full: u64, end: u64| {
-            let free = percent_of(limit, end) - pinned_bytes.min(percent_of(limit, full));
+        let share = |percent: u64| {
+            let free = percent_of(limit, percent).saturating_sub(pinned_bytes);
             i64::try_from(free / members as u64).unwrap_or(i64::MAX)
         };
-        Self { normal: share(PINNED_PERCENT, 100), with_reserve: share(RESERVE_END_PERCENT, TAKE_BACK_PERCENT) }
+        Self { normal: share(100), with_reserve: share(TAKE_BACK_PERCENT) }
     }
 
     pub(crate) fn fullness(self, growth: i64) -> Fullness {

@@ -11,6 +11,7 @@ use mizuya_wire::admin;
 
 use super::heartbeats::Heartbeats;
 use crate::{
+    budget::fullness::PinnedReport,
     call::Shared,
     membership::member::{Member, MemberName},
     topology::{
@@ -76,6 +77,39 @@ impl Inventory {
         let mut sizes = self.sizes.clone();
         sizes.extend(shared.primary_sizes().iter().copied());
         MemoryMap::new(sizes, topology.live().filter_map(budget).collect())
+    }
+
+    /// Returns the members that lack some of their copies, each with the pinned bytes that all of them will take (rule
+    /// W15, pinned entries). Empty unless a rule pins keys.
+    pub(crate) fn incomplete_members(&self, heartbeats: &Heartbeats, shared: &Shared) -> Vec<PinnedReport> {
+        let routing = shared.view.routing();
+        let pins_keys = shared.partitions.protection.rules().pin_keys();
+        let Some(topology) = routing.topology.as_ref().filter(|_| pins_keys) else { return Vec::new() };
+        let mut incomplete = BTreeMap::new();
+        for assignment in &topology.partitions {
+            let building = assignment.copies.iter().filter(|copy| !copy.in_sync()).map(|copy| copy.member);
+            let building = building.filter(|_| !mutant!("returning_member_counts_as_empty"));
+            incomplete.extend(building.chain(assignment.reserved.iter().copied()).map(|member| (member, 0)));
+        }
+        if incomplete.is_empty() {
+            return Vec::new();
+        }
+        let memory = self.memory_map(topology, heartbeats, shared);
+        for (partition, assignment) in topology.partitions.iter().enumerate() {
+            for member in assignment.present_and_future_holders() {
+                incomplete.entry(member).and_modify(|bytes| *bytes += memory.size(partition).pinned_bytes);
+            }
+        }
+        let limit = |member| {
+            let reported = heartbeats.get(&topology.member(member)?.name)?.report.totals.max_bytes;
+            (reported > 0).then_some(reported)
+        };
+        let report = |(member, pinned_bytes)| PinnedReport {
+            member,
+            pinned_bytes,
+            limit: limit(member).unwrap_or_else(|| shared.partitions.budget()),
+        };
+        incomplete.into_iter().map(report).collect()
     }
 
     /// Records the copies that a topology completes, and the partitions that it empties. `snapshots` are those of all

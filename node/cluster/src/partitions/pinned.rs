@@ -9,8 +9,8 @@
 //! moment. So a write is refused if it exceeds its member's share of a copy's free memory
 //! ([`Credit::for_burst`]).
 //!
-//! A member that is away can't report, and still needs room for its copies when it returns. So its last free memory is
-//! divided among the other members, as the [`Credit`] for their partitions that lack a copy.
+//! A member that is away or still building its copies needs more memory than it reports. So the sizes of its partitions
+//! are added up, and the memory that they leave free is divided among all members, as their [`Credit`].
 
 use std::{
     collections::BTreeMap,
@@ -18,6 +18,7 @@ use std::{
 };
 
 use mizuya_store::{
+    clock::Millis,
     commands::{Changes, command_table::Command},
     entries::Change,
     partition::Partition,
@@ -40,12 +41,15 @@ const REPORTED_PERCENT: u64 = 90;
 pub(super) struct PinnedMemory {
     /// Accounted bytes of the pinned entries in all copies on this member.
     bytes: AtomicU64,
+    /// What `bytes` will be when this member has all its copies. 0 if it has them.
+    bytes_when_complete: AtomicU64,
     /// Locked after a partition.
     replicas: RwLock<PinnedReplicas>,
-    /// By how many bytes the pinned entries have grown in the primaries that lack a copy.
+    /// By how many bytes the pinned entries have grown in the primaries with
+    /// [`has_incomplete_member`](PartitionCopy::has_incomplete_member), since the credit was renewed.
     unreplicated_growth: AtomicI64,
-    /// The limit of that growth. Locked after a partition.
-    credit: RwLock<Option<Credit>>,
+    /// The limit of that growth, and when it is renewed. Locked after a partition.
+    credit: RwLock<Option<(Credit, Millis)>>,
 }
 
 /// The pinned entries on the members that have replicas of this member's primaries.
@@ -139,7 +143,7 @@ impl Partitions {
 
     fn charge_pinned(&self, copy: &mut PartitionCopy, growth: i64) {
         self.pinned.bytes.fetch_add(growth as u64, Ordering::Relaxed);
-        if copy.lacks_copy {
+        if copy.has_incomplete_member {
             self.pinned.unreplicated_growth.fetch_add(growth, Ordering::Relaxed);
         }
         if let Some(unconfirmed) = copy.pinned_growth_mut() {
@@ -171,8 +175,18 @@ impl Partitions {
     #[inline]
     pub(crate) fn lock_to_send(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
         let mut copy = self.lock(partition);
-        copy.fullness = Fullness::of(self.pinned_bytes(), self.budget());
+        copy.fullness = self.own_fullness(0);
         copy
+    }
+
+    #[inline]
+    fn own_fullness(&self, more: u64) -> Fullness {
+        let bytes = self.pinned_bytes().max(self.pinned.bytes_when_complete.load(Ordering::Relaxed));
+        Fullness::of(bytes + more, self.budget())
+    }
+
+    pub(crate) fn set_pinned_bytes_when_complete(&self, bytes: u64) {
+        self.pinned.bytes_when_complete.store(bytes, Ordering::Relaxed);
     }
 
     /// Records a confirmation's report. Only [`Partitions::set_pinned_replicas`] takes it back.
@@ -195,16 +209,19 @@ impl Partitions {
         *self.pinned.replicas.write() = replicas;
     }
 
-    /// Computes the credit anew, unless it is in use because a primary lacks a copy. Call it in each tick.
-    pub(crate) fn renew_credit(&self, lacks_copies: bool, others: &[PinnedReport]) {
+    /// Updates the credit with the one that the latest sizes allow. Call it in each tick. The credit grows again only at
+    /// `next_renewal`, when the other members' heartbeats have reported how they used theirs.
+    pub(crate) fn renew_credit(&self, latest: Option<Credit>, now: Millis, next_renewal: Millis) {
         let mut credit = self.pinned.credit.write();
-        // Entries that a new rule pins count as growth, because the missing member has not reported them.
-        if !lacks_copies || mutant!("new_rule_gets_the_whole_credit") && credit.is_none() {
-            self.pinned.unreplicated_growth.store(0, Ordering::Relaxed);
-        }
-        if !lacks_copies || credit.is_none() {
-            *credit = Credit::of(others);
-        }
+        let growth = &self.pinned.unreplicated_growth;
+        *credit = if let (Some((current, renewal)), Some(latest)) = (*credit, latest)
+            && now < renewal
+        {
+            Some((current.limited_by(latest, growth.load(Ordering::Relaxed)), renewal))
+        } else {
+            growth.store(0, Ordering::Relaxed);
+            latest.map(|latest| (latest, next_renewal))
+        };
     }
 
     pub(super) fn has_pinned_entries(&self, chunk: &Chunk) -> bool {
@@ -215,11 +232,11 @@ impl Partitions {
 
     /// Returns how full the missing copies of a partition would be with `more` bytes.
     fn fullness_of_missing_copies(&self, copy: &PartitionCopy, more: u64) -> Fullness {
-        if !copy.lacks_copy || mutant!("missing_copies_need_no_memory") {
+        if !copy.has_incomplete_member || mutant!("missing_copies_need_no_memory") {
             return Fullness::Free;
         }
         let growth = self.pinned.unreplicated_growth.load(Ordering::Relaxed) + more as i64;
-        self.pinned.credit.read().map_or(Fullness::Free, |credit| credit.fullness(growth))
+        self.pinned.credit.read().map_or(Fullness::Free, |(credit, _)| credit.fullness(growth))
     }
 
     /// Whether a command's changes must be dropped, because a copy of the partition has no memory for them.
@@ -252,7 +269,7 @@ impl Partitions {
         let is_neutral = is_move && changes.iter().all(is_pinned);
         let of_burst = if is_neutral { Fullness::Free } else { replicas.fullness_after_burst(copy, bytes) };
         let of_replicas = replicas.of(copy).map(|replica| replica.fullness);
-        let own = Fullness::of(self.pinned_bytes() + bytes, self.budget());
+        let own = self.own_fullness(bytes);
         let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
         let missing = self.fullness_of_missing_copies(copy, bytes);
         of_replicas.chain([own, fullness, missing, of_burst]).any(|fullness| fullness > accepted)

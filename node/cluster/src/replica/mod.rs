@@ -130,8 +130,8 @@ pub struct PartitionCopy {
     incoming_bytes: u64,
     /// What the next confirmation reports about this member.
     pub(crate) fullness: Fullness,
-    /// This is the primary, and fewer copies exist or are being built than the members should have.
-    pub(crate) lacks_copy: bool,
+    /// This is the primary, and a member that has or will have a copy lacks one of this or another partition.
+    pub(crate) has_incomplete_member: bool,
     /// Entries that were sent to build copies, and their size.
     pub moved_keys: u64,
     pub moved_bytes: u64,
@@ -189,7 +189,7 @@ impl PartitionCopy {
             undo: None,
             incoming_bytes: 0,
             fullness: Fullness::Free,
-            lacks_copy: false,
+            has_incomplete_member: false,
             recovered: None,
             moved_keys: 0,
             moved_bytes: 0,

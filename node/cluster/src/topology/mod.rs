@@ -141,6 +141,11 @@ impl Assignment {
         self.copies.first().map(|copy| copy.member)
     }
 
+    /// Returns the members that have a copy, are building one, or get theirs back when they run.
+    pub(crate) fn present_and_future_holders(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.copies.iter().map(|copy| copy.member).chain(self.reserved.iter().copied())
+    }
+
     /// Whether the partition's entries were lost after the assignment `former`.
     pub(crate) fn is_emptied_since(&self, former: &Self) -> bool {
         !former.copies.is_empty() && (former.empty_since < self.empty_since || self.copies.is_empty())

@@ -51,8 +51,8 @@ impl<'a> Capacity<'a> {
     pub(super) fn new(topology: &Topology, memory: &'a MemoryMap) -> Self {
         let mut capacity = Self { memory, loads: BTreeMap::new() };
         for (partition, assignment) in topology.partitions.iter().enumerate() {
-            for member in assignment.copies.iter().map(|copy| &copy.member).chain(&assignment.reserved) {
-                capacity.add_copy(*member, partition);
+            for member in assignment.present_and_future_holders() {
+                capacity.add_copy(member, partition);
             }
             for copy in &assignment.copies {
                 capacity.add_pinned(copy.member, partition);
