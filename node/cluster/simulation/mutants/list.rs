@@ -22,7 +22,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
-    mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::a_paused_replica_is_not_sent_more_than_fits"),
+    mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::writes_that_fit_wait_for_a_paused_replica"),
     mutant(
         "large_pinned_writes_ignore_each_other",
         "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",

@@ -219,6 +219,15 @@ fn a_paused_replica_is_not_sent_more_than_fits() {
     queues.cluster.wait_until_healthy();
 }
 
+#[test]
+fn writes_that_fit_wait_for_a_paused_replica() {
+    let mut queues = Queues::new(908, |_, replica| replica == 2);
+    queues.push(5);
+    queues.cluster.run_for(300);
+    queues.cluster.pause(2, 150);
+    assert_eq!(queues.burst(140, ITEM_BYTES), 140);
+}
+
 /// Each item would fit by itself. The last two nodes have no vote, so they rarely send each other heartbeats.
 #[test]
 fn large_writes_that_would_together_overfill_a_replica_are_refused() {

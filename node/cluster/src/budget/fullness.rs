@@ -4,7 +4,7 @@ use mizuya_settings::memory::PINNED_PERCENT;
 
 use crate::{
     membership::member::MemberId,
-    topology::memory_map::{RESERVE_END_PERCENT, TAKE_BACK_PERCENT, percent_of},
+    topology::memory_map::{RESERVE_BURST_PERCENT, RESERVE_END_PERCENT, percent_of},
 };
 
 /// Which writes to pinned entries a member accepts.
@@ -99,7 +99,7 @@ impl Credit {
             let free = percent_of(limit, percent).saturating_sub(pinned_bytes);
             i64::try_from(free / members as u64).unwrap_or(i64::MAX)
         };
-        Self { normal: share(100), with_reserve: share(TAKE_BACK_PERCENT) }
+        Self { normal: share(100), with_reserve: share(RESERVE_BURST_PERCENT) }
     }
 
     pub(crate) fn fullness(self, growth: i64) -> Fullness {

@@ -6,8 +6,7 @@
 //!
 //! A replica that is late reports nothing. So the pinned bytes that a member has not confirmed are limited by a window,
 //! and further writes wait. A single write can be larger than that window, and every member may send one at the same
-//! moment. So a write is refused if it exceeds its member's share of a copy's free memory
-//! ([`Credit::for_burst`]).
+//! moment. So a write is refused if it exceeds its member's share of a copy's free memory ([`Credit::for_burst`]).
 //!
 //! A member that is away or still building its copies needs more memory than it reports. So the sizes of its partitions
 //! are added up, and the memory that they leave free is divided among all members, as their [`Credit`].

@@ -14,6 +14,8 @@ use crate::membership::member::MemberId;
 pub(crate) const PINNED_BUILD_PERCENT: u64 = 101;
 /// Where the reserve for pinned entries ends. Builds leave a part of it, although their partitions grow meanwhile.
 pub(crate) const RESERVE_END_PERCENT: u64 = 105;
+/// How far simultaneous writes that may use the reserve can take a member.
+pub(crate) const RESERVE_BURST_PERCENT: u64 = 110;
 /// By how much the writes that a member has not confirmed may make its pinned entries grow, for all primaries together.
 pub(crate) const IN_FLIGHT_PERCENT: u64 = 3;
 /// Writes in flight can take a member beyond the reserve. So it gets its own copies back up to this percentage, if they
