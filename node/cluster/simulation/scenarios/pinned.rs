@@ -189,7 +189,7 @@ impl Queues {
 fn a_full_replica_stops_the_writes_of_its_primaries() {
     let mut queues = Queues::new(900, |_, replica| replica == 2);
     queues.fill();
-    assert!(queues.most_bytes() > MAX_BYTES * 96 / 100);
+    assert!((96..=97).contains(&(queues.most_bytes() * 100 / MAX_BYTES)), "{}", queues.most_bytes());
     queues.assert_complete();
     // Only one of the primaries gets a confirmation for these deletions.
     let cluster = &mut queues.cluster;

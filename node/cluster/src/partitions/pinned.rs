@@ -208,8 +208,8 @@ impl Partitions {
         *self.pinned.replicas.write() = replicas;
     }
 
-    /// Updates the credit with the one that the latest sizes allow. Call it in each tick. The credit grows again only at
-    /// `next_renewal`, when the other members' heartbeats have reported how they used theirs.
+    /// Updates the credit with the one that the latest sizes allow. Call it in each tick. The credit grows again only
+    /// at `next_renewal`, when the other members' heartbeats have reported how they used theirs.
     pub(crate) fn renew_credit(&self, latest: Option<Credit>, now: Millis, next_renewal: Millis) {
         let mut credit = self.pinned.credit.write();
         let growth = &self.pinned.unreplicated_growth;
