@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 /// Limits each of the two lists. A tick sends them, so this allows 200,000 hits a second in one partition.
 const MAX_POSITIONS: usize = 4096;
-/// Fewer hits wait for more, because each report costs a message, and a packet that may cross zones.
+/// Fewer hits wait for more, because a message costs far more than one hit.
 const FULL_REPORT: usize = 256;
 /// No hit waits for more ticks than this.
 const MAX_TICKS: u8 = 5;
