@@ -73,13 +73,16 @@ pub(crate) struct Credit {
     with_reserve: i64,
 }
 
+/// Divides the bytes that are free up to `percent` of the limit among the members.
+fn share_of_free(pinned_bytes: u64, limit: u64, percent: u64, members: usize) -> i64 {
+    let free = percent_of(limit, percent).saturating_sub(pinned_bytes);
+    i64::try_from(free / members as u64).unwrap_or(i64::MAX)
+}
+
 impl Credit {
     /// Returns one member's share of the free memory of the fullest of these. `None` if there are none.
     pub(crate) fn of(reports: &[PinnedReport], members: usize) -> Option<Self> {
-        let share = |percent: u64| {
-            let free = reports.iter().map(|it| percent_of(it.limit, percent).saturating_sub(it.pinned_bytes));
-            i64::try_from(free.min()? / members as u64).ok()
-        };
+        let share = |percent| reports.iter().map(|it| share_of_free(it.pinned_bytes, it.limit, percent, members)).min();
         Some(Self { normal: share(PINNED_PERCENT)?, with_reserve: share(RESERVE_END_PERCENT)? })
     }
 
@@ -95,10 +98,7 @@ impl Credit {
     /// they do, ordinary writes still leave a part of the reserve, and the copy's member gets its copies back after a
     /// restart.
     pub(crate) fn for_burst(pinned_bytes: u64, limit: u64, members: usize) -> Self {
-        let share = |percent: u64| {
-            let free = percent_of(limit, percent).saturating_sub(pinned_bytes);
-            i64::try_from(free / members as u64).unwrap_or(i64::MAX)
-        };
+        let share = |percent| share_of_free(pinned_bytes, limit, percent, members);
         Self { normal: share(100), with_reserve: share(RESERVE_BURST_PERCENT) }
     }
 

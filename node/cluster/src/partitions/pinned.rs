@@ -40,7 +40,7 @@ const REPORTED_PERCENT: u64 = 90;
 pub(super) struct PinnedMemory {
     /// Accounted bytes of the pinned entries in all copies on this member.
     bytes: AtomicU64,
-    /// What `bytes` will be when this member has all its copies. 0 if it has them.
+    /// The pinned bytes of all copies that this member holds or will hold. 0 unless a copy is missing or being built.
     bytes_when_complete: AtomicU64,
     /// Locked after a partition.
     replicas: RwLock<PinnedReplicas>,
@@ -117,7 +117,7 @@ pub(crate) enum Allowance {
     Reserve,
 }
 
-/// Returns the bytes of a change's data, or those by which a `SETRANGE` extends its string if that is more.
+/// Returns the bytes of a change's data, plus the zeros with which a `SETRANGE` pads its string.
 fn most_growth(change: &Change<'_>, copy: &PartitionCopy) -> usize {
     let Change::Patch { map, key, patch, .. } = change else { return change.value_len() };
     patch.bytes.len() + patch.offset.saturating_sub(copy.store.string_len(map, key))

@@ -28,7 +28,7 @@ pub struct Routing {
     roles: Box<[LocalRole]>,
 }
 
-/// What this member does for a partition's commands.
+/// This member's role for a partition. Commands for a partition without a role are forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LocalRole {
     Primary,
