@@ -1,11 +1,12 @@
-//! Every command for keys gets bad arguments while its keys are missing, and must reply as Redis 8 does.
+//! Every command for keys gets bad arguments, with missing keys and with values of each type, and must reply as Redis 8
+//! does.
 //!
 //! Redis describes each command's syntax in `COMMAND DOCS`. From that, the test builds a request for each option, and
 //! then replaces, drops and repeats each argument. So a new command is covered without a list.
 
 use std::collections::BTreeSet;
 
-use mizuya_store::commands::command_table::{self, CommandId};
+use mizuya_store::commands::command_table::{self, Command, CommandId};
 use mizuya_testkit::{Client, Cluster, Redis, Reply, Words, parse};
 
 const BAD_VALUES: [&str; 14] = [
@@ -33,6 +34,11 @@ const NEWER_OPTIONS: [(&str, &[&str]); 3] = [
 /// These commands must fail when Redis does, but may name another of the faults. The errors of hash field expiry differ
 /// between versions of Redis, the cache's payloads are its own, and Redis checks the length of a SHA-1 first.
 const OWN_WORDING: &str = "hexpire hexpireat hpexpire hpexpireat hgetex hsetex restore evalsha evalsha_ro";
+/// Commands that create a value of each type, with the arguments after the key. Hashes and sets have one element,
+/// because their order is undefined.
+const VALUES: [&str; 5] = ["SET 12345", "RPUSH 1 2 1", "HSET 1 1", "SADD 1", "ZADD 1 1 2 2 3 3"];
+/// For an existing key, the replies of these commands depend on chance, on the clock or on the server's encoding.
+const NOT_COMPARABLE: &str = "dump memory object zrandmember";
 
 /// Looks up a name in a map of RESP2.
 fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
@@ -95,10 +101,76 @@ fn requests(name: &str, redis: &mut Client) -> Vec<Words> {
     distinct.into_iter().map(|words| name.split('|').map(str::to_owned).chain(words).collect()).collect()
 }
 
-/// Sends the requests, and after each deletes whatever key it may have created.
-fn replies(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
-    let with_cleanup = |request: &Words| [request.clone(), [&["DEL".to_owned()], &request[..]].concat()];
-    client.pipeline(&requests.iter().flat_map(with_cleanup).collect::<Vec<_>>()).into_iter().step_by(2).collect()
+/// Sends the requests. Before each, creates its keys with one of [`VALUES`], and after each, deletes whatever key it may
+/// have left.
+fn replies(client: &mut Client, command: &Command, requests: &[Words], value: Option<&str>) -> Vec<Reply> {
+    let mut pipeline = Vec::new();
+    let mut positions = Vec::new();
+    for request in requests {
+        if let Some(value) = value {
+            for key in command.keys_in(request) {
+                let mut words = parse(value).remove(0);
+                words.insert(1, key.clone());
+                pipeline.push(words);
+            }
+        }
+        positions.push(pipeline.len());
+        pipeline.extend([request.clone(), [&["DEL".to_owned()], &request[..]].concat()]);
+    }
+    let replies = client.pipeline(&pipeline);
+    positions.into_iter().map(|at| replies[at].clone()).collect()
+}
+
+fn is_among(names: &str, command: &Command) -> bool {
+    names.split(' ').any(|name| name == command.name)
+}
+
+/// Whether our error is right, although Redis replies otherwise.
+fn is_expected_difference(request: &[String], ours: &Reply) -> bool {
+    match request[0].as_str() {
+        // Redis also lists the newer options.
+        "delex" => ours.text == "-ERR Invalid condition. Use IFEQ or IFNE",
+        // Redis cuts the index to 32 bits, and overwrites another item.
+        "lset" => ours.text == "-ERR index out of range" && request[2].parse::<i32>().is_err(),
+        _ => false,
+    }
+}
+
+/// Sends the requests of each command to a node and to Redis, once for each of the values.
+fn assert_same_replies(commands: impl Iterator<Item = &'static Command>, values: &[Option<&str>]) {
+    let cluster = Cluster::new(1).started();
+    let redis = Redis::version_8();
+    let mut ours = cluster.client(1);
+    let mut theirs = redis.client();
+    let mut compared = 0;
+    let mut different = Vec::new();
+    for command in commands {
+        let subcommands = command.subcommands.iter().filter(|sub| sub.name != "help");
+        let names = subcommands.map(|sub| format!("{}|{}", command.name, sub.name));
+        let names = names.chain(command.subcommands.is_empty().then(|| command.name.to_owned()));
+        let requests: Vec<_> = names.flat_map(|name| requests(&name, &mut theirs)).collect();
+        for value in values {
+            let expected = replies(&mut theirs, command, &requests, *value);
+            let pairs = replies(&mut ours, command, &requests, *value).into_iter().zip(expected);
+            for (request, (ours, theirs)) in requests.iter().zip(pairs) {
+                let both_fail = ours.text.starts_with('-') && theirs.text.starts_with('-');
+                if ours != theirs
+                    && !(is_among(OWN_WORDING, command) && both_fail)
+                    && !is_expected_difference(request, &ours)
+                {
+                    different
+                        .push(format!("{request:?} after {value:?}\n    ours:   {ours:?}\n    theirs: {theirs:?}"));
+                }
+            }
+        }
+        compared += requests.len();
+    }
+    assert!(different.is_empty(), "{} replies differ:\n{}", different.len(), different.join("\n"));
+    assert!(compared > 20_000, "only {compared} requests");
+}
+
+fn commands_for_keys() -> impl Iterator<Item = &'static Command> {
+    command_table::all().iter().filter(|command| command.scope() != "none" && command.id != CommandId::Watch)
 }
 
 mod with_redis_8 {
@@ -107,30 +179,13 @@ mod with_redis_8 {
     #[test]
     #[ignore = "needs Redis 8"]
     fn bad_arguments_for_missing_keys_are_answered_as_redis_does() {
-        let cluster = Cluster::new(1).started();
-        let redis = Redis::version_8();
-        let mut ours = cluster.client(1);
-        let mut theirs = redis.client();
-        let mut compared = 0;
-        let mut different = Vec::new();
-        let is_for_keys =
-            |command: &&command_table::Command| command.scope() != "none" && command.id != CommandId::Watch;
-        for command in command_table::all().iter().filter(is_for_keys) {
-            let subcommands = command.subcommands.iter().filter(|sub| sub.name != "help");
-            let names = subcommands.map(|sub| format!("{}|{}", command.name, sub.name));
-            let names = names.chain(command.subcommands.is_empty().then(|| command.name.to_owned()));
-            let requests: Vec<_> = names.flat_map(|name| requests(&name, &mut theirs)).collect();
-            let has_own_wording = OWN_WORDING.split(' ').any(|name| name == command.name);
-            let pairs = replies(&mut ours, &requests).into_iter().zip(replies(&mut theirs, &requests));
-            for (request, (ours, theirs)) in requests.iter().zip(pairs) {
-                let both_fail = ours.text.starts_with('-') && theirs.text.starts_with('-');
-                if ours != theirs && !(has_own_wording && both_fail) {
-                    different.push(format!("{request:?}\n    ours:   {ours:?}\n    theirs: {theirs:?}"));
-                }
-            }
-            compared += requests.len();
-        }
-        assert!(different.is_empty(), "{} of {compared} differ:\n{}", different.len(), different.join("\n"));
-        assert!(compared > 20_000, "only {compared} requests");
+        assert_same_replies(commands_for_keys(), &[None]);
+    }
+
+    #[test]
+    #[ignore = "needs Redis 8"]
+    fn bad_arguments_for_values_of_each_type_are_answered_as_redis_does() {
+        let commands = commands_for_keys().filter(|command| !is_among(NOT_COMPARABLE, command));
+        assert_same_replies(commands, &VALUES.map(Some));
     }
 }

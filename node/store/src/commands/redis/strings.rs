@@ -255,7 +255,7 @@ pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     // As in Redis, an end before the first byte means the first byte, unless both are counted from the end and the
     // wrong way round.
     let is_empty = start < 0 && end < 0 && start > end;
-    let end = if end < -(value.len() as i64) || end + (value.len() as i64) < 0 { 0 } else { end };
+    let end = if end < -(value.len() as i64) { 0 } else { end };
     Ok(Reply::Bulk(if is_empty { Bytes::new() } else { value.slice(range_in(value.len(), start, end)) }))
 }
 
