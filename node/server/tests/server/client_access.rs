@@ -259,6 +259,7 @@ fn users_log_in_and_do_what_they_may_as_in_redis() {
         ("ACL CAT transaction", "*5\r\n$7\r\ndiscard\r\n$4\r\nexec\r\n$5\r\nmulti\r\n$7\r\nunwatch\r\n$5\r\nwatch\r\n"),
         ("ACL DRYRUN app GET app:1", "+OK\r\n"),
         ("ACL DRYRUN app HELLO 3", "+OK\r\n"),
+        ("ACL DRYRUN app CLIENT LIST", "$61\r\nThis user has no permissions to run the 'client|list' command\r\n"),
         ("RESET", "+RESET\r\n"),
         ("PING", "-NOAUTH Authentication required.\r\n"),
     ] {

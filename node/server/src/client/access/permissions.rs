@@ -368,6 +368,8 @@ mod tests {
             ("+@all %W~a", "SET a 1 TAGS get", String::new()),
             ("+@all %W~a", "SET a 1 EX 9 get", refused("a")),
             ("+@all %W~a", "EXISTS a", String::new()),
+            ("+@all %W~a", "WATCH a", String::new()),
+            ("+@all %W~a", "WATCH a b", refused("b")),
             ("+@all %W~a", "TTL a", refused("a")),
             ("+@all %W~a", "STRLEN b", refused("b")),
             ("+@all ~* resetkeys ~b", "GET a", refused("a")),

@@ -122,7 +122,10 @@ fn dry_run(user: &User, request: &[Bytes], context: &CommandContext<'_>) -> Repl
         Some(Refusal::Database(number)) => {
             Reply::text(&format!("This user has no permissions to access database {number}"))
         }
-        Some(_) => Reply::text(&format!("This user has no permissions to run the '{}' command", command.name)),
+        Some(Refusal::Command(name)) => {
+            Reply::text(&format!("This user has no permissions to run the '{name}' command"))
+        }
+        Some(refusal @ Refusal::NotAuthenticated) => refusal.reply_to(command.name),
     }
 }
 

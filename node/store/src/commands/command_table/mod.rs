@@ -1022,7 +1022,7 @@ commands![
     Unsubscribe = unsubscribing("unsubscribe"),
     Unwatch = connection("unwatch", 1, TRANSACTION, "transaction"),
     Wait = connection("wait", 3, &["blocking"], "connection"),
-    Watch = watching("watch", keys::watch).split_when_strict().in_steps(),
+    Watch = watching("watch", keys::watch).uses(METADATA).split_when_strict().in_steps(),
     Zadd = of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
     Zcard = of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
     Zcount = of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),
