@@ -226,7 +226,7 @@ impl InputReservation {
     /// Tries to grow the reservation to `bytes` in total, without waiting.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.counted);
-        if more == 0 || self.beyond.is_some() {
+        if more == 0 {
             return true;
         }
         let received = self.memory.received.fetch_add(more, Ordering::Relaxed) + more;
@@ -235,7 +235,7 @@ impl InputReservation {
             return true;
         }
         self.memory.received.fetch_sub(more, Ordering::Relaxed);
-        false
+        self.beyond.is_some()
     }
 
     /// Grows the reservation to `bytes` in total, waiting for memory if necessary.
@@ -350,6 +350,20 @@ mod tests {
         assert!(!one.is_wanted());
         drop((one, other, third));
         assert_eq!(memory.sent(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_overdraws_from_its_first_byte_lets_others_have_their_turn() {
+        let memory = Arc::new(ClientMemory::new(MAX_BYTES));
+        let share = || InputReservation::new(memory.clone());
+        let mut streaming = share();
+        assert!(streaming.grow(LIMIT).now_or_never().is_some());
+        // Each command ends with the beginning of the next one in the buffer.
+        for _ in 0..2 {
+            streaming.shrink(STEP);
+            assert!(streaming.try_grow(LIMIT / 4));
+        }
+        assert!(share().grow(LIMIT).now_or_never().is_some());
     }
 
     #[tokio::test]
