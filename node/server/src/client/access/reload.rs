@@ -102,6 +102,10 @@ impl Sources {
         Ok(Self { auth: auth.clone(), users, tls: tls.clone(), tls_files, limits: limits.clone() })
     }
 
+    fn fingerprint(&self) -> Vec<u8> {
+        fingerprint([self.users.as_ref(), self.tls_files.as_ref()])
+    }
+
     fn rate(&self, user: &str) -> Option<Arc<CommandRate>> {
         self.limits.commands_per_second.get(user).map(|rate| Arc::new(CommandRate::new(*rate)))
     }
@@ -171,7 +175,7 @@ impl Access {
         self.connections.set(&sources.limits);
         self.set_users(users);
         self.tls.store(Arc::new(tls));
-        self.fingerprint.store(Arc::new(fingerprint([sources.users.as_ref(), sources.tls_files.as_ref()])));
+        self.fingerprint.store(Arc::new(sources.fingerprint()));
         self.closed.store(None);
         Ok(())
     }
@@ -194,7 +198,10 @@ pub(crate) struct AccessFiles {
 
 impl AccessFiles {
     pub(crate) fn new(access: Arc<Access>, settings: &Settings) -> Self {
-        let used = Sources::read(settings).ok().filter(|_| access.ready().is_ok());
+        // The files may have changed since `Access::load`, while the node waited for its volume.
+        let is_applied =
+            |sources: &Sources| access.ready().is_ok() && **access.fingerprint.load() == sources.fingerprint();
+        let used = Sources::read(settings).ok().filter(is_applied);
         Self { access, used, reported: String::new() }
     }
 
@@ -217,5 +224,22 @@ impl AccessFiles {
             tracing::warn!(error, "the new users, passwords or certificates cannot be used; keeping the previous ones");
         }
         self.reported = error;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_who_is_added_while_the_node_starts_is_loaded() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = Settings::default();
+        settings.auth.dir = Some(dir.path().display().to_string());
+        fs::write(dir.path().join("shop"), "one").unwrap();
+        let access = Arc::new(Access::load(&settings).unwrap());
+        fs::write(dir.path().join("web"), "two").unwrap();
+        AccessFiles::new(access.clone(), &settings).poll(&settings, || {});
+        assert!(access.users().find(b"web").is_some());
     }
 }
