@@ -249,8 +249,8 @@ pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) 
         _ => return,
     };
     for record in &mut chunk.entries {
-        if let Some(expires) = record.op.expires_mut() {
-            *expires = convert(*expires);
+        if let Op::Put { expires, .. } | Op::Edit { expires, .. } | Op::Patch { expires, .. } = &mut record.op {
+            *expires = expires.map(&convert);
         }
         if let Op::Edit { edit, .. } = &mut record.op {
             *edit = edit.clone().map_deadlines(|at| convert(Millis(at)).0);

@@ -290,13 +290,13 @@ impl<'a> CommandCall<'a, '_> {
     }
 
     /// The collection of a key, for a command that only reads. Counts a hit or a miss, unless a rule hides the key.
-    pub(super) fn read_collection(&mut self, key: &'a [u8], kind: Kind) -> Result<Option<FoundCollection<'_>>, Reply> {
+    pub(super) fn read_collection(&mut self, key: &'a [u8], kind: Kind) -> Result<Option<CollectionView<'_>>, Reply> {
         let is_visible = self.visibility(key) == Visibility::Visible;
         let now = self.now();
         let entry = self.store.read(self.map, self.key(key), now).filter(|_| is_visible);
         self.outcome.hits += u32::from(entry.is_some());
         self.outcome.misses += u32::from(is_visible && entry.is_none());
-        FoundCollection::of(entry, kind, now)
+        Ok(FoundCollection::of(entry, kind, now)?.map(|found| found.elements))
     }
 
     /// Replies with elements of the first argument's collection.
@@ -306,7 +306,7 @@ impl<'a> CommandCall<'a, '_> {
         shape: Shape,
         select: impl FnOnce(CollectionView<'_>) -> Excerpt,
     ) -> CommandResult {
-        let elements = self.read_collection(self.arg(1), kind)?.map(|found| select(found.elements)).unwrap_or_default();
+        let elements = self.read_collection(self.arg(1), kind)?.map(select).unwrap_or_default();
         self.outcome.work += elements.length() * WORK_OF_ELEMENT;
         Ok(Reply::Listing(Box::new(Listing::new(elements, shape))))
     }

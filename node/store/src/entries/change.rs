@@ -281,14 +281,6 @@ impl Op {
         }
     }
 
-    /// Returns the entry's new deadline. `None` for a removal, or if the entry never expires.
-    pub fn expires_mut(&mut self) -> Option<&mut Millis> {
-        match self {
-            Self::Put { expires, .. } | Self::Edit { expires, .. } | Self::Patch { expires, .. } => expires.as_mut(),
-            Self::Remove { .. } | Self::Clear { .. } => None,
-        }
-    }
-
     /// As [`Op::change`], but the store shares a long value instead of copying it. The value must not be a part of a
     /// larger buffer.
     pub fn shared_change(&self) -> Change<'_> {

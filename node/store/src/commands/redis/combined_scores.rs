@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::{numbers::parse_double, sets::Combination, sorted_sets::member};
+use super::{elements::bulk, numbers::parse_double, sets::Combination, sorted_sets::member};
 use crate::{
     commands::{
         call::{CommandCall, CommandResult},
@@ -167,7 +165,6 @@ fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let mut members: Vec<(&[u8], f64)> = scores.into_iter().collect();
     // The sort is stable, so members with the same score stay ordered by name.
     members.sort_by_key(|(_, score)| Element::rank_of(*score));
-    let bulk = |name: &[u8]| Reply::Bulk(Bytes::copy_from_slice(name));
     Ok(if options.with_scores {
         Reply::Pairs(members.iter().map(|(name, score)| (bulk(name), Reply::Double(*score))).collect())
     } else {
@@ -180,12 +177,7 @@ fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let (scores, _) = combined(call, &call.args[2..], how, ResultUse::Store)?;
     let count = scores.len();
     let edits = pack(scores.iter().map(|(name, score)| Edit::Put(member(name, *score))));
-    if count == 0 {
-        call.delete_existing(&[key]);
-    } else {
-        call.edit(key, Kind::SortedSet, None, edits)?;
-    }
-    Ok(Reply::Integer(count as i64))
+    call.store_elements(key, Kind::SortedSet, count, edits)
 }
 
 /// `args` begins with the number of keys.

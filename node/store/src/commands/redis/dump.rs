@@ -120,15 +120,12 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(wrong());
     }
     let unix = if is_absolute { ttl } else { call.unix_now().saturating_add(ttl) };
-    let expires = if ttl == 0 { None } else { Some(call.deadline(key, unix)) };
-    let expires = match expires {
+    let expires = if ttl == 0 { None } else { call.deadline(key, unix) };
+    if ttl != 0 && expires.is_none() {
         // The deadline has passed.
-        Some(None) => {
-            call.delete_existing(&[key]);
-            return Ok(Reply::OK);
-        }
-        other => other.flatten(),
-    };
+        call.delete_existing(&[key]);
+        return Ok(Reply::OK);
+    }
     if *kind == STRING {
         call.put(key, Tags::from_bytes(tags), data, expires);
     } else {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::{
@@ -42,12 +43,27 @@ impl<'a> CommandCall<'a, '_> {
         Ok(removed.len() as i64)
     }
 
+    /// Replaces the key's value by a collection of the `count` elements in `edits`, or deletes the key if there are
+    /// none. Replies with the count.
+    pub(super) fn store_elements(&mut self, key: &'a [u8], kind: Kind, count: usize, edits: Vec<u8>) -> CommandResult {
+        if count == 0 {
+            self.delete_existing(&[key]);
+        } else {
+            self.edit(key, kind, None, edits)?;
+        }
+        Ok(Reply::Integer(count as i64))
+    }
+
     /// Counts the work of a scan's pattern, and fails if the matcher gave up.
     pub(super) fn count_matching(&mut self, matcher: &Matcher<'_>) -> Result<(), Reply> {
         let work = matcher.work();
         self.outcome.work += *work.as_ref().unwrap_or(&MAX_WORK);
         work.map(drop)
     }
+}
+
+pub(super) fn bulk(bytes: &[u8]) -> Reply {
+    Reply::Bulk(Bytes::copy_from_slice(bytes))
 }
 
 /// Removes duplicate names and keeps their order.
@@ -64,9 +80,8 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Option<u64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// The arguments of `HSCAN`, `SSCAN` and `ZSCAN`.
+/// The options of `HSCAN`, `SSCAN` and `ZSCAN`.
 pub(crate) struct ScanOptions<'a> {
-    cursor: u64,
     count: usize,
     pattern: Option<&'a [u8]>,
     pub(super) names_only: bool,
@@ -74,8 +89,8 @@ pub(crate) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// `names_only` is the name of the command's option that omits values, if it has one.
-    fn parse(cursor: u64, args: &Args<'a>, names_only: Option<&[u8]>) -> Result<Self, Reply> {
-        let mut options = Self { cursor, count: DEFAULT_COUNT, pattern: None, names_only: false };
+    fn parse(args: &Args<'a>, names_only: Option<&[u8]>) -> Result<Self, Reply> {
+        let mut options = Self { count: DEFAULT_COUNT, pattern: None, names_only: false };
         let mut rest = args.iter();
         while let Some(name) = rest.next() {
             if names_only.is_some_and(|option| name.eq_ignore_ascii_case(option)) {
@@ -109,12 +124,12 @@ pub(crate) fn scan(
     let found = call.read_collection(args[1], kind)?;
     let mut items = Vec::new();
     let mut next = None;
-    if let Some(FoundCollection { elements, .. }) = found {
-        let options = ScanOptions::parse(cursor, &args[3..], names_only)?;
+    if let Some(elements) = found {
+        let options = ScanOptions::parse(&args[3..], names_only)?;
         let mut examined = 0;
         let mut bytes = 0;
         let mut matcher = Matcher::new(options.pattern.unwrap_or(b"*"));
-        next = elements.scan(options.cursor, |element| {
+        next = elements.scan(cursor, |element| {
             if matcher.matches(element.name) {
                 shown(&element, &options, &mut items);
                 bytes += element.size();
@@ -156,6 +171,16 @@ impl<'a, E> MultiPop<'a, E> {
     }
 }
 
+/// Parses the count in the arguments of a pop: `key [count]`.
+pub(super) fn parse_pop_count(args: &Args<'_>) -> Result<Option<usize>, Reply> {
+    let count = match args {
+        [_, _] => return Ok(None),
+        [_, _, count] => integer::parse(count).and_then(|count| usize::try_from(count).ok()),
+        _ => return Err(errors::syntax()),
+    };
+    count.map(Some).ok_or_else(errors::not_positive)
+}
+
 /// Parses a count or rank whose sign is a direction, so that its absolute value must be an integer too.
 pub(super) fn parse_signed_count(arg: &[u8]) -> Result<i64, Reply> {
     match integer::parse(arg).ok_or_else(errors::not_an_integer)? {
@@ -164,25 +189,31 @@ pub(super) fn parse_signed_count(arg: &[u8]) -> Result<i64, Reply> {
     }
 }
 
-/// The arguments of `HRANDFIELD` and `ZRANDMEMBER`: `key [count [WITHVALUES | WITHSCORES]]`.
-pub(super) struct RandomOptions {
-    pub(crate) count: Option<i64>,
-    pub(super) wants_pairs: bool,
-}
-
-impl RandomOptions {
-    pub(crate) fn parse(args: &Args<'_>, pairs_option: &[u8]) -> Result<Self, Reply> {
-        let count = args.get(2).copied().map(parse_signed_count).transpose()?;
-        let wants_pairs = match args.get(3..).unwrap_or_default() {
-            [] => false,
-            [option] if option.eq_ignore_ascii_case(pairs_option) => true,
-            _ => return Err(errors::syntax()),
-        };
-        if wants_pairs && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
-            return Err(Reply::error("ERR value is out of range"));
-        }
-        Ok(Self { count, wants_pairs })
+/// `HRANDFIELD` and `ZRANDMEMBER`: `key [count [WITHVALUES | WITHSCORES]]`. With `pairs_option`, each name is followed
+/// by its element's `value`.
+pub(super) fn reply_random(
+    call: &mut CommandCall<'_, '_>,
+    kind: Kind,
+    pairs_option: &[u8],
+    value: impl Fn(&Element<'_>) -> Reply,
+) -> CommandResult {
+    let count = call.args.get(2).copied().map(parse_signed_count).transpose()?;
+    let wants_pairs = match call.args.get(3..).unwrap_or_default() {
+        [] => false,
+        [option] if option.eq_ignore_ascii_case(pairs_option) => true,
+        _ => return Err(errors::syntax()),
+    };
+    if wants_pairs && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+        return Err(Reply::error("ERR value is out of range"));
     }
+    let context = call.context;
+    let elements = call.read_collection(call.arg(1), kind)?;
+    let chosen = random_elements(elements, count.unwrap_or(1), context)?;
+    Ok(match count {
+        None => chosen.first().map_or(Reply::Nil, |it| bulk(it.name)),
+        Some(_) if wants_pairs => Reply::Pairs(chosen.iter().map(|it| (bulk(it.name), value(it))).collect()),
+        Some(_) => Reply::Array(chosen.iter().map(|it| bulk(it.name)).collect()),
+    })
 }
 
 /// Picks random elements: distinct ones, or with repetition if `count` is negative.

@@ -155,7 +155,7 @@ pub(crate) fn hpexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn reply_deadlines(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     let clock = call.context.clock;
     let args = call.args;
-    let fields = call.read_collection(args[1], Kind::Hash)?.map(|found| found.elements);
+    let fields = call.read_collection(args[1], Kind::Hash)?;
     // Unlike `TTL`, these round up.
     let time_of = |name: &&[u8]| match (Life::of(fields.and_then(|fields| fields.get(name))), form) {
         (Life::Over, _) => NO_FIELD,

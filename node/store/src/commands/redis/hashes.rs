@@ -1,9 +1,7 @@
 //! Hashes: `HSET`, `HGET` and the like.
 
-use bytes::Bytes;
-
 use super::{
-    elements::{RandomOptions, distinct, random_elements, scan},
+    elements::{bulk, distinct, reply_random, scan},
     long_double::LongDouble,
 };
 use crate::{
@@ -17,10 +15,6 @@ use crate::{
 
 fn field<'a>(name: &'a [u8], data: &'a [u8]) -> Element<'a> {
     Element { name, rank: None, data }
-}
-
-fn bulk(bytes: &[u8]) -> Reply {
-    Reply::Bulk(Bytes::copy_from_slice(bytes))
 }
 
 /// `HSET key field value [field value ...]`
@@ -67,7 +61,7 @@ pub(crate) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(value_of(found.map(|found| found.elements), name))
+    Ok(value_of(found, name))
 }
 
 fn value_of(fields: Option<CollectionView<'_>>, name: &[u8]) -> Reply {
@@ -81,7 +75,7 @@ pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 pub(super) fn values_of(call: &mut CommandCall<'_, '_>, names: &[&[u8]]) -> Result<Vec<Reply>, Reply> {
     let limit = call.context.max_value;
-    let fields = call.read_collection(call.arg(1), Kind::Hash)?.map(|found| found.elements);
+    let fields = call.read_collection(call.arg(1), Kind::Hash)?;
     let mut bytes = 0;
     let mut values = Vec::with_capacity(names.len());
     for name in names {
@@ -115,21 +109,21 @@ pub(crate) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `HLEN key`
 pub(crate) fn hlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
+    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
 }
 
 /// `HEXISTS key field`
 pub(crate) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(Reply::Integer(found.is_some_and(|found| found.elements.get(name).is_some()).into()))
+    Ok(Reply::Integer(found.is_some_and(|fields| fields.get(name).is_some()).into()))
 }
 
 /// `HSTRLEN key field`
 pub(crate) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    let field = found.and_then(|found| found.elements.get(name));
+    let field = found.and_then(|fields| fields.get(name));
     Ok(Reply::Integer(field.map_or(0, |field| field.data.len() as i64)))
 }
 
@@ -191,15 +185,5 @@ pub(crate) fn hscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub(crate) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let RandomOptions { count, wants_pairs: with_values } = RandomOptions::parse(call.args, b"withvalues")?;
-    let context = call.context;
-    let found = call.read_collection(call.arg(1), Kind::Hash)?.map(|found| found.elements);
-    let chosen = random_elements(found, count.unwrap_or(1), context)?;
-    if count.is_none() {
-        return Ok(chosen.first().map_or(Reply::Nil, |field| bulk(field.name)));
-    }
-    if with_values {
-        return Ok(Reply::Pairs(chosen.iter().map(|field| (bulk(field.name), bulk(field.data))).collect()));
-    }
-    Ok(Reply::Array(chosen.iter().map(|field| bulk(field.name)).collect()))
+    reply_random(call, Kind::Hash, b"withvalues", |field| bulk(field.data))
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use either::Either;
 
-use super::elements::{MultiPop, parse_signed_count};
+use super::elements::{MultiPop, parse_pop_count, parse_signed_count};
 use crate::{
     commands::{
         call::{
@@ -119,14 +119,10 @@ pub(crate) fn rpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.arg(1);
-    let count = match call.args.len() {
-        2 => None,
-        3 => {
-            let count = call.integer(2).ok().and_then(|count| usize::try_from(count).ok());
-            Some(count.ok_or_else(errors::not_positive)?)
-        }
-        _ => return Err(errors::arity(call.name)),
-    };
+    if call.args.len() > 3 {
+        return Err(errors::arity(call.name));
+    }
+    let count = parse_pop_count(call.args)?;
     let popped = take(call, key, end, count.unwrap_or(1))?;
     let Some(popped) = popped else { return Ok(if count.is_some() { Reply::NilArray } else { Reply::Nil }) };
     let mut items = popped.into_iter().map(Reply::Bulk);
@@ -192,7 +188,7 @@ fn remove<'a>(
 /// `LLEN key`
 pub(crate) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::List)?;
-    Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
+    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
 }
 
 /// Resolves an index as Redis does: -1 is the last item. Returns `None` if it is out of range.
@@ -204,14 +200,10 @@ fn index_in(length: usize, index: i64) -> Option<usize> {
 /// `LINDEX key index`
 pub(crate) fn lindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let index = call.integer(2);
-    let Some(found) = call.read_collection(call.arg(1), Kind::List)? else { return Ok(Reply::Nil) };
+    let Some(items) = call.read_collection(call.arg(1), Kind::List)? else { return Ok(Reply::Nil) };
     let index = index?;
-    let Some(index) = index_in(found.elements.len(), index) else { return Ok(Reply::Nil) };
-    Ok(found
-        .elements
-        .range(index..index + 1)
-        .next()
-        .map_or(Reply::Nil, |item| Reply::Bulk(found.elements.value_of(&item))))
+    let Some(index) = index_in(items.len(), index) else { return Ok(Reply::Nil) };
+    Ok(items.range(index..index + 1).next().map_or(Reply::Nil, |item| Reply::Bulk(items.value_of(&item))))
 }
 
 /// Resolves the inclusive range `start` to `stop` for a collection of this length. Negative numbers count from the end.
@@ -371,8 +363,7 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
     }
     call.count_search_of(call.arg(1));
-    let found = call.read_collection(call.arg(1), Kind::List)?;
-    let items = found.map(|found| found.elements);
+    let items = call.read_collection(call.arg(1), Kind::List)?;
     let length = items.map_or(0, CollectionView::len);
     let examined = if most == 0 { length } else { most.min(length) };
     let places = if rank > 0 { 0..examined } else { length - examined..length };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::elements::{distinct, parse_signed_count, random_elements, scan};
+use super::elements::{bulk, distinct, parse_pop_count, parse_signed_count, random_elements, scan};
 use crate::{
     commands::{
         call::{CommandCall, CommandResult, check_elements_at_once},
@@ -19,10 +19,6 @@ const MAX_COMBINED_BYTES: usize = 128 << 20;
 
 fn member(name: &[u8]) -> Element<'_> {
     Element { name, rank: None, data: &[] }
-}
-
-fn bulk(element: &Element<'_>) -> Reply {
-    Reply::Bulk(Bytes::copy_from_slice(element.name))
 }
 
 /// `SADD key member [member ...]`
@@ -54,31 +50,30 @@ pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Set)?;
-    Ok(Reply::Integer(found.is_some_and(|found| found.elements.get(name).is_some()).into()))
+    Ok(Reply::Integer(found.is_some_and(|members| members.get(name).is_some()).into()))
 }
 
 /// `SMISMEMBER key member [member ...]`
 pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let names = &call.args[2..];
     let found = call.read_collection(call.arg(1), Kind::Set)?;
-    let is_member = |name: &&[u8]| found.as_ref().is_some_and(|found| found.elements.get(name).is_some());
+    let is_member = |name: &&[u8]| found.is_some_and(|members| members.get(name).is_some());
     Ok(Reply::Array(names.iter().map(|name| Reply::Integer(is_member(name).into())).collect()))
 }
 
 /// `SCARD key`
 pub(crate) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::Set)?;
-    Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
+    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
 }
 
 /// `SPOP key [count]`
 pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
-    let not_negative = |arg| integer::parse(arg).filter(|count| *count >= 0).ok_or_else(errors::not_positive);
-    let count = optional_count(call)?.map(not_negative).transpose()?;
+    let count = parse_pop_count(call.args)?;
     let context = call.context;
     let found = call.collection_to_change(key, Kind::Set)?;
-    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
+    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1) as i64, context)?;
     let names: Vec<Bytes> = chosen.iter().map(|member| Bytes::copy_from_slice(member.name)).collect();
     let borrowed: Vec<&[u8]> = names.iter().map(|name| &name[..]).collect();
     call.remove_elements(key, Kind::Set, &borrowed)?;
@@ -88,25 +83,21 @@ pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `SRANDMEMBER key [count]`
 pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let count = optional_count(call)?.map(parse_signed_count).transpose()?;
+    let count = match call.args {
+        [_, _] => None,
+        [_, _, count] => Some(parse_signed_count(count)?),
+        _ => return Err(errors::syntax()),
+    };
     let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Set)?;
-    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
-    let mut chosen = chosen.iter().map(bulk);
+    let chosen = random_elements(found, count.unwrap_or(1), context)?;
+    let mut chosen = chosen.iter().map(|member| bulk(member.name));
     Ok(if count.is_some() { Reply::Array(chosen.collect()) } else { chosen.next().unwrap_or(Reply::Nil) })
-}
-
-fn optional_count<'a>(call: &CommandCall<'a, '_>) -> Result<Option<&'a [u8]>, Reply> {
-    match call.args.len() {
-        2 => Ok(None),
-        3 => Ok(Some(call.arg(2))),
-        _ => Err(errors::syntax()),
-    }
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub(crate) fn sscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    scan(call, Kind::Set, None, |member, _, out| out.push(bulk(member)))
+    scan(call, Kind::Set, None, |member, _, out| out.push(bulk(member.name)))
 }
 
 /// How sets are combined.
@@ -191,7 +182,7 @@ pub(crate) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn reply(members: &[&[u8]]) -> Reply {
-    Reply::Set(members.iter().map(|name| Reply::Bulk(Bytes::copy_from_slice(name))).collect())
+    Reply::Set(members.iter().copied().map(bulk).collect())
 }
 
 fn combined<'s, 'a>(
@@ -225,12 +216,7 @@ fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let members = combined(call, &call.args[2..], how)?;
     let count = members.len();
     let edits = pack(members.into_iter().map(|name| Edit::Put(member(name))));
-    if count == 0 {
-        call.delete_existing(&[key]);
-    } else {
-        call.edit(key, Kind::Set, None, edits)?;
-    }
-    Ok(Reply::Integer(count as i64))
+    call.store_elements(key, Kind::Set, count, edits)
 }
 
 /// `SMOVE source destination member`

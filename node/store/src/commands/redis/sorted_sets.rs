@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use bytes::Bytes;
-
 use super::{
-    elements::{MultiPop, RandomOptions, random_elements, scan},
+    elements::{MultiPop, bulk, parse_pop_count, reply_random, scan},
     lists::range_in,
     numbers::parse_double,
 };
@@ -22,17 +20,8 @@ pub(super) fn member(name: &[u8], score: f64) -> Element<'_> {
     Element { name, rank: Some(Element::rank_of(score)), data: &[] }
 }
 
-fn name(member: &Element<'_>) -> Reply {
-    Reply::Bulk(Bytes::copy_from_slice(member.name))
-}
-
-fn with_score(member: &Element<'_>) -> (Reply, Reply) {
-    (name(member), Reply::Double(member.score()))
-}
-
 fn read<'s>(call: &'s mut CommandCall<'_, '_>) -> Result<Option<CollectionView<'s>>, Reply> {
-    let key = call.arg(1);
-    Ok(call.read_collection(key, Kind::SortedSet)?.map(|found| found.elements))
+    call.read_collection(call.arg(1), Kind::SortedSet)
 }
 
 /// Which members `ZADD` changes.
@@ -299,25 +288,23 @@ impl<'a> RangeQuery<'a> {
     /// The arguments of `ZRANGE` behind its key.
     fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let [first, second, options @ ..] = args else { return Err(errors::syntax()) };
-        let RangeOptions { by_score, by_name, order, limit, written_count, with_scores } =
-            RangeOptions::parse(options)?;
+        let RangeOptions { bounds, order, limit, written_count, with_scores } = RangeOptions::parse(options)?;
         // Redis takes the count -1 for no `LIMIT`, and ignores the offset in a range of positions.
-        let limit = limit.filter(|_| by_score || by_name || written_count != -1);
-        if limit.is_some() && !by_score && !by_name {
+        let limit = limit.filter(|_| bounds.is_some() || written_count != -1);
+        if limit.is_some() && bounds.is_none() {
             return Err(Reply::error(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by_name {
+        if with_scores && bounds == Some(Bounds::Names) {
             return Err(Reply::error("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         // With REV the highest comes first.
         let (min, max) = if order == Order::Descending { (second, first) } else { (first, second) };
-        let selection = match (by_score, by_name) {
-            (true, true) => return Err(errors::syntax()),
-            (true, false) => Selection::scores(min, max)?,
-            (false, true) => Selection::names(min, max)?,
-            (false, false) => Selection::places(first, second)?,
+        let selection = match bounds {
+            Some(Bounds::Scores) => Selection::scores(min, max)?,
+            Some(Bounds::Names) => Selection::names(min, max)?,
+            None => Selection::places(first, second)?,
         };
         Ok(Self { selection, order, limit, with_scores })
     }
@@ -345,8 +332,7 @@ impl<'a> RangeQuery<'a> {
 /// The options after a range.
 #[derive(Default)]
 struct RangeOptions {
-    by_score: bool,
-    by_name: bool,
+    bounds: Option<Bounds>,
     order: Order,
     limit: Option<(usize, usize)>,
     /// The count of `LIMIT` as in the request, where `limit` doesn't tell negative counts apart.
@@ -360,9 +346,9 @@ impl RangeOptions {
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             match &arg.to_ascii_lowercase()[..] {
-                b"byscore" | b"bylex" if options.by_score || options.by_name => return Err(errors::syntax()),
-                b"byscore" => options.by_score = true,
-                b"bylex" => options.by_name = true,
+                b"byscore" | b"bylex" if options.bounds.is_some() => return Err(errors::syntax()),
+                b"byscore" => options.bounds = Some(Bounds::Scores),
+                b"bylex" => options.bounds = Some(Bounds::Names),
                 b"rev" if options.order == Order::Descending => return Err(errors::syntax()),
                 b"rev" => options.order = Order::Descending,
                 b"withscores" => options.with_scores = true,
@@ -400,17 +386,12 @@ pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(errors::syntax());
     }
     let found = call.read_collection(source, Kind::SortedSet)?;
-    let places = found.as_ref().map_or(0..0, |found| query.places(found.elements));
+    let places = found.map_or(0..0, |members| query.places(members));
     let count = places.len();
     check_elements_at_once(count)?;
-    found.as_ref().map_or(Ok(()), |found| check_range_at_once(found.elements, places.clone()))?;
-    let edits = found.map_or_else(Vec::new, |found| pack(found.elements.range(places).map(Edit::Put)));
-    if count == 0 {
-        call.delete_existing(&[destination]);
-    } else {
-        call.edit(destination, Kind::SortedSet, None, edits)?;
-    }
-    Ok(Reply::Integer(count as i64))
+    found.map_or(Ok(()), |members| check_range_at_once(members, places.clone()))?;
+    let edits = found.map_or_else(Vec::new, |members| pack(members.range(places).map(Edit::Put)));
+    call.store_elements(destination, Kind::SortedSet, count, edits)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
@@ -455,7 +436,7 @@ fn bounded(call: &mut CommandCall<'_, '_>, order: Order, bounds: Bounds) -> Comm
     let options = RangeOptions::parse(&call.args[4..])?;
     let is_by_name = bounds == Bounds::Names;
     let select = if is_by_name { Selection::names } else { Selection::scores };
-    if options.by_score || options.by_name || options.order == Order::Descending || options.with_scores && is_by_name {
+    if options.bounds.is_some() || options.order == Order::Descending || options.with_scores && is_by_name {
         return Err(errors::syntax());
     }
     let RangeOptions { limit, with_scores, .. } = options;
@@ -527,14 +508,7 @@ pub(crate) fn zpopmax(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn pop(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
-    let count = match call.args.len() {
-        2 => None,
-        3 => {
-            let count = call.integer(2).ok().and_then(|count| usize::try_from(count).ok());
-            Some(count.ok_or_else(errors::not_positive)?)
-        }
-        _ => return Err(errors::syntax()),
-    };
+    let count = parse_pop_count(call.args)?;
     let popped = take(call, call.arg(1), order, count.unwrap_or(1))?;
     if count.is_some() {
         return Ok(Reply::Pairs(popped));
@@ -558,7 +532,8 @@ fn take<'a>(
     let places = if order == Order::Descending { length - most..length } else { 0..most };
     check_elements_at_once(most)?;
     check_range_at_once(elements, places.clone())?;
-    let mut taken: Vec<_> = elements.range(places.clone()).map(|member| with_score(&member)).collect();
+    let with_score = |member: Element<'_>| (bulk(member.name), Reply::Double(member.score()));
+    let mut taken: Vec<_> = elements.range(places.clone()).map(with_score).collect();
     remove_range(call, key, |_| places)?;
     if order == Order::Descending {
         taken.reverse();
@@ -577,7 +552,7 @@ pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let taken = take(call, key, order, count)?;
         if !taken.is_empty() {
             let members = taken.into_iter().map(|(name, score)| Reply::Array(vec![name, score])).collect();
-            return Ok(Reply::Array(vec![Reply::Bulk(Bytes::copy_from_slice(key)), Reply::Array(members)]));
+            return Ok(Reply::Array(vec![bulk(key), Reply::Array(members)]));
         }
     }
     Ok(Reply::NilArray)
@@ -585,21 +560,14 @@ pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub(crate) fn zrandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let RandomOptions { count, wants_pairs: with_scores } = RandomOptions::parse(call.args, b"withscores")?;
-    let context = call.context;
-    let chosen = random_elements(read(call)?, count.unwrap_or(1), context)?;
-    Ok(match count {
-        None => chosen.first().map_or(Reply::Nil, name),
-        Some(_) if with_scores => Reply::Pairs(chosen.iter().map(with_score).collect()),
-        Some(_) => Reply::Array(chosen.iter().map(name).collect()),
-    })
+    reply_random(call, Kind::SortedSet, b"withscores", |member| Reply::Double(member.score()))
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
 pub(crate) fn zscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     // Scores are strings here, in RESP3 too.
     scan(call, Kind::SortedSet, None, |member, _, out| {
-        out.push(name(member));
+        out.push(bulk(member.name));
         out.push(Reply::text(&crate::resp::double(member.score())));
     })
 }

@@ -92,7 +92,7 @@ impl Invalidated {
     /// Returns when a prefix or tag was first invalidated, if values that expired then may still be stored. `kind` is
     /// the hidden map for prefixes or for tags.
     pub fn began(&self, kind: &[u8], name: &[u8]) -> Option<Millis> {
-        self.of_kind(kind).began(name)
+        self.of_kind(kind).by_name.get(name).map(Invalidation::first)
     }
 
     /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the
@@ -105,7 +105,7 @@ impl Invalidated {
 
     /// When one of these tags was last invalidated, and by which change.
     pub fn last_of_tags(&self, tags: &Tags) -> Option<(Millis, Version)> {
-        tags.iter().filter_map(|tag| self.tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
+        self.tags.of_tags(tags.iter()).map(|known| (known.last, known.version())).max_by_key(|(_, version)| *version)
     }
 
     /// Whether one of these tags may have been invalidated after the version `begun`, at which a fill began.
@@ -116,7 +116,7 @@ impl Invalidated {
 
     /// When a key was last invalidated with each of its prefixes, whether or not it had an entry.
     pub fn times_of_prefixes(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = Millis> {
-        self.prefixes.times(map, key)
+        self.prefixes.of(map, key).map(|invalidation| invalidation.last)
     }
 
     /// Whether one more prefix or tag can be invalidated, with a limit of about `most` bytes for each of the two kinds.
@@ -162,7 +162,7 @@ pub(super) struct Invalidations {
 }
 
 /// Returns the change that invalidates a map's keys with the prefix or tag `name`. `kind` is the hidden map for
-/// prefixes or for tags, `first` comes from [`Invalidations::began`], and `lasts` is the retention.
+/// prefixes or for tags, `first` comes from [`Invalidated::began`], and `lasts` is the retention.
 pub(crate) fn invalidation<'a>(
     kind: &'static [u8],
     name: &'a [u8],
@@ -233,11 +233,6 @@ impl Invalidations {
         }
     }
 
-    /// Returns the expiry time of the oldest entries that may still be stored, if the prefix was invalidated before.
-    pub(super) fn began(&self, prefix: &[u8]) -> Option<Millis> {
-        self.by_name.get(prefix).map(Invalidation::first)
-    }
-
     /// Resets the history after a rebuild: invalidations may have been missed, and entries may have reappeared behind
     /// the sweep.
     pub(super) fn forget_details(&mut self) {
@@ -245,16 +240,6 @@ impl Invalidations {
         for known in self.by_name.values_mut() {
             known.ends = smallvec![(known.version(), known.first())];
         }
-    }
-
-    /// When a key was last invalidated with each of its prefixes, whether or not it had an entry.
-    pub(super) fn times(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = Millis> {
-        self.of(map, key).map(|invalidation| invalidation.last)
-    }
-
-    /// When a tag was last invalidated, and by which change.
-    pub(super) fn last_of_tag(&self, tag: &[u8]) -> Option<(Millis, Version)> {
-        self.by_name.get(tag).map(|known| (known.last, known.version()))
     }
 
     /// Returns the invalidations of these tags.
