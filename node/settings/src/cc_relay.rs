@@ -12,10 +12,7 @@
 use serde::Deserialize;
 use serde_yaml_ng::{Mapping, Value};
 
-use super::{
-    SettingsError,
-    unknown::{self, ParseError},
-};
+use super::{SettingsError, unknown};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -58,10 +55,7 @@ struct Logging {
 pub(super) fn flatten(yaml: &mut Value) -> Result<(), SettingsError> {
     let Some(settings) = yaml.as_mapping_mut() else { return Ok(()) };
     let sections: Mapping = ["cache", "logging"].into_iter().filter_map(|name| settings.remove_entry(name)).collect();
-    let file: File = unknown::parse(&mut Value::Mapping(sections)).map_err(|error| match error {
-        ParseError::Unknown { path, hint } => SettingsError::Unknown { path, hint },
-        ParseError::Invalid(error) => SettingsError::Yaml(error),
-    })?;
+    let file: File = unknown::parse(&mut Value::Mapping(sections))?;
     let mut nested = file.cache.map(Cache::settings).transpose()?.unwrap_or_default();
     if let Some(level) = file.logging.and_then(|logging| logging.level) {
         if !["trace", "debug", "info", "warn", "error"].contains(&level.as_str()) {

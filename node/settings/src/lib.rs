@@ -38,9 +38,8 @@ use std::{
 };
 
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use self::unknown::ParseError;
 pub use self::{
     environment::{Environment, Environments, Timing},
     ineffective::Host,
@@ -181,7 +180,7 @@ pub struct Settings {
     pub addresses: Vec<String>,
     /// With `addresses`: bytes of a near cache in the program's memory, such as `64Mi`. The cluster invalidates its
     /// entries (`CLIENT TRACKING`). Default: every read goes to the cluster.
-    #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_optional_bytes")]
     pub near_cache_size: Option<u64>,
     /// The map that Redis commands use; `DM.*` commands name theirs.
     pub dmap_name: String,
@@ -236,11 +235,11 @@ pub struct Settings {
     pub partitions: u16,
     /// Memory for all entries, in bytes or as `256Mi`. Default: 70 % of the container's memory limit,
     /// or the limit less 96 MiB if that is lower. A running node follows changes of this setting and of the limit.
-    #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_optional_bytes")]
     pub max_memory: Option<u64>,
     /// Memory for the whole process, if that is less than the container's limit. Set it before you lower that limit in
     /// place, so that the node has freed the memory by then. A change takes effect without a restart.
-    #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_optional_bytes")]
     pub memory_limit: Option<u64>,
     /// Which entries are evicted when `max_memory` is reached.
     pub eviction: Eviction,
@@ -500,7 +499,7 @@ pub struct Single {
     pub num_counters: Option<u64>,
     /// Maximum total size of all values in bytes; a node also counts keys and overhead. A larger value is never stored.
     /// Default: `max_memory` for a node, 100 MiB in the library.
-    #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_optional_bytes")]
     pub max_cost: Option<u64>,
     /// Without effect; accepted for compatibility.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -622,11 +621,10 @@ impl Settings {
         let settings: Self = loop {
             match unknown::parse(&mut yaml) {
                 Ok(settings) => break settings,
-                Err(ParseError::Unknown { path, .. }) if generated && warnings.len() < MAX_UNKNOWN => {
+                Err(SettingsError::Unknown { path, .. }) if generated && warnings.len() < MAX_UNKNOWN => {
                     warnings.push(format!("unknown setting '{path}' from a newer operator is ignored"));
                 }
-                Err(ParseError::Unknown { path, hint }) => return Err(SettingsError::Unknown { path, hint }),
-                Err(ParseError::Invalid(error)) => return Err(SettingsError::Yaml(error)),
+                Err(error) => return Err(error),
             }
         };
         warnings.extend(settings.check()?);
@@ -879,41 +877,19 @@ mod duration {
     }
 }
 
-mod bytes {
-    use super::{NumberOrText, parse_bytes};
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    #[allow(clippy::trivially_copy_pass_by_ref)] // serde's signature
-    pub(super) fn serialize<S: Serializer>(value: &u64, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(*value)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-        match NumberOrText::deserialize(from)? {
-            NumberOrText::Number(n) => Ok(n),
-            NumberOrText::Text(text) => parse_bytes(&text)
-                .ok_or_else(|| serde::de::Error::custom(format!("'{text}' is not a size; write 1000, 64Mi or 2Gi"))),
-        }
+fn deserialize_bytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    match NumberOrText::deserialize(from)? {
+        NumberOrText::Number(n) => Ok(n),
+        NumberOrText::Text(text) => parse_bytes(&text)
+            .ok_or_else(|| serde::de::Error::custom(format!("'{text}' is not a size; write 1000, 64Mi or 2Gi"))),
     }
 }
 
-mod opt_bytes {
-    use serde::{Deserialize, Deserializer, Serializer};
-
+fn deserialize_optional_bytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     #[derive(Deserialize)]
-    struct Bytes(#[serde(with = "super::bytes")] u64);
+    struct Bytes(#[serde(deserialize_with = "deserialize_bytes")] u64);
 
-    #[allow(clippy::ref_option)] // serde's signature
-    pub(super) fn serialize<S: Serializer>(value: &Option<u64>, to: S) -> Result<S::Ok, S::Error> {
-        match value {
-            Some(n) => to.serialize_u64(*n),
-            None => to.serialize_none(),
-        }
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-        Ok(Option::<Bytes>::deserialize(from)?.map(|b| b.0))
-    }
+    Ok(Option::<Bytes>::deserialize(from)?.map(|b| b.0))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{SettingsError, bytes, duration, is_default};
+use super::{SettingsError, deserialize_bytes, duration, is_default};
 
 /// Duration of a fill lease if neither `FETCH … LEASE` nor a rule sets it.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ pub struct KeyRule {
     pub compare_one_in: u32,
     /// Per-node memory quota for these entries, enforced by evicting them, or by refusing writes if they are pinned. 0:
     /// no quota.
-    #[serde(with = "bytes", skip_serializing_if = "is_default")]
+    #[serde(deserialize_with = "deserialize_bytes", skip_serializing_if = "is_default")]
     pub max_memory: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub eviction: RuleEviction,

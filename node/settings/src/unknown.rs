@@ -4,29 +4,23 @@ use serde::de::DeserializeOwned;
 use serde_path_to_error::{Path, Segment};
 use serde_yaml_ng::Value;
 
+use super::SettingsError;
+
 /// Minimum similarity, from 0 to 1, for suggesting a known name.
 const SIMILAR: f64 = 0.8;
 
-pub(super) enum ParseError {
-    /// The setting was removed from the document, so that parsing can be repeated.
-    Unknown {
-        path: String,
-        hint: String,
-    },
-    Invalid(String),
-}
-
-/// Parses a type whose structs all have `deny_unknown_fields`.
-pub(super) fn parse<T: DeserializeOwned>(yaml: &mut Value) -> Result<T, ParseError> {
+/// Parses a type whose structs all have `deny_unknown_fields`. An unknown setting is removed from the document, so that
+/// parsing can be repeated.
+pub(super) fn parse<T: DeserializeOwned>(yaml: &mut Value) -> Result<T, SettingsError> {
     serde_path_to_error::deserialize(&*yaml).map_err(|error| {
         let message = error.inner().to_string();
         if !message.starts_with("unknown field") || remove(yaml, error.path()).is_none() {
-            return ParseError::Invalid(error.to_string());
+            return SettingsError::Yaml(error.to_string());
         }
         // Serde lists the unknown name and then the known ones, each in backticks.
         let mut names = message.split('`').skip(1).step_by(2);
         let unknown = names.next().unwrap_or_default();
-        ParseError::Unknown { path: error.path().to_string(), hint: hint(unknown, &names.collect::<Vec<_>>()) }
+        SettingsError::Unknown { path: error.path().to_string(), hint: hint(unknown, &names.collect::<Vec<_>>()) }
     })
 }
 

@@ -43,6 +43,7 @@ impl From<Summary> for Event {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Feed {
     /// `None` for this member's own feed.
     peer: Option<MemberName>,
@@ -117,7 +118,7 @@ impl EventQueue {
 
 impl Feed {
     pub(super) fn new(peer: Option<MemberName>) -> Arc<Self> {
-        Arc::new(Self { peer, reserved: AtomicUsize::new(0), queue: Mutex::default() })
+        Arc::new(Self { peer, ..Self::default() })
     }
 
     /// Returns the bytes that the member has not delivered to its connections yet.

@@ -86,6 +86,7 @@ pub(crate) struct InterestVersions {
     peers: Vec<(Process, u64)>,
 }
 
+#[derive(Default)]
 pub struct Events {
     /// Locked after a partition, and before a feed.
     state: RwLock<EventsState>,
@@ -102,23 +103,6 @@ pub struct Events {
     had_lease: AtomicBool,
     gaps: AtomicU64,
     paced: Mutex<Vec<PacedReply>>,
-}
-
-impl Default for Events {
-    fn default() -> Self {
-        Self {
-            state: RwLock::new(EventsState::new()),
-            wanted: AtomicU8::new(0),
-            keyspace_flags: AtomicU32::new(0),
-            configured_flags: AtomicU32::new(0),
-            is_used: AtomicBool::new(false),
-            has_unsettled: AtomicBool::new(false),
-            has_been_primary: AtomicBool::new(false),
-            had_lease: AtomicBool::new(false),
-            gaps: AtomicU64::new(0),
-            paced: Mutex::default(),
-        }
-    }
 }
 
 impl Events {

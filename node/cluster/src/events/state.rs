@@ -36,6 +36,7 @@ pub(super) struct Stream {
     changed: BTreeSet<Interest>,
 }
 
+#[derive(Default)]
 pub(super) struct EventsState {
     pub(super) interests: InterestTable,
     /// Version of `interests` and `keyspace`; 0 if neither was ever used.
@@ -55,22 +56,6 @@ pub(super) struct EventsState {
 }
 
 impl EventsState {
-    pub(super) fn new() -> Self {
-        Self {
-            interests: InterestTable::default(),
-            version: 0,
-            settled: 0,
-            promised: 0,
-            keyspace: KeyspaceSetting::default(),
-            feed: Feed::new(None),
-            peers: BTreeMap::new(),
-            streams: BTreeMap::new(),
-            relayed: BTreeSet::new(),
-            has_gap: false,
-            is_leaving: false,
-        }
-    }
-
     /// The interests of each member with its feed, this member first.
     pub(super) fn members(&self) -> impl Iterator<Item = (&InterestTable, &Arc<Feed>)> {
         let peers = self.peers.values().filter(|peer| !peer.is_dormant).map(|peer| (&peer.interests, &peer.feed));
