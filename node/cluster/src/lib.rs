@@ -272,17 +272,16 @@ impl Node {
         let mut due = Vec::new();
         let mut reports = Vec::new();
         let mut inquiries = Vec::new();
-        let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
         let mut log_bytes = 0;
         let mut nonempty_partitions = 0;
         let mut counted = 0;
         let mut lag = 0;
         let mut primaries = PrimaryLoad::default();
         let mut pinned_replicas = PinnedReplicas::default();
-        let incomplete = {
-            let control = self.control.lock();
-            control.inventory.incomplete_members(&control.reachability.heartbeats, &self.shared)
-        };
+        let control = self.control.lock();
+        let quorum_reachable_since = control.reachability.quorum_reachable_since;
+        let incomplete = control.inventory.incomplete_members(&control.reachability.heartbeats, &self.shared);
+        drop(control);
         let routing = self.routing();
         for copy in partitions.iter() {
             let mut copy = copy.lock();

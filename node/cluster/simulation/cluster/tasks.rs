@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    LocalScript, ReadSource, RoutedCommand,
+    LocalScript, RoutedCommand,
     effects::{Effects, LongReply},
     multi::{Output, Task, TaskProgress},
     protocol::origin::{RequestId, RequestOptions},
@@ -74,7 +74,7 @@ impl Cluster {
         let Some(partition) = only_partition(command, args, self.spec.partitions) else { return false };
         let Some(process) = self.nodes.process(host) else { return false };
         let options = RequestOptions::default();
-        let routed = RoutedCommand { command, partition, options, args, hint: None, source: ReadSource::Primary };
+        let routed = RoutedCommand::new(command, partition, options, args);
         let mut batch =
             process.node.requests().begin_batch(process.clock.read(self.world.now), self.world.rng.random());
         let mut effects = Effects::default();

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
+    commands::{borrow_args, command_table},
     entries::LookupHint,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -14,7 +15,7 @@ use crate::{
     multi::{Task, TaskContext, TaskProgress},
     protocol::origin::{RequestId, RequestOptions},
     replica::ServingState,
-    requests::{BatchContext, ListPart, RoutedCommand, execute::scripts::LocalScript},
+    requests::{BatchContext, ListPart, ReadSource, RoutedCommand, execute::scripts::LocalScript},
 };
 
 /// A view of a [`Node`], returned by [`Node::requests`].
@@ -39,8 +40,16 @@ impl RequestsApi<'_> {
         random: u64,
         effects: &mut Effects,
     ) -> Option<Reply> {
-        let batch = self.begin_batch(clock, random);
-        self.node.requests.submit_args(request_id, partition, args, batch, &self.node.shared, effects)
+        let args = &borrow_args(args);
+        let routed = match command_table::lookup(args) {
+            Ok(command) => RoutedCommand::new(command, partition, RequestOptions::default(), args),
+            Err(error) => return Some(error),
+        };
+        let routed = RoutedCommand { source: ReadSource::NearCache, ..routed };
+        let mut batch = self.begin_batch(clock, random);
+        let reply = self.submit_in_batch(&mut batch, request_id, routed, None, effects);
+        self.send_forwards(&mut batch, effects);
+        reply
     }
 
     /// Executes or forwards one command of a batch. If the value is written directly to `writer`, the reply is

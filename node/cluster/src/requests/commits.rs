@@ -8,7 +8,7 @@ use mizuya_store::{
     partition::Partition,
 };
 
-use super::{Requests, queue::Queued};
+use super::Requests;
 use crate::{
     call::CallContext,
     membership::member::{MemberId, MemberName},
@@ -16,7 +16,6 @@ use crate::{
         message::Message,
         origin::{Origin, ReplySlot},
     },
-    replica::MAX_QUEUE_WAIT,
     task_resources::attempts::{Commit, DueCall},
 };
 
@@ -55,8 +54,8 @@ impl Requests {
 
     fn submit_call(&self, due: DueCall, cx: &mut CallContext<'_>) {
         let DueCall { partition, call, reply } = due;
-        let request = self.envelope(Origin::Node(reply), partition, None, Request::Call(Box::new(call)));
-        self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        let request = self.envelope(Origin::Node(reply), partition, Request::Call(Box::new(call)), cx.clock);
+        self.serve_in_order(request, cx);
     }
 }
 

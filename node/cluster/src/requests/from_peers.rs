@@ -4,9 +4,7 @@ use bytes::Bytes;
 use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
 use smallvec::SmallVec;
 
-use super::{
-    Envelope, Requests, command_in, execute::batch::BatchRun, forward::outcomes::unreadable_reply, queue::Queued,
-};
+use super::{Envelope, Requests, execute::batch::BatchRun, forward::outcomes::unreadable_reply};
 use crate::{
     call::CallContext,
     membership::member::MemberName,
@@ -15,7 +13,6 @@ use crate::{
         message::{Forward, Forwarded, Message},
         origin::{Origin, RequestId},
     },
-    replica::MAX_QUEUE_WAIT,
 };
 
 impl Requests {
@@ -28,7 +25,7 @@ impl Requests {
         if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
-        let request = Envelope { options, ..self.envelope(origin, partition, command_in(&body), body) };
+        let request = Envelope { options, ..self.envelope(origin, partition, body, cx.clock) };
         // Earlier requests are being returned to the sender, and this request must not overtake them.
         if let Some(needed) = self.queues.needed_by(partition, from, epoch)
             && request.keeps_order()
@@ -39,10 +36,9 @@ impl Requests {
         if own_epoch < epoch {
             cx.send(from, Message::TopologyWanted);
         }
-        let deadline = cx.clock + MAX_QUEUE_WAIT;
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
-        self.serve_in_order(Queued { request, deadline, epoch }, cx);
+        self.serve_in_order(Envelope { epoch, ..request }, cx);
     }
 
     /// Executes a batch. Returns its remainder if it is time to yield to other work (rule M3, short work).

@@ -42,8 +42,8 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        self, Access, Args, borrow_args,
-        command_table::{self, Command, Cost},
+        self, Access, Args,
+        command_table::{Command, Cost},
         request::{Call, KeySet, Request},
     },
     entries::{Key, LookupHint},
@@ -67,7 +67,7 @@ use self::{
         table::Forwards,
     },
     near_cache::{NearCache, NearCacheLookup},
-    queue::{Queued, Queues},
+    queue::Queues,
 };
 use crate::{
     budget::headroom::Shedding,
@@ -98,7 +98,7 @@ pub(crate) struct Requests {
     next: AtomicU64,
 }
 
-/// A request for one partition, with its origin and routing state.
+/// A request for one partition that has to wait or travel, and so owns its arguments.
 struct Envelope {
     origin: Origin,
     partition: Partition,
@@ -110,6 +110,10 @@ struct Envelope {
     accepts_long_reply: bool,
     /// The request's sequence number, in the order of arrival at this member.
     order: u64,
+    /// The time at which the request fails if it is still queued.
+    deadline: Millis,
+    /// The minimum topology epoch that the request needs.
+    epoch: u64,
     /// The request was sent to a relay (rule F3, relayed commands).
     relayed: bool,
     /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
@@ -118,7 +122,14 @@ struct Envelope {
 }
 
 impl Envelope {
-    fn new(origin: Origin, partition: Partition, command: Option<&'static Command>, body: Request, order: u64) -> Self {
+    fn new(
+        origin: Origin,
+        partition: Partition,
+        command: Option<&'static Command>,
+        body: Request,
+        order: u64,
+        now: Millis,
+    ) -> Self {
         Self {
             origin,
             partition,
@@ -127,10 +138,17 @@ impl Envelope {
             body,
             accepts_long_reply: false,
             order,
+            deadline: now + MAX_QUEUE_WAIT,
+            epoch: 0,
             relayed: false,
             hot: false,
             fetch_deadline: FetchDeadline::default(),
         }
+    }
+
+    /// Returns the request with a new deadline, for another attempt under any topology.
+    fn renewed(self, clock: Clock) -> Self {
+        Self { deadline: clock + MAX_QUEUE_WAIT, epoch: 0, ..self }
     }
 
     fn access(&self) -> Access {
@@ -158,7 +176,7 @@ impl Envelope {
     }
 }
 
-/// A valid command and the partition that it is for.
+/// A valid command and the partition that it is for. The arguments stay in the buffer that they were read into.
 #[derive(Clone, Copy)]
 pub struct RoutedCommand<'a> {
     /// The table's entry, found once when the command was read.
@@ -175,6 +193,12 @@ pub struct RoutedCommand<'a> {
 }
 
 impl<'a> RoutedCommand<'a> {
+    /// Returns a command without a hint, which only the primary answers.
+    #[inline]
+    pub fn new(command: &'static Command, partition: Partition, options: RequestOptions, args: &'a Args<'a>) -> Self {
+        Self { command, partition, options, args, hint: None, source: ReadSource::Primary }
+    }
+
     /// The command's keys, the first with its hint.
     #[inline]
     fn keys(self) -> impl Iterator<Item = Key<'a>> {
@@ -303,67 +327,54 @@ impl Requests {
         let RoutedCommand { command, partition, options, args, .. } = routed;
         let to_envelope = |hot| {
             let body = Request::Command(commands::copy_request(command, args));
-            let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
+            let origin = Origin::Client(request_id);
+            let request = Envelope::new(origin, partition, Some(command), body, self.next_order(), clock.now);
             Envelope { options, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
-        let mut deadline = clock + MAX_QUEUE_WAIT;
-        let is_local = self.queues.can_execute_locally(&batch.routing, partition);
-        let mut hot = false;
-        if is_local {
+        if self.queues.can_execute_locally(&batch.routing, partition) {
             if let Some(writer) = &mut writer
                 && try_local_get(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
+            let deadline = clock + MAX_QUEUE_WAIT;
             match execute(&Origin::Client(request_id), routed, &self.near_cache, deadline, writer, &mut cx) {
                 Execution::Answered { reply, .. }
                     if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
                 {
                     self.delayed.try_later(to_envelope(false), clock.now);
-                    return None;
                 }
                 Execution::Answered { reply, .. } => return Some(reply),
-                Execution::AwaitsCopies => return None,
-                Execution::RetryUntil(until) => deadline = until,
-                Execution::Locked(_) => {
-                    self.serve_behind_queue(Queued { request: to_envelope(false), deadline, epoch: 0 }, &mut cx);
-                    return None;
+                Execution::AwaitsCopies => {}
+                Execution::RetryUntil(deadline) => {
+                    self.queues.enqueue(Envelope { deadline, ..to_envelope(false) }, &mut cx);
                 }
+                Execution::Locked(_) => self.serve_behind_queue(to_envelope(false), &mut cx),
             }
-        } else {
-            if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
-                let cx = &mut CallContext { shared, clock, random, effects };
-                let writer = writer.as_mut().map(ReplyWriter::reborrow);
-                if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, writer, cx) {
-                    return Some(reply);
-                }
-            }
-            match self.near_cache.look_up(&batch.routing, routed, &self.queues, clock.now) {
-                NearCacheLookup::Hit(value) => {
-                    let hits = shared.counters.near_cache_hits.fetch_add(1, Ordering::Relaxed);
-                    if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
-                        shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
-                    }
-                    return Some(near_cache::reply(value, writer));
-                }
-                NearCacheLookup::Hot => hot = true,
-                NearCacheLookup::Cold
-                    if !fetch_deadline.waits()
-                        && self.add_to_forward_batch(batch, request_id, routed, shared, effects) =>
-                {
-                    return None;
-                }
-                NearCacheLookup::Cold => {}
-            }
-            self.send_forwards(batch, shared, effects);
+            return None;
         }
-        let queued = Queued { request: to_envelope(hot), deadline, epoch: 0 };
-        let mut cx = CallContext { shared, clock, random, effects };
-        if is_local {
-            self.queues.enqueue(queued, &mut cx)
-        } else {
-            self.serve_in_order(queued, &mut cx)
+        if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
+            let cx = &mut CallContext { shared, clock, random, effects };
+            let writer = writer.as_mut().map(ReplyWriter::reborrow);
+            if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, writer, cx) {
+                return Some(reply);
+            }
+        }
+        let hot = match self.near_cache.look_up(&batch.routing, routed, &self.queues, clock.now) {
+            NearCacheLookup::Hit(value) => {
+                let hits = shared.counters.near_cache_hits.fetch_add(1, Ordering::Relaxed);
+                if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
+                    shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
+                }
+                return Some(near_cache::reply(value, writer));
+            }
+            NearCacheLookup::Hot => true,
+            NearCacheLookup::Cold => false,
+        };
+        if hot || fetch_deadline.waits() || !self.add_to_forward_batch(batch, request_id, routed, shared, effects) {
+            self.send_forwards(batch, shared, effects);
+            self.serve_in_order(to_envelope(hot), &mut CallContext { shared, clock, random, effects });
         }
         None
     }
@@ -377,41 +388,11 @@ impl Requests {
         body: Request,
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
-        let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
-        let request = Envelope { options, accepts_long_reply: true, ..request };
+        let request = self.envelope(Origin::Client(request_id), partition, body, cx.clock);
         let earlier = cx.effects.replies.len();
-        self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        self.serve_in_order(Envelope { options, accepts_long_reply: true, ..request }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
         Some(cx.effects.replies.remove(earlier + own).1)
-    }
-
-    /// As [`Requests::submit`], for a single command that was not looked up yet.
-    pub(crate) fn submit_args(
-        &self,
-        request_id: RequestId,
-        partition: Partition,
-        args: &[Bytes],
-        mut batch: BatchContext,
-        shared: &Shared,
-        effects: &mut Effects,
-    ) -> Option<Reply> {
-        let args = &borrow_args(args);
-        match command_table::lookup(args) {
-            Ok(command) => {
-                let routed = RoutedCommand {
-                    command,
-                    partition,
-                    options: RequestOptions::default(),
-                    args,
-                    hint: None,
-                    source: ReadSource::NearCache,
-                };
-                let reply = self.submit(&mut batch, request_id, routed, None, shared, effects);
-                self.send_forwards(&mut batch, shared, effects);
-                reply
-            }
-            Err(error) => Some(error),
-        }
     }
 
     /// Reads keys of the default map atomically, if that needs no other member. Returns false if nothing was done.
@@ -477,8 +458,7 @@ impl Requests {
         let first_order = self.next.fetch_add(unsent.len() as u64, Ordering::Relaxed);
         let Err(commands) = unsent.send(first_order, &self.forwarder(), batch, shared, effects) else { return };
         for index in 0..commands.entries.len() {
-            let queued = Queued { request: commands.envelope(index), deadline: batch.clock + MAX_QUEUE_WAIT, epoch: 0 };
-            self.serve_in_order(queued, &mut batch.call(shared, effects));
+            self.serve_in_order(commands.envelope(index, batch.clock.now), &mut batch.call(shared, effects));
         }
     }
 
@@ -508,20 +488,19 @@ impl Requests {
         }
         self.serve_all_queues(cx);
         for request in self.delayed.take_due(cx.now()) {
-            self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+            self.serve_in_order(request.renewed(cx.clock), cx);
         }
         self.outcomes().give_up_late_forwards(cx);
         self.near_cache.tick(cx.now());
     }
 
-    fn envelope(
-        &self,
-        origin: Origin,
-        partition: Partition,
-        command: Option<&'static Command>,
-        body: Request,
-    ) -> Envelope {
-        Envelope::new(origin, partition, command, body, self.next.fetch_add(1, Ordering::Relaxed))
+    fn envelope(&self, origin: Origin, partition: Partition, body: Request, clock: Clock) -> Envelope {
+        let command = if let Request::Command(args) = &body { known_command(args) } else { None };
+        Envelope::new(origin, partition, command, body, self.next_order(), clock.now)
+    }
+
+    fn next_order(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
     }
 
     fn forwarder(&self) -> Forwarder<'_> {
@@ -533,10 +512,6 @@ impl Requests {
         let Self { forwards, queues, near_cache, delayed, .. } = self;
         OutcomeHandler { forwards, queues, near_cache, delayed }
     }
-}
-
-fn command_in(body: &Request) -> Option<&'static Command> {
-    if let Request::Command(args) = body { known_command(args) } else { None }
 }
 
 /// The reply to a call that can be neither executed nor forwarded now.

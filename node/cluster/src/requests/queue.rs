@@ -25,18 +25,11 @@ use crate::{call::CallContext, membership::member::MemberName, protocol::origin:
 
 /// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
-pub(super) struct Queued {
-    pub(super) request: Envelope,
-    /// The time at which the request fails if it is still queued.
-    pub(super) deadline: Millis,
-    /// The minimum topology epoch that the request needs.
-    pub(super) epoch: u64,
-}
 
 /// The requests that wait for locks, in the order of arrival.
 #[derive(Default)]
 pub(super) struct Waiters {
-    requests: Vec<(Queued, KeySet)>,
+    requests: Vec<(Envelope, KeySet)>,
     /// The keys of all waiters.
     keys: KeySet,
     connections: BTreeSet<u64>,
@@ -53,21 +46,21 @@ impl Waiters {
             && !mutant!("command_overtakes_a_waiter_of_its_connection")
     }
 
-    pub(super) fn push(&mut self, queued: Queued, keys: KeySet, cx: &CallContext<'_>) {
+    pub(super) fn push(&mut self, request: Envelope, keys: KeySet, cx: &CallContext<'_>) {
         self.keys.extend(&keys);
-        if queued.request.call().is_none() {
-            self.connections.insert(queued.request.origin.connection(cx.shared.config.identity.generation));
+        if request.call().is_none() {
+            self.connections.insert(request.origin.connection(cx.shared.config.identity.generation));
         }
-        self.requests.push((queued, keys));
+        self.requests.push((request, keys));
     }
 
     /// Removes the `Lock` of a finished attempt, which would otherwise hold its keys for a whole lease.
-    pub(super) fn remove(&mut self, attempt: AttemptId) -> Option<Queued> {
-        let is_of_it = |(queued, _): &(Queued, _)| queued.request.call().is_some_and(|call| call.attempt == attempt);
+    pub(super) fn remove(&mut self, attempt: AttemptId) -> Option<Envelope> {
+        let is_of_it = |(request, _): &(Envelope, _)| request.call().is_some_and(|call| call.attempt == attempt);
         Some(self.requests.remove(self.requests.iter().position(is_of_it)?).0)
     }
 
-    pub(super) fn into_requests(self) -> impl Iterator<Item = (Queued, KeySet)> {
+    pub(super) fn into_requests(self) -> impl Iterator<Item = (Envelope, KeySet)> {
         self.requests.into_iter()
     }
 }
@@ -106,8 +99,8 @@ enum OpenForwards {
 /// A partition's queued requests. Each lane is in the order of arrival.
 #[derive(Default)]
 pub(super) struct Lanes {
-    pub(super) from_peers: VecDeque<Queued>,
-    pub(super) from_clients: VecDeque<Queued>,
+    pub(super) from_peers: VecDeque<Envelope>,
+    pub(super) from_clients: VecDeque<Envelope>,
     pub(super) for_locks: Waiters,
 }
 
@@ -117,34 +110,34 @@ impl Lanes {
     }
 
     /// Returns the two ordinary lanes in serving order. Requests that wait for locks are served before both.
-    fn in_order(&mut self) -> [&mut VecDeque<Queued>; 2] {
+    fn in_order(&mut self) -> [&mut VecDeque<Envelope>; 2] {
         [&mut self.from_peers, &mut self.from_clients]
     }
 
     /// Queues a request until its partition is served. A call is declined instead, so that its owner releases its locks
     /// and retries.
-    pub(super) fn keep(&mut self, queued: Queued, cx: &mut CallContext<'_>) {
-        if queued.request.keeps_order() { self.insert(queued) } else { cx.reply(queued.request.origin, NOT_NOW) }
+    pub(super) fn keep(&mut self, request: Envelope, cx: &mut CallContext<'_>) {
+        if request.keeps_order() { self.insert(request) } else { cx.reply(request.origin, NOT_NOW) }
     }
 
     /// Whether no request in the two ordinary lanes would be served before this one.
-    pub(super) fn is_next(&self, queued: &Queued) -> bool {
-        self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(queued))
+    pub(super) fn is_next(&self, request: &Envelope) -> bool {
+        self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(request))
     }
 
     /// Inserts a request by its order, so that a request which another member has returned regains its position.
-    fn insert(&mut self, queued: Queued) {
-        let lane = if is_from_peer(&queued) { &mut self.from_peers } else { &mut self.from_clients };
-        let place = lane.partition_point(|other| other.request.order <= queued.request.order);
-        lane.insert(place, queued);
+    fn insert(&mut self, request: Envelope) {
+        let lane = if is_from_peer(&request) { &mut self.from_peers } else { &mut self.from_clients };
+        let place = lane.partition_point(|other| other.order <= request.order);
+        lane.insert(place, request);
     }
 
     /// Removes the requests whose deadline has passed, except those that wait for locks.
-    pub(super) fn remove_overdue(&mut self, now: Millis) -> Vec<Queued> {
+    pub(super) fn remove_overdue(&mut self, now: Millis) -> Vec<Envelope> {
         let mut overdue = Vec::new();
         for lane in self.in_order() {
             let (late, rest): (VecDeque<_>, VecDeque<_>) =
-                std::mem::take(lane).into_iter().partition(|queued| now >= queued.deadline);
+                std::mem::take(lane).into_iter().partition(|request| now >= request.deadline);
             *lane = rest;
             overdue.extend(late);
         }
@@ -247,17 +240,17 @@ impl Queues {
 
     /// Queues a request, or rejects it with `OVERLOADED` if the queues are full. Calls other than `Release` are
     /// declined.
-    pub(super) fn enqueue(&self, queued: Queued, cx: &mut CallContext<'_>) {
+    pub(super) fn enqueue(&self, request: Envelope, cx: &mut CallContext<'_>) {
         if self.is_full() {
-            return cx.reply(queued.request.origin, overloaded());
+            return cx.reply(request.origin, overloaded());
         }
         // No other code retries a `Release` that a broken stream has lost, and its keys would stay locked for a whole
         // lease.
-        let is_release = queued.request.call().is_some_and(|call| call.action == CallAction::Release);
+        let is_release = request.call().is_some_and(|call| call.action == CallAction::Release);
         self.change(
-            queued.request.partition,
+            request.partition,
             |lanes| {
-                if is_release { lanes.insert(queued) } else { lanes.keep(queued, cx) }
+                if is_release { lanes.insert(request) } else { lanes.keep(request, cx) }
             },
         );
     }
@@ -274,8 +267,8 @@ impl Queues {
     }
 }
 
-fn is_from_peer(queued: &Queued) -> bool {
-    matches!(queued.request.origin, Origin::Peer { .. }) && !mutant!("returned_commands_wait_behind_later_ones")
+fn is_from_peer(request: &Envelope) -> bool {
+    matches!(request.origin, Origin::Peer { .. }) && !mutant!("returned_commands_wait_behind_later_ones")
 }
 
 #[cfg(test)]
@@ -285,7 +278,7 @@ mod tests {
     use super::*;
     use crate::protocol::origin::RequestId;
 
-    fn queued(order: u64, from_peer: bool) -> Queued {
+    fn request(order: u64, from_peer: bool) -> Envelope {
         let peer = Origin::Peer {
             name: MemberName::from("b"),
             id: order,
@@ -297,8 +290,7 @@ mod tests {
         };
         let client = Origin::Client(RequestId { connection: 1, request: order, part: 0 });
         let origin = if from_peer { peer } else { client };
-        let request = Envelope::new(origin, Partition(0), None, Request::KillScripts, order);
-        Queued { request, deadline: Millis(0), epoch: 0 }
+        Envelope::new(origin, Partition(0), None, Request::KillScripts, order, Millis(0))
     }
 
     #[test]
@@ -307,9 +299,9 @@ mod tests {
         let came = [(10, true), (12, true), (5, false), (7, false)];
         let come_back = [(8, true), (6, false), (11, true), (4, false), (13, true), (9, false)];
         for (order, from_peer) in came.into_iter().chain(come_back) {
-            lanes.insert(queued(order, from_peer));
+            lanes.insert(request(order, from_peer));
         }
-        let orders = lanes.in_order().map(|lane| lane.iter().map(|queued| queued.request.order).collect::<Vec<_>>());
+        let orders = lanes.in_order().map(|lane| lane.iter().map(|request| request.order).collect::<Vec<_>>());
         assert_eq!(orders, [vec![8, 10, 11, 12, 13], vec![4, 5, 6, 7, 9]]);
     }
 }

@@ -8,11 +8,11 @@ use mizuya_store::{
 };
 
 use super::{
-    Execution, Requests, SMALL_REPLY,
+    Envelope, Execution, Requests, SMALL_REPLY,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     overloaded,
-    queue::{Lanes, Queued, Waiters},
+    queue::{Lanes, Waiters},
 };
 use crate::{
     call::CallContext,
@@ -28,49 +28,48 @@ const MAX_WORK_PER_CALL: usize = 20_000_000;
 /// Why [`Requests::serve`] has returned a request unserved.
 enum NotServed {
     /// No request of its partition can be served now.
-    Later(Queued),
+    Later(Envelope),
     /// The request waits for locks on these keys. With an empty set, it waits behind an earlier request of its
     /// connection.
-    Locked(Queued, KeySet),
+    Locked(Envelope, KeySet),
 }
 
 impl Requests {
     /// Serves a request, or queues it if it can't be served now or earlier requests are queued for its partition.
-    pub(super) fn serve_in_order(&self, queued: Queued, cx: &mut CallContext<'_>) {
-        if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
-            return self.serve_behind_queue(queued, cx);
+    pub(super) fn serve_in_order(&self, request: Envelope, cx: &mut CallContext<'_>) {
+        if !self.queues.is_empty(request.partition) || !request.keeps_order() {
+            return self.serve_behind_queue(request, cx);
         }
-        match self.serve(queued, &Waiters::default(), cx) {
+        match self.serve(request, &Waiters::default(), cx) {
             Ok(()) => {}
-            Err(NotServed::Later(queued)) => self.queues.enqueue(queued, cx),
-            Err(NotServed::Locked(queued, _)) => self.serve_behind_queue(queued, cx),
+            Err(NotServed::Later(request)) => self.queues.enqueue(request, cx),
+            Err(NotServed::Locked(request, _)) => self.serve_behind_queue(request, cx),
         }
     }
 
     /// Serves a request in order, under the queue's lock. Releasing a key lock takes the queue's lock too, so no waiter
     /// misses a wakeup.
-    pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
+    pub(super) fn serve_behind_queue(&self, request: Envelope, cx: &mut CallContext<'_>) {
         let is_full = self.queues.is_full();
-        self.queues.change(queued.request.partition, |lanes| {
-            let last_call = queued
-                .request
-                .call()
-                .filter(|call| matches!(call.action, CallAction::Commit { .. } | CallAction::Release));
+        self.queues.change(request.partition, |lanes| {
+            let last_call =
+                request.call().filter(|call| matches!(call.action, CallAction::Commit { .. } | CallAction::Release));
             let ends = last_call.is_some();
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
-                cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
+                cx.reply(lock.origin, Reply::Declined(Declined::Aborted));
             }
             // The earlier requests may have been served meanwhile.
-            let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
-            let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
+            let is_next = lanes.is_next(&request) || !request.keeps_order();
+            let result =
+                if is_next { self.serve(request, &lanes.for_locks, cx) } else { Err(NotServed::Later(request)) };
             match result {
                 Ok(()) if ends => self.serve_waiters(lanes, cx),
                 Ok(()) => {}
-                Err(NotServed::Later(queued) | NotServed::Locked(queued, _)) if is_full => {
-                    cx.reply(queued.request.origin, overloaded());
+                Err(NotServed::Later(request) | NotServed::Locked(request, _)) if is_full => {
+                    cx.reply(request.origin, overloaded());
                 }
-                Err(NotServed::Later(queued)) => lanes.keep(queued, cx),
-                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
+                Err(NotServed::Later(request)) => lanes.keep(request, cx),
+                Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),
             }
         });
     }
@@ -78,64 +77,62 @@ impl Requests {
     /// Executes or forwards a request if possible, and otherwise gives it back. `waiters` are the earlier requests that
     /// wait for locks.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
-    fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
-        let partition = queued.request.partition;
+    fn serve(&self, request: Envelope, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
+        let partition = request.partition;
         let routing = cx.shared.view.routing();
-        let topology = routing.topology.as_ref().filter(|_| routing.epoch >= queued.epoch);
-        let Some(topology) = topology else { return Err(NotServed::Later(queued)) };
+        let topology = routing.topology.as_ref().filter(|_| routing.epoch >= request.epoch);
+        let Some(topology) = topology else { return Err(NotServed::Later(request)) };
         // The sender may have given up long ago, and its client may have overwritten the key since (rule U2,
         // rejoining).
-        if (1..routing.rejoined_at).contains(&queued.epoch)
-            && matches!(queued.request.origin, Origin::Peer { .. })
+        if (1..routing.rejoined_at).contains(&request.epoch)
+            && matches!(request.origin, Origin::Peer { .. })
             && !mutant!("forward_is_executed_after_a_pause")
         {
-            self.forwarder().not_executed(queued.request, routing.epoch, cx);
+            self.forwarder().not_executed(request, routing.epoch, cx);
             return Ok(());
         }
         let assignment = topology.assignment(partition);
-        let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
+        let Some(primary) = assignment.primary() else { return Err(NotServed::Later(request)) };
         if Some(primary) != routing.me {
             let Some(member) = topology.member(primary).filter(|member| member.state.is_live()) else {
                 // A member that is down may be the holder itself, and a call is retried by its owner.
-                if routing.me.is_none() || !queued.request.keeps_order() || !topology.awaits_holder(assignment) {
-                    return Err(NotServed::Later(queued));
+                if routing.me.is_none() || !request.keeps_order() || !topology.awaits_holder(assignment) {
+                    return Err(NotServed::Later(request));
                 }
-                cx.reply(queued.request.origin, awaits_holder(partition));
+                cx.reply(request.origin, awaits_holder(partition));
                 return Ok(());
             };
             let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
-            return self.forwarder().forward(queued, owner, cx).map_err(NotServed::Later);
+            return self.forwarder().forward(request, owner, cx).map_err(NotServed::Later);
         }
-        if queued.request.keeps_order() {
+        if request.keeps_order() {
             // Earlier requests went to a former primary, and are still in flight (rule F2, order of commands).
-            if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
-                return Err(NotServed::Later(queued));
+            if self.queues.has_forwards(partition) && matches!(request.origin, Origin::Client(_)) {
+                return Err(NotServed::Later(request));
             }
-            if waiters.has_connection_of(&queued.request, cx) {
-                return Err(NotServed::Locked(queued, KeySet::default()));
+            if waiters.has_connection_of(&request, cx) {
+                return Err(NotServed::Locked(request, KeySet::default()));
             }
         }
         let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
-        let execution = match &queued.request.body {
-            Request::Command(_) => execute_queued(&queued, &self.near_cache, &mut encoded, cx),
-            Request::Script(_) | Request::Transaction(_) => execute_together(&queued, cx),
-            Request::Call(call) => {
-                RoutedCall { scope: Scope::of(&queued.request), call, wanted: waiters.keys() }.execute(cx)
-            }
+        let execution = match &request.body {
+            Request::Command(_) => execute_queued(&request, &self.near_cache, &mut encoded, cx),
+            Request::Script(_) | Request::Transaction(_) => execute_together(&request, cx),
+            Request::Call(call) => RoutedCall { scope: Scope::of(&request), call, wanted: waiters.keys() }.execute(cx),
             Request::KillScripts => {
                 Execution::Answered { reply: cx.shared.task_resources.running_scripts.kill(), near_cache_ms: 0 }
             }
         };
         match execution {
             Execution::Answered { reply: Reply::Written, near_cache_ms } => {
-                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
+                cx.shared.outboxes.reply_encoded(request.origin, encoded, near_cache_ms, cx.effects);
             }
             Execution::Answered { reply, near_cache_ms } => {
-                self.delayed.reply_or_retry(queued.request, reply, near_cache_ms, cx)
+                self.delayed.reply_or_retry(request, reply, near_cache_ms, cx)
             }
             Execution::AwaitsCopies => {}
-            Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
-            Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
+            Execution::RetryUntil(deadline) => return Err(NotServed::Later(Envelope { deadline, ..request })),
+            Execution::Locked(keys) => return Err(NotServed::Locked(request, keys)),
         }
         Ok(())
     }
@@ -143,35 +140,31 @@ impl Requests {
     /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
         let mut former = std::mem::take(&mut lanes.for_locks).into_requests();
-        for (queued, keys) in former.by_ref() {
+        for (request, keys) in former.by_ref() {
             // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
             // retried, so that it notices a handover.
-            let is_locked = || cx.shared.partitions.lock(queued.request.partition).is_locked(&keys, cx.now());
-            let result =
-                if keys.conflicts_with(lanes.for_locks.keys()) || queued.request.call().is_none() && is_locked() {
-                    Err(NotServed::Locked(queued, keys))
-                } else {
-                    self.serve(queued, &lanes.for_locks, cx)
-                };
+            let is_locked = || cx.shared.partitions.lock(request.partition).is_locked(&keys, cx.now());
+            let result = if keys.conflicts_with(lanes.for_locks.keys()) || request.call().is_none() && is_locked() {
+                Err(NotServed::Locked(request, keys))
+            } else {
+                self.serve(request, &lanes.for_locks, cx)
+            };
             match result {
                 Ok(()) => {}
-                Err(NotServed::Locked(queued, _)) if cx.now() >= queued.deadline => {
-                    let is_call = queued.request.call().is_some();
-                    let reply = if is_call {
-                        Reply::Declined(Declined::Conflict)
-                    } else {
-                        still_locked(queued.request.partition)
-                    };
-                    cx.reply(queued.request.origin, reply);
+                Err(NotServed::Locked(request, _)) if cx.now() >= request.deadline => {
+                    let is_call = request.call().is_some();
+                    let reply =
+                        if is_call { Reply::Declined(Declined::Conflict) } else { still_locked(request.partition) };
+                    cx.reply(request.origin, reply);
                 }
-                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
-                Err(NotServed::Later(queued)) => {
-                    lanes.keep(queued, cx);
+                Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),
+                Err(NotServed::Later(request)) => {
+                    lanes.keep(request, cx);
                     break;
                 }
             }
         }
-        former.for_each(|(queued, _)| lanes.keep(queued, cx));
+        former.for_each(|(request, _)| lanes.keep(request, cx));
     }
 
     /// Serves the queued requests of all partitions, as far as possible.
@@ -216,9 +209,9 @@ impl Requests {
             }
             lanes.remove_overdue(cx.now())
         });
-        for queued in overdue {
+        for request in overdue {
             let reply = timeout_error(partition, cx);
-            cx.reply(queued.request.origin, reply);
+            cx.reply(request.origin, reply);
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     partitions::pinned::Allowance,
     protocol::origin::{Origin, RequestOptions},
     replica::PartitionCopy,
-    requests::{Envelope, Execution, ReadSource, RoutedCommand},
+    requests::{Envelope, Execution, RoutedCommand},
 };
 
 /// Why a transaction or script stopped early.
@@ -55,8 +55,7 @@ impl<'a> Scope<'a> {
     }
 
     pub(super) fn route<'b>(self, command: &'static Command, args: &'b Args<'b>) -> RoutedCommand<'b> {
-        let Self { partition, options, .. } = self;
-        RoutedCommand { command, partition, options, args, hint: None, source: ReadSource::Primary }
+        RoutedCommand::new(command, self.partition, self.options, args)
     }
 
     /// Calls `run` under the partition's lock, and replicates its changes atomically. If `run` halts, they are undone,

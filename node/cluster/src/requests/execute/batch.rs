@@ -23,8 +23,8 @@ use crate::{
     },
     replica::MAX_QUEUE_WAIT,
     requests::{
-        BatchContext, Execution, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand, SMALL_REPLY,
-        forward::table::credit_for, near_cache::NearCache, queue::Queues,
+        BatchContext, Execution, MIN_PREFETCH_BATCH, RoutedCommand, SMALL_REPLY, forward::table::credit_for,
+        near_cache::NearCache, queue::Queues,
     },
 };
 
@@ -104,8 +104,7 @@ impl<'a> BatchRun<'a> {
                 || mutant!("batched_command_overtakes_the_primarys_queue")
         };
         let Some(command) = received.command.filter(is_next) else { return false };
-        let routed =
-            RoutedCommand { command, partition, options, args, hint: received.hint, source: ReadSource::Primary };
+        let routed = RoutedCommand { hint: received.hint, ..RoutedCommand::new(command, partition, options, args) };
         let reply_credit = credit_for(command, self.batch.reply_credit);
         let origin = || Origin::Peer {
             name: self.from.clone(),

@@ -34,7 +34,7 @@ use self::{
     admission::{Requirements, may_read_replica, read_time, reads_ignore_locks},
     publish::execute_publish,
 };
-use super::{Envelope, Execution, ReadSource, RoutedCommand, near_cache::NearCache, queue::Queued};
+use super::{Envelope, Execution, RoutedCommand, near_cache::NearCache};
 use crate::{
     call::{CallContext, Shared},
     partitions::pinned::Allowance,
@@ -91,14 +91,13 @@ pub(super) fn execute(
 
 /// Executes a queued command like [`execute`]. A value for another member is written to `encoded`.
 pub(super) fn execute_queued(
-    queued: &Queued,
+    request: &Envelope,
     near_cache: &NearCache,
     encoded: &mut OutputBuffer,
     cx: &mut CallContext<'_>,
 ) -> Execution {
-    let Envelope { origin, partition, options, command, .. } = &queued.request;
-    let args = queued.request.args();
-    let args = &borrow_args(args);
+    let Envelope { origin, partition, options, command, .. } = request;
+    let args = &borrow_args(request.args());
     let Some(command) = command else {
         let error = command_table::lookup(args).err();
         return Execution::Answered {
@@ -107,11 +106,10 @@ pub(super) fn execute_queued(
         };
     };
     let hint = cx.shared.partitions.hint_for(command, options.database, args);
-    let routed =
-        RoutedCommand { command, partition: *partition, options: *options, args, hint, source: ReadSource::Primary };
+    let routed = RoutedCommand { hint, ..RoutedCommand::new(command, *partition, *options, args) };
     let goes_back = command.access == Access::Read && matches!(origin, Origin::Peer { .. });
     let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
-    execute(origin, routed, near_cache, queued.deadline, writer, cx)
+    execute(origin, routed, near_cache, request.deadline, writer, cx)
 }
 
 /// Answers a read from this member's replica. Returns `None`, without any effect, unless all keys are clean hits

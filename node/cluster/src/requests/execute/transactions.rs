@@ -22,16 +22,16 @@ use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
     replica::PartitionCopy,
-    requests::{Execution, queue::Queued},
+    requests::{Envelope, Execution},
 };
 
 /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
-pub(crate) fn execute_together(queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
-    let body = &queued.request.body;
+pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> Execution {
+    let body = &request.body;
     let words = body.words();
     let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
-    let scope = Scope::of(&queued.request);
-    scope.execute_atomically(requirements, queued.deadline, cx, |copy, cx| match body {
+    let scope = Scope::of(request);
+    scope.execute_atomically(requirements, request.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
             copy.begin_undoable();
             run_sent_script(copy, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)

@@ -16,12 +16,7 @@ use mizuya_store::{commands::Access, partition::Partition, version::PartitionEpo
 use parking_lot::Mutex;
 
 use self::table::{Commands, Forwards, OpenForward};
-use super::{
-    Envelope, NOT_NOW,
-    near_cache::NearCache,
-    overloaded,
-    queue::{Queued, Queues},
-};
+use super::{Envelope, NOT_NOW, near_cache::NearCache, overloaded, queue::Queues};
 use crate::{
     call::CallContext,
     membership::member::MemberName,
@@ -59,44 +54,48 @@ impl Forwarder<'_> {
     /// Forwards a request, or rejects it if it has too many hops or too many forwards are in flight. Returns it as
     /// `Err` if it can't be sent now, or if there is no return stream for the reply.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
-    pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
+    pub(super) fn forward(
+        &self,
+        mut request: Envelope,
+        owner: Owner,
+        cx: &mut CallContext<'_>,
+    ) -> Result<(), Envelope> {
         let Owner { primary, since, epoch } = owner;
-        let hops = match &queued.request.origin {
+        let hops = match &request.origin {
             Origin::Client(_) | Origin::Node(_) => 1,
             Origin::Peer { hops, .. } => hops + 1,
         };
         if hops > MAX_HOPS {
-            self.not_executed(queued.request, epoch, cx);
+            self.not_executed(request, epoch, cx);
             return Ok(());
         }
-        let keeps_order = queued.request.keeps_order();
+        let keeps_order = request.keeps_order();
         let mut forwards = self.forwards.lock();
         if forwards.unanswered() >= MAX_FORWARDS && keeps_order {
             drop(forwards);
-            cx.reply(queued.request.origin, overloaded());
+            cx.reply(request.origin, overloaded());
             return Ok(());
         }
-        let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
+        let Some((via, outbox)) = self.next_hop(&request, &primary, hops, cx) else {
             drop(forwards);
             // The sender may be able to reach the primary directly, if this member can't.
             let is_unreachable = !cx.shared.outboxes.outbox(&primary).is_connected();
             // This member's forwards to a former primary may in turn wait there for this request.
-            let may_deadlock = queued.epoch < epoch && !mutant!("former_primaries_wait_for_each_other");
+            let may_deadlock = request.epoch < epoch && !mutant!("former_primaries_wait_for_each_other");
             if hops == MAX_HOPS && (is_unreachable || may_deadlock) {
-                self.not_executed(queued.request, epoch, cx);
+                self.not_executed(request, epoch, cx);
                 return Ok(());
             }
-            return Err(queued);
+            return Err(request);
         };
-        queued.request.relayed |= via != primary;
+        request.relayed |= via != primary;
         let id = forwards.next_id();
         let number = forwards.sent() + 1;
-        let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
-        let Envelope { partition, options, body, hot, origin, accepts_long_reply, .. } = &queued.request;
+        let read = self.near_cache.forwarded(&request, number, since, cx.now());
+        let Envelope { partition, options, body, hot, origin, accepts_long_reply, .. } = &request;
         let wants_near_cache = *hot && via == primary;
         let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { WHOLE_REPLY };
-        let request = queued.request.origin.request(cx.shared.config.identity.generation);
-        let request = mutant!("repeated_read_counts_as_another_reader", request, id);
+        let generation = cx.shared.config.identity.generation;
         let forward = Forward {
             id,
             epoch,
@@ -106,16 +105,16 @@ impl Forwarder<'_> {
             body: body.clone(),
             wants_near_cache,
             reply_credit,
-            request,
-            connection: origin.connection(cx.shared.config.identity.generation),
+            request: mutant!("repeated_read_counts_as_another_reader", origin.request(generation), id),
+            connection: origin.connection(generation),
         };
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push(Message::Forward(forward)) {
             forwards.credits.release(reply_credit);
-            return Err(queued);
+            return Err(request);
         }
         forwards.last_id = id;
-        if queued.request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
+        if request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
             forwards.later_commands.add(id, origin.sender(), *partition);
         }
         cx.effects.wake_peer(&via);
@@ -123,9 +122,8 @@ impl Forwarder<'_> {
             let is_direct = via == primary || mutant!("later_request_overtakes_a_relayed_one");
             self.queues.forwarded(*partition, is_direct.then_some(&via));
         }
-        let Queued { request, deadline: may_wait_until, .. } = queued;
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        forwards.open.insert(id, OpenForward { request, via, since, deadline, may_wait_until, read, reply_credit });
+        forwards.open.insert(id, OpenForward { request, via, since, deadline, read, reply_credit });
         Ok(())
     }
 

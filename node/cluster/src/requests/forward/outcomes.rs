@@ -21,15 +21,8 @@ use crate::{
         forward_batch::ReplyBatch,
         origin::{Origin, RequestId},
     },
-    replica::{
-        MAX_QUEUE_WAIT,
-        errors::{not_begun, outcome_unknown, stream_broke},
-    },
-    requests::{
-        delayed::Delayed,
-        near_cache::NearCache,
-        queue::{Queued, Queues},
-    },
+    replica::errors::{not_begun, outcome_unknown, stream_broke},
+    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues},
 };
 
 /// Removes forwards that have ended, and answers their requests or queues them again.
@@ -96,10 +89,10 @@ impl OutcomeHandler<'_> {
 
     /// Requeues a request that the peer did not execute. It is retried once this member's topology has reached `epoch`.
     pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let OpenForward { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
+        let OpenForward { request, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
-        let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
-        self.queues.enqueue(Queued { request, deadline, epoch }, cx);
+        let request = if request.relayed { request } else { request.renewed(cx.clock) };
+        self.queues.enqueue(Envelope { epoch, ..request }, cx);
         partition
     }
 
@@ -133,8 +126,7 @@ impl OutcomeHandler<'_> {
         drop(forwards);
         for (may_repeat, request) in lost {
             if may_repeat {
-                let deadline = cx.clock + MAX_QUEUE_WAIT;
-                self.queues.enqueue(Queued { request, deadline, epoch: 0 }, cx);
+                self.queues.enqueue(request.renewed(cx.clock), cx);
             } else {
                 // An attempt writes nothing before its commit, so its earlier steps have certainly had no effect.
                 let is_private = request.call().is_some() && request.access() == Access::Read;

@@ -57,8 +57,6 @@ pub(crate) struct OpenForward {
     /// The partition's epoch when the request was sent.
     pub(crate) since: PartitionEpoch,
     pub(crate) deadline: Millis,
-    /// The request's queue deadline if a relay returns it.
-    pub(super) may_wait_until: Millis,
     /// Set for a read whose reply may enter the near cache.
     pub(crate) read: Option<ForwardedRead>,
     /// Bytes that are reserved for the reply.
@@ -114,11 +112,11 @@ impl Commands {
     }
 
     /// Copies a command out of the batch.
-    pub(crate) fn envelope(&self, index: usize) -> Envelope {
+    pub(crate) fn envelope(&self, index: usize, now: Millis) -> Envelope {
         let CommandEntry { request_id, command, partition, .. } = &self.entries[index];
         let body = Request::Command(copy_request(command, &self.decode(index).args));
         let order = self.first_order + index as u64;
-        let envelope = Envelope::new(Origin::Client(*request_id), *partition, Some(command), body, order);
+        let envelope = Envelope::new(Origin::Client(*request_id), *partition, Some(command), body, order, now);
         Envelope { options: self.options, accepts_long_reply: command.has_plain_reply(), ..envelope }
     }
 }
@@ -155,11 +153,9 @@ impl OpenBatch {
             since: entry.since,
             read: self.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get),
             reply_credit: credit_for(entry.command, self.reply_credit),
-            request: self.commands.envelope(index),
+            request: self.commands.envelope(index, self.sent),
             via: self.commands.primary.clone(),
             deadline: self.deadline,
-            // Unused, because a batch is never relayed.
-            may_wait_until: self.deadline,
         })
     }
 }

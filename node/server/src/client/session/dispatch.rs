@@ -17,6 +17,7 @@ use mizuya_store::{
         request::size_of_args,
         transaction::only_partition,
     },
+    entries::LookupHint,
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
@@ -28,7 +29,7 @@ use super::{
     loads,
     long_list::{MgetParts, is_long_list},
     outbox::CloseState,
-    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
+    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
     subscriptions::{publish_weight, reply_for_subscriber},
     tasks::script_request,
     tracking::{self, is_tracked, is_tracking_command},
@@ -67,16 +68,13 @@ impl Session {
             return Some(command);
         }
         match &parsed.kind {
-            ParsedKind::OneKey(key_command, args) => {
+            ParsedKind::Valid { command, args, partition, hint } => {
                 let args = &group.args[args.clone()];
-                if self.execute_on_partition(batch, *key_command, args) == Dispatch::MustWait {
-                    self.waits.defer(Output::Command(copy_args(args)));
-                }
-                Some(key_command.command)
-            }
-            ParsedKind::Other(command, args) => {
-                let args = &group.args[args.clone()];
-                if self.execute(batch, command, args) == Dispatch::MustWait {
+                let dispatch = match partition {
+                    Some(partition) => self.execute_on_partition(batch, command, *partition, *hint, args),
+                    None => self.execute(batch, command, args),
+                };
+                if dispatch == Dispatch::MustWait {
                     self.waits.defer(Output::Command(copy_args(args)));
                 }
                 Some(command)
@@ -241,9 +239,7 @@ impl Session {
                 self.execute_in_session(batch, command, args);
                 Dispatch::Accepted
             }
-            Route::Partition(partition) => {
-                self.execute_on_partition(batch, KeyCommand { command, partition, hint: None }, args)
-            }
+            Route::Partition(partition) => self.execute_on_partition(batch, command, partition, None, args),
             Route::Split(parts, merge) if command.id == CommandId::Mget || args.len() <= MAX_KEYS_AT_ONCE => {
                 let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part])
@@ -436,14 +432,7 @@ impl Session {
     fn try_local_script(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> bool {
         let partition = only_partition(command, args, self.port.engine.partitions());
         let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
-        let routed = RoutedCommand {
-            command,
-            partition,
-            options: self.request_options(),
-            args,
-            hint: None,
-            source: ReadSource::Primary,
-        };
+        let routed = RoutedCommand::new(command, partition, self.request_options(), args);
         let permissions = self.login.permissions();
         let node = self.port.engine.node();
         let id = self.request_id(0);
@@ -480,8 +469,14 @@ impl Session {
     /// Submits a command for one partition to the engine, which executes, forwards or queues it. Answers the command if
     /// its reply is ready, and otherwise reserves its slot in the reply queue.
     #[inline]
-    fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Dispatch {
-        let KeyCommand { command, partition, hint } = command;
+    fn execute_on_partition(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        partition: Partition,
+        hint: Option<LookupHint>,
+        args: &Args<'_>,
+    ) -> Dispatch {
         if !self.may_send(&[partition]) {
             return Dispatch::MustWait;
         }
@@ -489,12 +484,9 @@ impl Session {
         let may_use_near_cache = self.database.is_default() && !self.gets_pushes();
         let source = if may_use_near_cache { ReadSource::NearCache } else { ReadSource::Replica };
         let request = RoutedCommand {
-            command,
-            partition,
-            options: self.request_options(),
-            args,
             hint: hint.filter(|_| self.database.is_default()),
             source: self.outbox.queue().awaited().read_source(partition, source),
+            ..RoutedCommand::new(command, partition, self.request_options(), args)
         };
         // Only the reply to the oldest command can be written directly.
         let writer = self.outbox.queue().is_empty().then_some(self.outbox.writer());
@@ -564,12 +556,8 @@ impl Session {
         }
         let submit = |(part, partition): (usize, &Partition)| {
             let request = RoutedCommand {
-                command,
-                partition: *partition,
-                options: self.request_options(),
-                args: args(part),
-                hint: None,
                 source: self.outbox.queue().awaited().read_source(*partition, ReadSource::Replica),
+                ..RoutedCommand::new(command, *partition, self.request_options(), args(part))
             };
             self.port.engine.submit_in_batch(batch, self.request_id(part as u32), request, None)
         };

@@ -11,7 +11,7 @@ use mizuya_store::{
 
 use super::{
     outbox::{CloseState, Outbox},
-    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind},
+    parsing::{CommandGroup, ParsedCommand, ParsedKind},
 };
 use crate::{
     client::{access::Login, clients::Client, port::PortContext, pushes::monitors::MonitoredCommand},
@@ -48,9 +48,7 @@ pub(super) fn report(
 ) {
     let inline = borrow_args(&group.inline);
     let (command, args) = match &parsed.kind {
-        ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) => {
-            (Some(*command), &group.args[args.clone()])
-        }
+        ParsedKind::Valid { command, args, .. } => (Some(*command), &group.args[args.clone()]),
         ParsedKind::Inline => (command_table::lookup(&inline).ok(), &inline[..]),
         ParsedKind::Invalid(..) | ParsedKind::Empty | ParsedKind::ProtocolError(_) => return,
     };

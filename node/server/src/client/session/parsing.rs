@@ -62,7 +62,7 @@ impl ParsedCommand {
     #[inline]
     pub(super) fn command(&self) -> Option<&'static Command> {
         match self.kind {
-            ParsedKind::OneKey(KeyCommand { command, .. }, _) | ParsedKind::Other(command, _) => Some(command),
+            ParsedKind::Valid { command, .. } => Some(command),
             ParsedKind::Invalid(_, command) => command,
             ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
         }
@@ -70,10 +70,15 @@ impl ParsedCommand {
 }
 
 pub(super) enum ParsedKind {
-    /// A command for one key, and where its arguments are in [`CommandGroup::args`].
-    OneKey(KeyCommand, Range<usize>),
-    /// Any other command.
-    Other(&'static Command, Range<usize>),
+    Valid {
+        command: &'static Command,
+        /// Where the arguments are in [`CommandGroup::args`].
+        args: Range<usize>,
+        /// `None` unless the command has exactly one key.
+        partition: Option<Partition>,
+        /// Where that key is in its partition; only for keys of the default map that this node will probably read.
+        hint: Option<LookupHint>,
+    },
     /// An unknown command or a wrong number of arguments. Holds the error, and the command if its name is known.
     Invalid(Box<Reply>, Option<&'static Command>),
     /// An inline command, as typed into telnet. It is looked up when it is executed.
@@ -81,14 +86,6 @@ pub(super) enum ParsedKind {
     Empty,
     /// The rest of the input cannot be parsed.
     ProtocolError(ProtocolError),
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct KeyCommand {
-    pub(super) command: &'static Command,
-    pub(super) partition: Partition,
-    /// Where the key is in its partition; only for keys of the default map whose primary is this node.
-    pub(super) hint: Option<LookupHint>,
 }
 
 impl<'a> CommandGroup<'a> {
@@ -141,7 +138,7 @@ impl<'a> CommandGroup<'a> {
             return;
         }
         engine.node().requests().prefetch(&mut self.commands, |parsed| match &mut parsed.kind {
-            ParsedKind::OneKey(KeyCommand { partition, hint: Some(hint), .. }, _) => Some((*partition, hint)),
+            ParsedKind::Valid { partition: Some(partition), hint: Some(hint), .. } => Some((*partition, hint)),
             _ => None,
         });
     }
@@ -149,12 +146,8 @@ impl<'a> CommandGroup<'a> {
     /// Returns a command's table entry and arguments, unless the command is invalid or inline.
     #[inline]
     pub(super) fn resolve(&self, parsed: &ParsedCommand) -> Option<(&'static Command, &Args<'a>)> {
-        match &parsed.kind {
-            ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) => {
-                Some((*command, &self.args[args.clone()]))
-            }
-            ParsedKind::Invalid(..) | ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
-        }
+        let ParsedKind::Valid { command, args, .. } = &parsed.kind else { return None };
+        Some((*command, &self.args[args.clone()]))
     }
 }
 
@@ -166,14 +159,11 @@ fn look_up(args: &Args<'_>, range: Range<usize>, engine: &Engine, batch: &BatchC
         Ok(command) => command,
         Err(error) => return invalid(error, args),
     };
-    match commands::partition_of_only_key(command, args, engine.partitions()) {
-        Some(partition) => {
-            let key = command.key_of_default_map(args).filter(|_| batch.executes_here(command, partition));
-            let hint = key.map(|key| engine.node().requests().lookup_hint(key));
-            ParsedKind::OneKey(KeyCommand { command, partition, hint }, range)
-        }
-        None => ParsedKind::Other(command, range),
-    }
+    let partition = commands::partition_of_only_key(command, args, engine.partitions());
+    let is_local = partition.is_some_and(|partition| batch.executes_here(command, partition));
+    let key = command.key_of_default_map(args).filter(|_| is_local);
+    let hint = key.map(|key| engine.node().requests().lookup_hint(key));
+    ParsedKind::Valid { command, args: range, partition, hint }
 }
 
 #[cold]
