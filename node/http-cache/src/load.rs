@@ -2,7 +2,6 @@
 //! limited fills).
 
 use std::{
-    fmt,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -60,16 +59,9 @@ impl LoadState {
 }
 
 /// A request has timed out waiting for a slot.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("too many pending requests (maxConcurrentRequests)")]
 pub(crate) struct Busy;
-
-impl fmt::Display for Busy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("too many pending requests (maxConcurrentRequests)")
-    }
-}
-
-impl std::error::Error for Busy {}
 
 /// The slot of an in-flight request, released on drop.
 pub(crate) struct Place(Arc<Load>);

@@ -161,7 +161,7 @@ impl Batch {
         };
         let statement = &**self.statement.insert(statement);
         let parameters: Vec<&str> = values.iter().filter_map(|value| statement.parameter(value)).collect();
-        let max_bytes = cache.max_value();
+        let max_bytes = cache.host.max_value();
         let mut found = Found::new();
         let take = |value: &str, json: Option<&str>| {
             let row =

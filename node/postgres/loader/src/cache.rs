@@ -45,7 +45,7 @@ pub trait Host: Send + Sync {
 }
 
 pub(crate) struct Cache {
-    host: Arc<dyn Host>,
+    pub(crate) host: Arc<dyn Host>,
     key_bytes: Account,
     row_bytes: Account,
     /// A large row is in memory before it can be charged, so only one is read at a time.
@@ -68,25 +68,9 @@ impl Cache {
         Self { host, key_bytes: Account::default(), row_bytes: Account::default(), large_read: Semaphore::new(1) }
     }
 
-    pub(crate) fn max_value(&self) -> usize {
-        self.host.max_value()
-    }
-
-    pub(crate) fn members(&self) -> usize {
-        self.host.members()
-    }
-
-    pub(crate) fn serves_stale(&self) -> bool {
-        self.host.serves_stale()
-    }
-
-    pub(crate) async fn invalidate_prefix(&self, prefix: &str) -> Reply {
-        self.host.invalidate_prefix(prefix.as_bytes()).await
-    }
-
     /// Returns the memory budget for waiting keys, in bytes. Rows get twice as much.
     fn budget(&self) -> usize {
-        self.max_value().max(MIN_BUDGET)
+        self.host.max_value().max(MIN_BUDGET)
     }
 
     pub(crate) fn reserve_key(&self, key: &[u8]) -> Result<Reservation, Reply> {

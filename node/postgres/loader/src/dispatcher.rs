@@ -102,7 +102,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 impl Dispatcher {
     /// Returns this node's share of the connections: 1 until the node has joined its cluster.
     fn limit(&self) -> usize {
-        match self.shared.cache.members() {
+        match self.shared.cache.host.members() {
             0 => 1,
             members => self.settings.connections_per_node(members),
         }
@@ -188,7 +188,7 @@ impl Dispatcher {
         self.idle.retain(|connection| connection.is_reusable(MAX_IDLE) && !self.tables.is_empty());
         let surplus = (self.batches.len() + self.idle.len()).saturating_sub(limit);
         self.idle.drain(..surplus.min(self.idle.len()));
-        if self.shared.cache.members() == 0 {
+        if self.shared.cache.host.members() == 0 {
             // Delay the probes until this node has joined, when the other nodes reduce their share of the connections.
             self.tables
                 .iter_mut()

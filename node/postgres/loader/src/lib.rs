@@ -112,7 +112,8 @@ impl Loader {
 
     /// Returns the statistics, or `None` if loads are not configured.
     pub fn statistics(&self) -> Option<Statistics> {
-        let max_connections = self.shared.settings.borrow().as_ref()?.connections_per_node(self.shared.cache.members());
+        let members = self.shared.cache.host.members();
+        let max_connections = self.shared.settings.borrow().as_ref()?.connections_per_node(members);
         Some(self.shared.counters.read(max_connections))
     }
 
@@ -149,7 +150,7 @@ impl Loader {
         let outcome = tokio::select! {
             biased;
             outcome = self.receive(receiver, deadline) => outcome,
-            Some(outcome) = stale_if_slow, if self.shared.cache.serves_stale() => return outcome,
+            Some(outcome) = stale_if_slow, if self.shared.cache.host.serves_stale() => return outcome,
         };
         match outcome {
             Ok(row) => Ok(row),
