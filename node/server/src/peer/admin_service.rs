@@ -26,13 +26,8 @@ use mizuya_wire::admin::{
 use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status};
 
-use super::{PeerPort, caller::check_caller};
-use crate::{
-    client::{ClientPort, access::Access},
-    engine::{Engine, local_client::LocalClient},
-    memory::limit::resident_anonymous,
-    security::{Security, refusals::Refusals},
-};
+use super::PeerPort;
+use crate::{engine::local_client::LocalClient, memory::limit::resident_anonymous};
 
 /// How long a change may take until the committed topology shows it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,29 +37,21 @@ const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(20);
 const CONCURRENT_CHANGES: usize = 64;
 
 pub(super) struct AdminService {
-    engine: Arc<Engine>,
+    port: PeerPort,
     client: LocalClient,
-    refusals: Arc<Refusals>,
-    access: Arc<Access>,
-    security: Arc<Security>,
-    clients: ClientPort,
 }
 
 impl AdminService {
-    pub(super) fn new(PeerPort { engine, refusals, access, security, clients, .. }: PeerPort) -> Self {
-        Self { client: LocalClient::new(engine.clone()), engine, refusals, access, security, clients }
-    }
-
-    fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        check_caller(request, &self.refusals, self.engine.clock().now)
+    pub(super) fn new(port: PeerPort) -> Self {
+        Self { client: LocalClient::new(port.engine.clone()), port }
     }
 
     fn topology(&self) -> Result<Arc<Topology>, Status> {
-        self.engine.node().routing().topology.clone().ok_or_else(|| {
-            let reason = self.engine.ready().err().unwrap_or_default();
+        self.port.engine.node().routing().topology.clone().ok_or_else(|| {
+            let reason = self.port.engine.ready().err().unwrap_or_default();
             Status::failed_precondition(format!(
                 "{} is not a member of a cluster yet: {reason}",
-                self.engine.identity().name
+                self.port.engine.identity().name
             ))
         })
     }
@@ -80,17 +67,17 @@ impl AdminService {
 
     /// Requests a change and returns when the committed topology shows it.
     async fn request_change(&self, change: TopologyChange) -> Result<Response<ChangeReply>, Status> {
-        let node = self.engine.node();
+        let node = self.port.engine.node();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         if !node.admin().is_committed(&change) {
-            node.admin().request_change(change.clone(), self.engine.clock());
+            node.admin().request_change(change.clone(), self.port.engine.clock());
         }
         while !node.admin().is_committed(&change) {
             if Instant::now() >= deadline {
                 if self.waits_for_copies(&change) {
                     break;
                 }
-                let status = self.engine.status();
+                let status = self.port.engine.status();
                 let reason = if status.ready { "try again".to_owned() } else { status.not_ready_because };
                 return Err(Status::deadline_exceeded(format!(
                     "the change was not committed within {} s (coordinator {}, topology {}): {reason}",
@@ -117,24 +104,22 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        self.check_caller(&request)?;
-        let mut status = self.access.complete(self.engine.status());
-        status.loads = self.clients.loads().status();
-        status.stream_position = self.clients.loads().stream_position();
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        let PeerPort { engine, access, security, clients, .. } = &self.port;
+        let mut status = access.complete(engine.status());
+        status.loads = clients.loads().status();
+        status.stream_position = clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();
-        status.hash_seed = self.engine.node().config().hash_seed;
-        status.secrets = self.security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
+        status.hash_seed = engine.node().config().hash_seed;
+        status.secrets = security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
         Ok(Response::new(status))
     }
 
-    async fn table(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyReply>, Status> {
-        self.check_caller(&request)?;
-        Ok(Response::new(self.engine.node().reports().topology()))
+    async fn table(&self, _: Request<TopologyRequest>) -> Result<Response<TopologyReply>, Status> {
+        Ok(Response::new(self.port.engine.node().reports().topology()))
     }
 
     async fn cordon(&self, request: Request<CordonRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
         let member = request.into_inner().member;
         match self.state_of(&member)? {
             MemberState::Active | MemberState::Cordoned => self.set(&member, MemberState::Cordoned).await,
@@ -143,7 +128,6 @@ impl Admin for AdminService {
     }
 
     async fn uncordon(&self, request: Request<UncordonRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
         let member = request.into_inner().member;
         match self.state_of(&member)? {
             MemberState::Active | MemberState::Cordoned | MemberState::Leaving(_) => {
@@ -154,7 +138,6 @@ impl Admin for AdminService {
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
         let request = request.into_inner();
         let intent = match request.intent() {
             WireIntent::Restart => Intent::Restart,
@@ -175,13 +158,11 @@ impl Admin for AdminService {
         }
     }
 
-    async fn close(&self, request: Request<CloseRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
+    async fn close(&self, _: Request<CloseRequest>) -> Result<Response<ChangeReply>, Status> {
         self.request_change(TopologyChange::Close).await
     }
 
     async fn forget(&self, request: Request<ForgetRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
         let member = request.into_inner().member;
         let name = MemberName::from(member.as_str());
         match self.topology()?.named(&name).map(|found| found.state) {
@@ -198,15 +179,13 @@ impl Admin for AdminService {
     }
 
     async fn report_ended(&self, request: Request<ReportEndedRequest>) -> Result<Response<ReportEndedReply>, Status> {
-        self.check_caller(&request)?;
         let ReportEndedRequest { member, generation } = request.into_inner();
         let member = MemberName::from(member.as_str());
-        self.engine.node().admin().process_ended(&member, Generation(generation), self.engine.clock());
+        self.port.engine.node().admin().process_ended(&member, Generation(generation), self.port.engine.clock());
         Ok(Response::new(ReportEndedReply {}))
     }
 
     async fn apply_settings(&self, request: Request<ApplySettingsRequest>) -> Result<Response<ChangeReply>, Status> {
-        self.check_caller(&request)?;
         let settings = request.into_inner().settings.ok_or_else(|| Status::invalid_argument("settings: missing"))?;
         let live = LiveSettings {
             generation: settings.generation,
@@ -228,13 +207,12 @@ impl Admin for AdminService {
     }
 
     async fn invalidate(&self, request: Request<InvalidateRequest>) -> Result<Response<InvalidateReply>, Status> {
-        self.check_caller(&request)?;
         let InvalidateRequest { keys, prefixes, problems, tags } = request.into_inner();
         // A request that invalidates nothing carries the caller's complete list of problems, which may be empty.
         if keys.is_empty() && prefixes.is_empty() && tags.is_empty() {
-            self.clients.loads().record_stream_problems(problems);
+            self.port.clients.loads().record_stream_problems(problems);
         }
-        let partitions = self.engine.partitions();
+        let partitions = self.port.engine.partitions();
         let mut changed: BTreeMap<Partition, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
             changed.entry(partition_of(&key, partitions)).or_default().push(key);
@@ -250,13 +228,11 @@ impl Admin for AdminService {
     }
 
     async fn confirm_changes(&self, request: Request<ConfirmChangesRequest>) -> Result<Response<ClockReading>, Status> {
-        self.check_caller(&request)?;
-        Ok(Response::new(self.clients.loads().confirm_changes(request.into_inner())))
+        Ok(Response::new(self.port.clients.loads().confirm_changes(request.into_inner())))
     }
 
     async fn activity(&self, request: Request<ActivityRequest>) -> Result<Response<NodeActivity>, Status> {
-        self.check_caller(&request)?;
-        let activity = self.clients.activity(request.into_inner()).await;
+        let activity = self.port.clients.activity(request.into_inner()).await;
         activity.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
     }
 }

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use mizuya_store::clock::Millis;
-use tonic::{Request, Status};
+use tonic::{Request, Status, service::Interceptor};
 
+use super::PeerPort;
 use crate::security::refusals::Refusals;
 
 #[derive(Clone, Copy, Debug)]
@@ -26,9 +27,12 @@ impl Caller {
     }
 }
 
-/// Checks the caller of a gRPC request.
-pub(super) fn check_caller<T>(request: &Request<T>, refusals: &Refusals, now: Millis) -> Result<(), Status> {
-    let caller = request.extensions().get::<Caller>().copied();
-    let caller = caller.ok_or_else(|| Status::internal("the connection has no peer identity"))?;
-    caller.check(refusals, now).map_err(Status::permission_denied)
+/// Returns the check that every gRPC request passes before its method runs.
+pub(super) fn authenticate(port: PeerPort) -> impl Interceptor + Clone {
+    move |request: Request<()>| {
+        let caller = request.extensions().get::<Caller>().copied();
+        let caller = caller.ok_or_else(|| Status::internal("the connection has no peer identity"))?;
+        caller.check(&port.refusals, port.engine.clock().now).map_err(Status::permission_denied)?;
+        Ok(request)
+    }
 }

@@ -30,11 +30,11 @@ use tonic::transport::{Server, server::Connected};
 use super::{
     PeerPort,
     admin_service::AdminService,
-    caller::Caller,
-    frames::{OPENING_TIMEOUT, PREFACE, Socket, frames, prepare},
+    caller::{Caller, authenticate},
+    frames::{OPENING_TIMEOUT, PREFACE, frames, prepare},
     incoming::IncomingStreams,
 };
-use crate::security::Security;
+use crate::security::{Security, Socket};
 
 /// Limit on connections that have not identified themselves yet. Further connections are closed immediately.
 const MAX_UNIDENTIFIED: usize = 1024;
@@ -65,7 +65,7 @@ pub(crate) async fn serve(
         .max_concurrent_streams(MAX_ADMIN_REQUESTS)
         .http2_keepalive_interval(Some(ADMIN_PING_AFTER))
         .http2_keepalive_timeout(Some(ADMIN_PING_TIMEOUT))
-        .add_service(AdminServer::new(AdminService::new(port.clone())))
+        .add_service(AdminServer::with_interceptor(AdminService::new(port.clone()), authenticate(port.clone())))
         .serve_with_incoming_shutdown(
             ReceiverStream::new(admin_connections).map(Ok::<_, io::Error>),
             stop.clone().cancelled_owned(),
