@@ -1,17 +1,12 @@
 //! The log: text for people on a terminal, JSON elsewhere.
 
 use std::{
-    fmt,
     io::IsTerminal,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use mizuya_store::clock::Millis;
-use parking_lot::Mutex;
 use tracing_subscriber::{EnvFilter, reload};
 
 /// Format of the lines.
@@ -26,27 +21,19 @@ pub enum Format {
 }
 
 /// Which messages are logged. It can be changed while the program runs.
-#[derive(Clone)]
 pub struct LogFilter {
     /// As in the settings file.
-    current: Arc<Mutex<String>>,
-    replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>,
-}
-
-impl fmt::Debug for LogFilter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("LogFilter").field(&self.current.lock()).finish()
-    }
+    current: String,
+    replace: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>,
 }
 
 impl LogFilter {
     /// Replaces the filter. An invalid filter is logged, and the previous filter stays in effect.
-    pub(crate) fn set(&self, filter: &str) {
-        let mut current = self.current.lock();
-        if *current == filter {
+    pub(crate) fn set(&mut self, filter: &str) {
+        if self.current == filter {
             return;
         }
-        filter.clone_into(&mut current);
+        filter.clone_into(&mut self.current);
         let replaced = EnvFilter::try_new(filter)
             .map_err(|error| error.to_string())
             .and_then(|parsed| (self.replace)(parsed).map_err(|error| error.to_string()));
@@ -76,21 +63,21 @@ pub fn start(filter: &str, format: Format) -> LogFilter {
     // The log may be on a full disk. Reporting that error on stderr would fail too, and end the thread.
     let log = log.log_internal_errors(false);
     // `try_init` fails when a program that embeds the node has started its own log, which stays.
-    let replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = if text {
+    let replace: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = if text {
         let log = log.with_filter_reloading();
         let handle = log.reload_handle();
         let _ = log.try_init();
-        Arc::new(move |filter| handle.reload(filter))
+        Box::new(move |filter| handle.reload(filter))
     } else {
         let log = log.json().flatten_event(true).with_filter_reloading();
         let handle = log.reload_handle();
         let _ = log.try_init();
-        Arc::new(move |filter| handle.reload(filter))
+        Box::new(move |filter| handle.reload(filter))
     };
     if let Some(error) = invalid {
         tracing::warn!(%error, filter, "the setting 'log' is not a valid filter; using 'info'");
     }
-    LogFilter { current: Arc::new(Mutex::new(filter.to_owned())), replace }
+    LogFilter { current: filter.to_owned(), replace }
 }
 
 /// Limits how often one kind of line is logged.

@@ -56,7 +56,7 @@ pub(crate) async fn run(port: ClientPort) {
             continue;
         }
         let now = engine.clock().now;
-        let distribution = access.connections.traffic_distribution();
+        let distribution = access.connections.settings().traffic_distribution;
         match distribution {
             Some(distribution) => localities.observe(&node.reports().client_connections(now), distribution, now),
             None => localities = Localities::default(),

@@ -386,7 +386,7 @@ impl Session {
             self.client.set_last_command(command, batch.context.clock().now);
             self.client.count_commands(executed);
             if self.login.rate().is_some_and(|rate| rate.count(executed, batch.context.clock().now)) {
-                self.port.access.limited_reads.add();
+                self.port.access.count_limited_read();
             }
         }
         self.client.set_buffered(input.len() - taken, self.outbox.output().remaining());

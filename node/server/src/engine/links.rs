@@ -36,8 +36,6 @@ pub fn connect_timeout(timing: &Timing) -> Duration {
 /// State of the stream to one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkState {
-    /// `None` while the stream is down.
-    pub up_since: Option<Millis>,
     /// The address that the stream was opened to; `None` while the stream is down.
     pub address: Option<SocketAddr>,
     /// `None` while the stream is up.
@@ -125,9 +123,8 @@ impl Link {
         self.must_close.notified().await;
     }
 
-    pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>, now: Millis) {
-        *self.state.lock() =
-            LinkState { up_since: Some(now), address: Some(address), calls_itself, ..LinkState::default() };
+    pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>) {
+        *self.state.lock() = LinkState { address: Some(address), calls_itself, ..LinkState::default() };
         self.up.store(true, Ordering::Release);
     }
 
@@ -135,7 +132,6 @@ impl Link {
     pub(crate) fn set_down(&self, error: Option<LinkError>, now: Millis) -> bool {
         let was_up = self.up.swap(false, Ordering::AcqRel);
         let mut state = self.state.lock();
-        state.up_since = None;
         state.address = None;
         state.down_since.get_or_insert(now);
         state.error = error;

@@ -2,27 +2,31 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicBool, Ordering},
     mpsc::{Receiver, Sender, channel},
 };
 
 use mizuya_cluster::{Persist, topology::Topology};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The sending side, which the engine owns. When the engine is dropped, the threads end.
 pub struct VolumeQueue {
     topologies: Sender<Persist>,
     snapshots: Sender<SnapshotJob>,
-    stats: VolumeStats,
+    stats: Mutex<VolumeStats>,
     is_stopping: AtomicBool,
 }
 
 /// Counters for the metrics.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeStats {
-    snapshots: AtomicU64,
-    failures: AtomicU64,
-    last_bytes: AtomicU64,
+    /// Snapshots written since the start.
+    pub snapshots: u64,
+    /// Snapshots that could not be written.
+    pub failures: u64,
+    /// Size of the last snapshot.
+    pub last_bytes: u64,
 }
 
 /// A job for the thread that writes snapshots.
@@ -47,7 +51,7 @@ impl VolumeQueue {
     pub fn new() -> (Self, VolumeInbox) {
         let (topologies, topology_inbox) = channel();
         let (snapshots, snapshot_inbox) = channel();
-        let queue = Self { topologies, snapshots, stats: VolumeStats::default(), is_stopping: AtomicBool::new(false) };
+        let queue = Self { topologies, snapshots, stats: Mutex::default(), is_stopping: AtomicBool::new(false) };
         (queue, VolumeInbox { topologies: topology_inbox, snapshots: snapshot_inbox })
     }
 
@@ -79,33 +83,17 @@ impl VolumeQueue {
     }
 
     /// Counters for the metrics.
-    pub fn stats(&self) -> &VolumeStats {
-        &self.stats
+    pub fn stats(&self) -> VolumeStats {
+        *self.stats.lock()
     }
-}
 
-impl VolumeStats {
     pub(crate) fn count_snapshot(&self, bytes: u64) {
-        self.snapshots.fetch_add(1, Ordering::Relaxed);
-        self.last_bytes.store(bytes, Ordering::Relaxed);
+        let mut stats = self.stats.lock();
+        stats.snapshots += 1;
+        stats.last_bytes = bytes;
     }
 
     pub(crate) fn count_failure(&self) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Snapshots written since the start.
-    pub fn snapshots(&self) -> u64 {
-        self.snapshots.load(Ordering::Relaxed)
-    }
-
-    /// Snapshots that could not be written.
-    pub fn failures(&self) -> u64 {
-        self.failures.load(Ordering::Relaxed)
-    }
-
-    /// Size of the last snapshot.
-    pub fn last_bytes(&self) -> u64 {
-        self.last_bytes.load(Ordering::Relaxed)
+        self.stats.lock().failures += 1;
     }
 }

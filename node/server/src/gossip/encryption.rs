@@ -5,7 +5,7 @@
 //! 0 plaintext                         without one (`security.insecure`); members with a key drop these
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce};
 use mizuya_pki::gossip::Key;
 
@@ -13,7 +13,6 @@ const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
 const KEY_ID: usize = 4;
 const NONCE: usize = 12;
-const HEADER: usize = 1 + KEY_ID + NONCE;
 
 /// Why a datagram is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,19 +43,11 @@ impl Cipher {
     /// Returns the datagram to send. The nonce must be random.
     pub(super) fn encrypt(&self, text: &[u8], nonce: [u8; NONCE]) -> Option<Bytes> {
         let Some((cipher, id)) = self.0.first() else {
-            let mut datagram = BytesMut::with_capacity(1 + text.len());
-            datagram.put_u8(PLAIN);
-            datagram.put_slice(text);
-            return Some(datagram.freeze());
+            return Some([&[PLAIN][..], text].concat().into());
         };
         let mut ciphertext = text.to_vec();
         cipher.encrypt_in_place(&Nonce::from(nonce), &[ENCRYPTED], &mut ciphertext).ok()?;
-        let mut datagram = BytesMut::with_capacity(HEADER + ciphertext.len());
-        datagram.put_u8(ENCRYPTED);
-        datagram.put_slice(id);
-        datagram.put_slice(&nonce);
-        datagram.put_slice(&ciphertext);
-        Some(datagram.freeze())
+        Some([&[ENCRYPTED][..], id, &nonce, &ciphertext].concat().into())
     }
 
     /// Returns the plaintext of a received datagram.

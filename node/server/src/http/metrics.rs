@@ -16,7 +16,10 @@ use prometheus_client::{
 
 use super::HttpPort;
 use crate::{
-    engine::Engine, http_cache::connections::ConnectionCounts, memory::limit::resident, threads::usable_cores,
+    engine::{Engine, volume_queue::VolumeStats},
+    http_cache::connections::ConnectionCounts,
+    memory::limit::resident,
+    threads::usable_cores,
 };
 
 /// The values of all metrics at one moment.
@@ -58,9 +61,7 @@ pub(super) struct Refused {
 /// All zero without a volume.
 #[derive(Default)]
 pub(super) struct Volume {
-    snapshots: u64,
-    snapshot_failures: u64,
-    snapshot_bytes: u64,
+    stats: VolumeStats,
     restored_partitions: u64,
     restored_lossy: u64,
 }
@@ -69,13 +70,7 @@ impl Volume {
     fn read(engine: &Engine) -> Self {
         let Some(volume) = engine.volume() else { return Self::default() };
         let (restored_partitions, restored_lossy) = engine.node().volume().restored_partitions();
-        Self {
-            snapshots: volume.stats().snapshots(),
-            snapshot_failures: volume.stats().failures(),
-            snapshot_bytes: volume.stats().last_bytes(),
-            restored_partitions,
-            restored_lossy,
-        }
+        Self { stats: volume.stats(), restored_partitions, restored_lossy }
     }
 }
 
@@ -321,15 +316,10 @@ fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
 }
 
 fn http(registry: &mut Registry, services: &[(String, u64, u64)], connections: ConnectionCounts) {
-    let requests = Family::<Vec<(String, String)>, Counter>::default();
-    let origin_requests = Family::<Vec<(String, String)>, Counter>::default();
-    for (name, all, sent) in services {
-        let labels = vec![("origin".to_owned(), name.clone())];
-        requests.get_or_create(&labels).inc_by(*all);
-        origin_requests.get_or_create(&labels).inc_by(*sent);
-    }
-    registry.register("http_requests", "Client requests to the HTTP cache, by `origin`", requests);
-    registry.register("http_origin_requests", "Requests that the HTTP cache sent to each `origin`", origin_requests);
+    let all = services.iter().map(|(name, all, _)| (name, all));
+    counters(registry, "http_requests", "Client requests to the HTTP cache, by `origin`", "origin", all);
+    let sent = services.iter().map(|(name, _, sent)| (name, sent));
+    counters(registry, "http_origin_requests", "Requests that the HTTP cache sent to each `origin`", "origin", sent);
     gauge(registry, "http_connections", "Open client connections of the HTTP cache", connections.open);
     gauge(registry, "http_max_connections", "Connection limit of the HTTP cache", connections.limit);
     counter(registry, "http_refused_connections", "Connections above the limit of the HTTP cache", connections.refused);
@@ -407,9 +397,9 @@ fn protection(registry: &mut Registry, values: &protection::Metrics) {
 }
 
 fn volume(registry: &mut Registry, volume: &Volume) {
-    counter(registry, "snapshots", "Snapshots written to the volume", volume.snapshots);
-    counter(registry, "snapshot_failures", "Snapshots that could not be written", volume.snapshot_failures);
-    gauge(registry, "snapshot_bytes", "Size of the last snapshot", volume.snapshot_bytes);
+    counter(registry, "snapshots", "Snapshots written to the volume", volume.stats.snapshots);
+    counter(registry, "snapshot_failures", "Snapshots that could not be written", volume.stats.failures);
+    gauge(registry, "snapshot_bytes", "Size of the last snapshot", volume.stats.last_bytes);
     counter(registry, "restored_partitions", "Partitions restored from the volume", volume.restored_partitions);
     let lossy = "Restored partitions whose snapshot lacked the last writes (restore: lossy)";
     counter(registry, "restored_lossy", lossy, volume.restored_lossy);
@@ -538,7 +528,7 @@ mod tests {
             certificates: BTreeMap::from([("peer".to_owned(), 7)]),
             http: vec![("shop".to_owned(), 2, 1)],
             http_connections: ConnectionCounts::default(),
-            volume: Volume { snapshots: 6, ..Volume::default() },
+            volume: Volume { stats: VolumeStats { snapshots: 6, ..VolumeStats::default() }, ..Volume::default() },
         })
     }
 

@@ -6,17 +6,17 @@ mod storage;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
-use mizuya_settings::{DataPort, Origin};
+use mizuya_settings::{DataPort, Origin, Settings};
 use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, watch},
-    task::JoinSet,
+    task::{AbortHandle, JoinSet},
     time::{sleep, timeout},
 };
-use tokio_util::{either::Either, sync::CancellationToken};
+use tokio_util::either::Either;
 
 use self::{
     connections::{ConnectionPermit, Connections},
@@ -80,43 +80,40 @@ impl Origins {
     }
 }
 
-/// Serves the origins in `wanted`, and follows its changes. Never returns.
+/// Serves the origins in `settings`, and follows their changes. Never returns.
 pub(crate) async fn run(
     engine: Arc<Engine>,
     threads: Arc<Threads>,
     access: Arc<Access>,
     origins: Arc<Origins>,
-    mut wanted: watch::Receiver<Vec<Origin>>,
+    mut settings: watch::Receiver<Settings>,
 ) {
     let resources = Resources { body_memory: Arc::new(Semaphore::new(0)), fallback: Arc::default() };
     let ports = OriginPorts { engine, threads, access, origins: origins.clone(), resources };
-    let mut running: Vec<(Origin, CancellationToken)> = Vec::new();
+    let mut running: Vec<(Origin, AbortHandle)> = Vec::new();
     let mut tasks = JoinSet::new();
     tasks.spawn(size_body_memory(ports.resources.body_memory.clone(), ports.engine.watch_max_bytes()));
     loop {
-        let now = wanted.borrow_and_update().clone();
+        while tasks.try_join_next().is_some() {}
+        let now = settings.borrow_and_update().origins.clone();
         for (origin, _) in &mut running {
             origins.change_limit(origin, &now);
         }
-        running.retain(|(origin, stop)| {
+        running.retain(|(origin, task)| {
             let stays = now.contains(origin);
             if !stays {
-                stop.cancel();
+                task.abort();
                 origins.proxies.lock().remove(&origin.name);
             }
             stays
         });
         for origin in now {
-            if running.iter().any(|(known, _)| *known == origin) {
-                continue;
+            if !running.iter().any(|(known, _)| *known == origin) {
+                let task = tasks.spawn(ports.clone().serve(origin.clone()));
+                running.push((origin, task));
             }
-            let stop = CancellationToken::new();
-            let served = ports.clone().serve(origin.clone());
-            let until = stop.clone();
-            tasks.spawn(async move { until.run_until_cancelled(served).await.unwrap_or_default() });
-            running.push((origin, stop));
         }
-        if wanted.changed().await.is_err() {
+        if settings.changed().await.is_err() {
             // The settings are never reloaded.
             std::future::pending::<()>().await;
         }

@@ -33,19 +33,6 @@ const RETURN_TIMEOUT: Duration = Duration::from_millis(5);
 /// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_mins(10);
 
-/// The settings `max_memory` and `memory_limit`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MemorySettings {
-    pub(crate) max_memory: Option<u64>,
-    pub(crate) limit: Option<u64>,
-}
-
-impl MemorySettings {
-    pub(crate) fn of(settings: &Settings) -> Self {
-        Self { max_memory: settings.entries_limit(), limit: settings.memory_limit }
-    }
-}
-
 /// The memory watcher of a process that runs only the node.
 pub(crate) struct Watch {
     engine: Arc<Engine>,
@@ -53,7 +40,7 @@ pub(crate) struct Watch {
     throttle: Arc<ReadThrottle>,
     clients: Arc<ClientMemory>,
     cgroup: CgroupLimit,
-    settings: watch::Receiver<MemorySettings>,
+    settings: watch::Receiver<Settings>,
     headroom: Headroom,
     huge_pages: HugePages,
     defrag: Defrag,
@@ -76,7 +63,7 @@ impl Watch {
         threads: Arc<Threads>,
         throttle: Arc<ReadThrottle>,
         clients: Arc<ClientMemory>,
-        settings: watch::Receiver<MemorySettings>,
+        settings: watch::Receiver<Settings>,
     ) -> Self {
         let max_bytes = engine.node().memory().max_bytes();
         Self {
@@ -141,8 +128,10 @@ impl Watch {
     fn follow_limits(&mut self, resident: u64, now: Millis) {
         // A failed read must not be taken for a removed limit.
         let Ok(container) = self.cgroup.read() else { return };
-        let MemorySettings { max_memory, limit } = *self.settings.borrow();
-        let limits = MemoryLimits::new(max_memory, container.into_iter().chain(limit).min());
+        let settings = self.settings.borrow();
+        let max_memory = settings.entries_limit();
+        let limits = MemoryLimits::new(max_memory, container.into_iter().chain(settings.memory_limit).min());
+        drop(settings);
         if limits != (MemoryLimits { entries: self.engine.node().memory().max_bytes(), process: self.headroom.limit() })
         {
             self.resize(limits, now);

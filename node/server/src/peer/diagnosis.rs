@@ -90,7 +90,7 @@ impl PeerCheck<'_> {
         let Some(link) = self.engine.links().get(&self.name) else { return result };
         let state = link.state();
         let is_down = state.down_since.is_some_and(|since| since + GRACE <= self.now);
-        if self.is_restarting() || (state.up_since.is_none() && !is_down) {
+        if self.is_restarting() || (state.address.is_none() && !is_down) {
             result.client_port = Some(ClientPort { checked: self.now, problem: None });
             return result;
         }
@@ -216,13 +216,8 @@ fn unreachable_port(code: Reason, name: &MemberName, port: u16, error: &io::Erro
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    match lookup_host((host, port)).await {
-        Ok(found) => {
-            let addresses: Vec<SocketAddr> = found.collect();
-            if addresses.is_empty() { Err("no address found".to_owned()) } else { Ok(addresses) }
-        }
-        Err(error) => Err(error.to_string()),
-    }
+    let addresses: Vec<SocketAddr> = lookup_host((host, port)).await.map_err(|error| error.to_string())?.collect();
+    if addresses.is_empty() { Err("no address found".to_owned()) } else { Ok(addresses) }
 }
 
 async fn connect(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStream> {

@@ -11,13 +11,13 @@ use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 use tokio_util::{
     codec::{Decoder, Encoder, Framed, LengthDelimitedCodec},
     either::Either,
 };
 
 use super::MAX_FRAME_BYTES;
+use crate::security::Socket;
 
 /// The first bytes of a stream; the digit is the version of the frames' format.
 pub(super) const PREFACE: [u8; 8] = *b"mizuya/1";
@@ -28,8 +28,6 @@ const MAX_OPENING_BYTES: usize = 4 << 10;
 const LENGTH_BYTES: usize = 4;
 /// A larger buffer is not kept for the next frame.
 const LARGE_BYTES: usize = 1 << 20;
-
-pub(super) type Socket = Either<TlsStream<TcpStream>, TcpStream>;
 
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 

@@ -19,7 +19,6 @@ use mizuya_cluster::{
 };
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{Frame, Opening};
-use rustls::pki_types::ServerName;
 use smallvec::SmallVec;
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -27,8 +26,7 @@ use tokio::{
     task::{JoinSet, yield_now},
     time::{self, timeout},
 };
-use tokio_rustls::{TlsConnector, TlsStream};
-use tokio_util::{either::Either, sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent,
@@ -149,7 +147,7 @@ impl PeerStreams {
         let control = ControlStream::open(self.clone()).await?;
         let engine = &self.port.engine;
         let calls_itself = Some(MemberName::from(answer.member.as_str())).filter(|own_name| *own_name != self.name);
-        self.link.set_up(address, calls_itself, engine.clock().now);
+        self.link.set_up(address, calls_itself);
         tracing::debug!(peer = %self.name, port = self.peer_port, "opened the streams");
         engine.call(|node, clock, _, effects| node.peers().stream_up(&self.name, clock, effects));
         self.port.report(StreamEvent::Up(self.name.clone()));
@@ -222,13 +220,7 @@ impl PeerStreams {
 
     /// Performs the handshake: sends this member's name and generation, and receives the peer's.
     async fn handshake(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
-        let socket = match self.port.security.secrets() {
-            Some(secrets) => {
-                let host = ServerName::try_from(self.name.to_string()).map_err(io::Error::other)?;
-                Either::Left(TlsStream::from(TlsConnector::from(secrets.client.clone()).connect(host, socket).await?))
-            }
-            None => Either::Right(socket),
-        };
+        let socket = self.port.security.secure(socket, self.name.as_str()).await?;
         let mut frames = frames(socket);
         frames.write_buffer_mut().extend_from_slice(&PREFACE);
         let own = self.port.engine.identity();

@@ -259,24 +259,12 @@ impl Run {
         if !self.peers.is_empty() {
             settings.peers.clone_from(&self.peers);
         }
-        if self.name.is_some() {
-            settings.name.clone_from(&self.name);
-        }
-        if self.auth_dir.is_some() {
-            settings.auth.dir.clone_from(&self.auth_dir);
-        }
-        if self.tls_dir.is_some() {
-            settings.tls.dir.clone_from(&self.tls_dir);
-        }
-        if self.max_memory.is_some() {
-            settings.max_memory = self.max_memory;
-        }
-        if self.data_dir.is_some() {
-            settings.data_dir.clone_from(&self.data_dir);
-        }
-        if self.security_dir.is_some() {
-            settings.security.dir.clone_from(&self.security_dir);
-        }
+        settings.name = self.name.clone().or(settings.name.take());
+        settings.auth.dir = self.auth_dir.clone().or(settings.auth.dir.take());
+        settings.tls.dir = self.tls_dir.clone().or(settings.tls.dir.take());
+        settings.max_memory = self.max_memory.or(settings.max_memory);
+        settings.data_dir = self.data_dir.clone().or(settings.data_dir.take());
+        settings.security.dir = self.security_dir.clone().or(settings.security.dir.take());
         settings.security.insecure |= self.insecure;
         settings.clients.redis_cluster |= self.redis_cluster;
     }
@@ -292,12 +280,7 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn environment(text: &str) -> Result<Environment, String> {
-    match text {
-        "local" => Ok(Environment::Local),
-        "lan" => Ok(Environment::Lan),
-        "wan" => Ok(Environment::Wan),
-        _ => Err("expected local, lan or wan".to_owned()),
-    }
+    text.parse().map_err(|_| "expected local, lan or wan".to_owned())
 }
 
 fn read_from(text: &str) -> Result<ReadFrom, String> {

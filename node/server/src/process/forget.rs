@@ -19,7 +19,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::listeners::load_security;
+use super::{listeners::load_security, node_config::parse_peer};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a node takes to report that a change has timed out.
@@ -86,13 +86,11 @@ fn judge(status: &StatusReply, name: &str) -> Removal {
 }
 
 fn names(members: &[MemberSummary]) -> String {
-    let mut text = String::new();
-    for member in members {
-        let separator = if text.is_empty() { "" } else { ", " };
+    let name = |member: &MemberSummary| {
         let state = if member.state() == MemberState::Down { " (down)" } else { "" };
-        let _ = write!(text, "{separator}{}{state}", member.name);
-    }
-    text
+        format!("{}{state}", member.name)
+    };
+    members.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
 async fn status(client: &mut AdminClient<Channel>) -> Result<StatusReply> {
@@ -123,9 +121,8 @@ fn addresses(settings: &Settings) -> Vec<Address> {
     let name = settings.name.clone().unwrap_or_else(|| "localhost".to_owned());
     let own = Address { host, port: settings.gossip_port(), name };
     let peers = settings.peers.iter().filter_map(|peer| {
-        let (host, port) = peer.rsplit_once(':')?;
-        let host = host.trim_matches(['[', ']']).to_owned();
-        Some(Address { name: host.clone(), host, port: port.parse().ok()? })
+        let (host, port) = parse_peer(peer)?;
+        Some(Address { name: host.clone(), host, port })
     });
     std::iter::once(own).chain(peers).collect()
 }

@@ -114,7 +114,7 @@ async fn start(mut settings: Settings, run: &Run, log_filter: LogFilter) -> anyh
     load_security(&settings)?;
     let listeners = Listeners::bind(&settings).await?;
     let for_cpus = || threads::default_count(MemoryLimits::read(settings.entries_limit()).entries, run.cpus);
-    let threads = Some(run.threads.map_or_else(for_cpus, NonZeroUsize::get));
+    let threads = run.threads.map_or_else(for_cpus, NonZeroUsize::get);
     let server = Server::start(
         StartOptions {
             settings,

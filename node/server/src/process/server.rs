@@ -1,6 +1,6 @@
 //! A running node: starts the engine and the tasks that serve its sockets, and ends them.
 
-use std::{fmt::Display, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
 use mizuya_settings::{Mode, Settings, SettingsError};
@@ -29,10 +29,10 @@ use crate::{
     http::{self, HttpPort},
     http_cache::{self, Origins},
     log::LogFilter,
-    memory::{self, read_throttle::ReadThrottle, watch::MemorySettings},
+    memory::{self, read_throttle::ReadThrottle},
     peer::{self, PeerPort},
     security::{SecurityError, refusals::Refusals},
-    threads::{self, Threads},
+    threads::Threads,
     volume,
 };
 
@@ -47,7 +47,6 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a node is started with, other than its sockets.
-#[derive(Clone, Debug)]
 pub struct StartOptions {
     /// The validated settings, with flags applied.
     pub settings: Settings,
@@ -60,9 +59,8 @@ pub struct StartOptions {
     /// True if the process only runs this node. Then entries are evicted when the process as a whole takes too much
     /// memory, and the allocator may be configured.
     pub owns_process: bool,
-    /// Number of threads that serve connections. 0: use the caller's runtime. `None`: derive it from the cores and the
-    /// memory.
-    pub threads: Option<usize>,
+    /// Number of threads that serve connections. 0: use the caller's runtime.
+    pub threads: usize,
     /// The handle for applying a reloaded `log` setting. `None` if the log filter never changes.
     pub log_filter: Option<LogFilter>,
 }
@@ -76,19 +74,10 @@ impl StartOptions {
             zone: String::new(),
             machine: String::new(),
             owns_process: false,
-            threads: Some(0),
+            threads: 0,
             log_filter: None,
         }
     }
-}
-
-/// The components that receive reloaded settings, apart from the engine.
-struct Followers {
-    threads: Arc<Threads>,
-    origins: Arc<Origins>,
-    access: Arc<Access>,
-    log_filter: Option<LogFilter>,
-    memory: watch::Sender<MemorySettings>,
 }
 
 /// Why a node cannot start.
@@ -127,7 +116,6 @@ pub enum StartError {
 pub struct Server {
     engine: Arc<Engine>,
     client_port: ClientPort,
-    refusals: Arc<Refusals>,
     leave_gossip: mpsc::Sender<gossip::Leave>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
@@ -143,12 +131,12 @@ impl Server {
         let access = Arc::new(Access::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
         let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
-        let threads = start_threads(threads, config.max_bytes)?;
+        let threads = start_threads(threads)?;
         let (queue, inbox) = settings.data_dir.is_some().then(VolumeQueue::new).unzip();
         let engine = Arc::new(Engine::new(settings, config, queue, clock));
         if let (Some(folder), Some(inbox)) = (&engine.settings().data_dir, inbox) {
             volume::start(folder.as_ref(), &engine, inbox).map_err(|error| match error {
-                volume::StartError::Key(reason) | volume::StartError::Memory(reason) => StartError::Snapshot(reason),
+                volume::StartError::Snapshot(reason) => StartError::Snapshot(reason),
                 volume::StartError::Threads(source) => StartError::Threads { count: 3, source },
             })?;
         }
@@ -165,7 +153,6 @@ impl Server {
                 access.clone(),
                 security.clone(),
             ),
-            refusals: refusals.clone(),
             leave_gossip,
             stop: CancellationToken::new(),
             tasks: JoinSet::new(),
@@ -177,25 +164,15 @@ impl Server {
         server.spawn(tick_data(server.client_port.clone(), refusals.clone()));
         server.spawn(security.clone().follow_files());
         server.spawn_on(threads.least_busy(), client::dispatcher::run(server.client_port.clone()));
+        server.spawn_on(threads.least_busy(), server.client_port.loads().clone().run());
         let origins = Arc::<Origins>::default();
-        let (memory_sender, memory_settings) = watch::channel(MemorySettings::of(engine.settings()));
-        let followers = Followers {
-            threads: threads.clone(),
-            origins: origins.clone(),
-            access: access.clone(),
-            log_filter,
-            memory: memory_sender,
-        };
-        server.follow_settings(settings_file, followers);
+        let (reloads, live) = watch::channel(engine.settings().clone());
+        server.spawn(http_cache::run(engine.clone(), threads.clone(), access.clone(), origins.clone(), live.clone()));
+        server.follow_settings(settings_file, reloads, access.clone(), log_filter);
         if owns_process {
             let port = server.client_port.clone();
-            let watch = memory::watch::Watch::new(
-                engine.clone(),
-                threads.clone(),
-                throttle.clone(),
-                port.memory(),
-                memory_settings,
-            );
+            let watch =
+                memory::watch::Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.memory(), live);
             server.spawn(watch.run(move |shedding| port.shed_clients(shedding)));
         }
         let peer_port = PeerPort {
@@ -222,15 +199,18 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts the tasks that follow the live settings, the passwords and the client port's certificate.
-    fn follow_settings(&mut self, file: Option<SettingsFile>, followers: Followers) {
-        let Followers { threads, origins, access, log_filter, memory } = followers;
+    /// Starts the task that follows the live settings, the passwords and the client port's certificate. Reloaded
+    /// settings are sent to `reloads`.
+    fn follow_settings(
+        &mut self,
+        file: Option<SettingsFile>,
+        reloads: watch::Sender<Settings>,
+        access: Arc<Access>,
+        mut log_filter: Option<LogFilter>,
+    ) {
         let engine = self.engine.clone();
         let mut running = self.engine.settings().clone();
         let port = self.client_port.clone();
-        self.spawn_on(threads.least_busy(), port.loads().clone().run());
-        let wanted = watch::Sender::new(running.origins.clone());
-        self.spawn(http_cache::run(engine.clone(), threads, access.clone(), origins, wanted.subscribe()));
         if file.is_none() && running.auth.dir.is_none() && running.tls.dir.is_none() {
             return;
         }
@@ -245,16 +225,13 @@ impl Server {
                     engine.node().task_resources().set_isolation(settings.isolation);
                     engine.node().admin().set_sizing(settings.sizing);
                     engine.node().admin().set_repair_policy(RepairPolicy::of(settings));
-                    if let Some(log_filter) = &log_filter {
+                    if let Some(log_filter) = &mut log_filter {
                         log_filter.set(&settings.log);
                     }
-                    memory.send_replace(MemorySettings::of(settings));
                     let removed = running.peers.iter().filter(|peer| !settings.peers.contains(peer));
                     let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(peer)?.0.as_str())));
                     engine.node().peers().remove_peers(names, engine.clock());
-                    if settings.origins != running.origins {
-                        wanted.send_replace(settings.origins.clone());
-                    }
+                    reloads.send_replace(settings.clone());
                     running.clone_from(settings);
                 }
                 let problem = reloader.as_ref().and_then(|it| it.problem(&engine.identity().name.to_string()));
@@ -272,7 +249,12 @@ impl Server {
     ) {
         let is_clustered = self.engine.settings().is_clustered();
         if let Some((streams, datagrams)) = sockets {
-            self.spawn_server("peer port", peer::listener::serve(streams, port.clone(), self.stop.clone()));
+            let served = peer::listener::serve(streams, port.clone(), self.stop.clone());
+            self.tasks.spawn(async move {
+                if let Err(error) = served.await {
+                    tracing::error!(%error, "the peer port is no longer served; restart the node");
+                }
+            });
             if is_clustered {
                 let PeerPort { engine, security, refusals, .. } = port.clone();
                 // Re-register the socket with the runtime of the thread that reads it.
@@ -301,19 +283,6 @@ impl Server {
         self.tasks.spawn_on(async { until_stop.await.unwrap_or_default() }, thread);
     }
 
-    /// Runs a task that ends by itself when the server stops, and logs its error.
-    fn spawn_server<E: Display + 'static>(
-        &mut self,
-        name: &'static str,
-        task: impl Future<Output = Result<(), E>> + Send + 'static,
-    ) {
-        self.tasks.spawn(async move {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "the {name} is no longer served; restart the node");
-            }
-        });
-    }
-
     /// Returns the engine, which outlives the server while references to it remain.
     pub fn engine(&self) -> &Arc<Engine> {
         &self.engine
@@ -322,11 +291,6 @@ impl Server {
     /// Returns the client port, for serving an additional listener or closing all connections.
     pub fn client_port(&self) -> &ClientPort {
         &self.client_port
-    }
-
-    /// Returns the counters of rejected peer connections and gossip datagrams.
-    pub fn refusals(&self) -> &Refusals {
-        &self.refusals
     }
 
     /// Lets the failure detector announce that this member leaves, and waits until the datagrams are sent.
@@ -356,8 +320,7 @@ impl Drop for Server {
     }
 }
 
-fn start_threads(count: Option<usize>, max_bytes: u64) -> Result<Arc<Threads>, StartError> {
-    let count = count.unwrap_or_else(|| threads::default_count(max_bytes, None));
+fn start_threads(count: usize) -> Result<Arc<Threads>, StartError> {
     Threads::start(count).map(Arc::new).map_err(|source| StartError::Threads { count, source })
 }
 

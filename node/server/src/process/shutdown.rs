@@ -153,15 +153,9 @@ async fn until_drained(engine: &Engine, limits: LeaveLimits) -> bool {
     }
 }
 
-/// Polls `done` until the deadline, and returns whether it became true.
-async fn until(deadline: Instant, mut done: impl FnMut() -> bool) -> bool {
-    loop {
-        if done() {
-            return true;
-        }
-        if Instant::now() >= deadline {
-            return false;
-        }
+/// Polls `done` until it is true, or the deadline has passed.
+async fn until(deadline: Instant, mut done: impl FnMut() -> bool) {
+    while !done() && Instant::now() < deadline {
         sleep(CHECK_EVERY).await;
     }
 }

@@ -21,13 +21,18 @@ use mizuya_pki::{
     tls::{self, ClientCertificates},
 };
 use mizuya_settings::Settings;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use sha2::{Digest, Sha256};
-use tokio::time::sleep;
+use tokio::{net::TcpStream, time::sleep};
+use tokio_rustls::{TlsConnector, TlsStream};
+use tokio_util::either::Either;
 
 /// The file with the seed of the hash order, unless the settings have one.
 const HASH_SEED: &str = "hash.seed";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A connection to or from a peer port.
+pub(crate) type Socket = Either<TlsStream<TcpStream>, TcpStream>;
 
 /// Why certificates and keys cannot be used or created.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +109,14 @@ impl Security {
     pub fn secrets(&self) -> Option<Arc<Secrets>> {
         let Self::Mutual { secrets, .. } = self else { return None };
         Some(secrets.load_full())
+    }
+
+    /// Starts TLS on a connection to the member with this name, unless the cluster is insecure.
+    pub(crate) async fn secure(&self, socket: TcpStream, name: &str) -> io::Result<Socket> {
+        let Some(secrets) = self.secrets() else { return Ok(Either::Right(socket)) };
+        let host = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        let socket = TlsConnector::from(secrets.client.clone()).connect(host, socket).await?;
+        Ok(Either::Left(TlsStream::from(socket)))
     }
 
     /// Returns the hash seed that all members share (rule T8, fixed settings). In an insecure cluster, anyone can

@@ -74,17 +74,16 @@ const LOAD_STALLS_AFTER: Duration = Duration::from_mins(2);
 
 /// Why a node doesn't start.
 pub(crate) enum StartError {
-    /// The snapshot's key is missing or invalid. The snapshot is left untouched.
-    Key(String),
-    /// The pinned entries of the snapshot exceed the memory of the process. The snapshot is left untouched.
-    Memory(String),
+    /// The snapshot's key is missing or invalid, or its pinned entries exceed the memory of the process. The snapshot
+    /// is left untouched.
+    Snapshot(String),
     Threads(io::Error),
 }
 
 /// Begins to recover the previous process's state from the folder, and starts the writer threads. A large snapshot
 /// takes minutes to load, so this returns after its first section: the node answers probes and peers meanwhile.
 pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> Result<(), StartError> {
-    let read_keys = || Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Key);
+    let read_keys = || Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Snapshot);
     let thread = |name: &str| thread::Builder::new().name(name.to_owned());
     let keys = read_keys()?;
     let folder = Arc::new(Folder::new(folder));
@@ -102,7 +101,7 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
             tracing::error!("data_dir {}: {error}", folder.path().display());
         }
     }
-    loading.recv().unwrap_or(Ok(()))?;
+    loading.recv().unwrap_or(Ok(())).map_err(StartError::Snapshot)?;
     let topologies = TopologyWriter { folder: folder.clone(), engine: Arc::downgrade(engine), has_begun: false };
     let snapshots = SnapshotWriter { folder, engine: Arc::downgrade(engine), keys };
     let VolumeInbox { topologies: topology_inbox, snapshots: snapshot_inbox } = inbox;
@@ -117,10 +116,10 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
 }
 
 /// Returns when the snapshot is loaded. Ends the process if the load stalls, panics or is refused.
-fn wait_for_load(loading: &Receiver<Result<(), StartError>>, engine: &Weak<Engine>) {
+fn wait_for_load(loading: &Receiver<Result<(), String>>, engine: &Weak<Engine>) {
     let mut reason = "loading the snapshot makes no progress; check the volume".to_owned();
     while let Ok(progress) = loading.recv_timeout(LOAD_STALLS_AFTER) {
-        if let Err(StartError::Memory(refusal)) = progress {
+        if let Err(refusal) = progress {
             reason = refusal;
         }
     }
@@ -130,7 +129,7 @@ fn wait_for_load(loading: &Receiver<Result<(), StartError>>, engine: &Weak<Engin
 }
 
 /// Reports each section to `progress`, or instead why the snapshot can't be loaded.
-fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), StartError>>) {
+fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), String>>) {
     let clock = engine.clock();
     let node = engine.node();
     let mut recovery = node.volume().recover(clock);
@@ -153,18 +152,18 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result
     };
     let found = snapshot_file::read(folder, keys, clock, check_header, take);
     if let Some(bytes) = excessive_bytes {
-        let _ = progress.send(Err(StartError::Memory(format!(
+        let _ = progress.send(Err(format!(
             "the snapshot has {} MiB of entries with eviction: never, and this node can hold {} MiB; raise the memory \
              limit and max_memory, or change the rule",
             bytes >> 20,
             limits.max_pinned() >> 20
-        ))));
+        )));
         return;
     }
     match found {
         Ok(Found::Nothing | Found::Valid) => {}
         Ok(Found::Locked(reason)) => {
-            let _ = progress.send(Err(StartError::Key(format!("the snapshot in {}: {reason}", folder.display()))));
+            let _ = progress.send(Err(format!("the snapshot in {}: {reason}", folder.display())));
             return;
         }
         Ok(Found::Unusable(reason)) => unreadable.push(unusable(&reason)),
@@ -379,14 +378,14 @@ impl SnapshotWriter {
         let sections = sections.take_while(|_| !is_cancelled());
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
             Ok(bytes) => {
-                queue.stats().count_snapshot(bytes);
+                queue.count_snapshot(bytes);
                 node.volume().snapshot_written();
                 tracing::info!(bytes, ms = engine.clock().now.since(clock.now), "wrote a snapshot");
                 true
             }
             Err(_) if is_cancelled() => true,
             Err(error) => {
-                queue.stats().count_failure();
+                queue.count_failure();
                 let reason = format!("cannot write a snapshot to {}: {error}", folder.display());
                 if node.volume().snapshot_failed(reason.clone()) {
                     tracing::error!("{reason}; trying again");

@@ -121,19 +121,17 @@ pub(super) fn read(
         }
         take(Pass::Check, section);
     };
-    let checked = match read_sections(folder, keys, clock, &mut check) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
-        other => other?,
-    };
-    let reason = match checked {
-        Err(Unusable::Undecrypted(locked)) if locked.needs_key() => return Ok(Found::Locked(locked)),
+    let reason = match read_sections(folder, keys, clock, &mut check) {
+        Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
+        Err(ReadError::Io(error)) => return Err(error),
+        Err(ReadError::Undecrypted(locked)) if locked.needs_key() => return Ok(Found::Locked(locked)),
         Err(unusable) => Some(unusable.to_string()),
         Ok(()) => refused,
     };
     if let Some(reason) = reason {
         return Ok(Found::Unusable(format!("{reason}; {}", atomic_file::set_aside(folder, FILE))));
     }
-    read_sections(folder, keys, clock, &mut |section| take(Pass::Load, section))?.map_err(io::Error::other)?;
+    read_sections(folder, keys, clock, &mut |section| take(Pass::Load, section)).map_err(io::Error::other)?;
     Ok(Found::Valid)
 }
 
@@ -143,36 +141,26 @@ pub(super) fn erase(folder: &Path) -> io::Result<()> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Unusable {
+enum ReadError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
     #[error(transparent)]
     Undecrypted(#[from] Undecrypted),
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
 }
 
-fn read_sections(
-    folder: &Path,
-    keys: &Keys,
-    clock: Clock,
-    take: &mut impl FnMut(Section),
-) -> io::Result<Result<(), Unusable>> {
-    let mut file = match BlockReader::open(folder, FILE, keys)? {
-        Ok(file) => file,
-        Err(reason) => return Ok(Err(reason.into())),
-    };
+fn read_sections(folder: &Path, keys: &Keys, clock: Clock, take: &mut impl FnMut(Section)) -> Result<(), ReadError> {
+    let mut file = BlockReader::open(folder, FILE, keys)??;
     let mut reader = Reader::new(clock);
     loop {
-        match file.next()? {
-            Ok(piece) if piece.is_empty() => return Ok(reader.finish().map_err(Into::into)),
-            Ok(piece) => reader.push(&piece),
-            Err(reason) => return Ok(Err(reason.into())),
+        let piece = file.next()??;
+        if piece.is_empty() {
+            return Ok(reader.finish()?);
         }
-        loop {
-            match reader.next_section() {
-                Ok(Some(section)) => take(section),
-                Ok(None) => break,
-                Err(reason) => return Ok(Err(reason.into())),
-            }
+        reader.push(&piece);
+        while let Some(section) = reader.next_section()? {
+            take(section);
         }
     }
 }

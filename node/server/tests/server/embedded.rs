@@ -72,7 +72,7 @@ impl Embedded {
             let address = settings.client_address();
             let mut listeners = Listeners::bind(&settings).await.unwrap();
             change(&mut listeners).await;
-            let options = StartOptions { threads: Some(2), ..StartOptions::embedded(settings) };
+            let options = StartOptions { threads: 2, ..StartOptions::embedded(settings) };
             (Server::start(options, listeners).unwrap(), address)
         })
     }

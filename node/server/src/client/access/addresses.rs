@@ -14,13 +14,6 @@ use mizuya_settings::ClientLimits;
 const IPV4_PREFIX: u8 = 16;
 const IPV6_PREFIX: u8 = 56;
 
-#[derive(Debug, Default)]
-pub(in crate::client) struct Addresses {
-    announce: Option<String>,
-    service: Option<String>,
-    pod_networks: Option<Vec<IpNet>>,
-}
-
 /// The two ends of a client's connection, and the name of the node at the local end.
 #[derive(Clone, Copy)]
 pub(in crate::client) struct ConnectionEnds<'a> {
@@ -44,49 +37,39 @@ impl Endpoint {
     }
 }
 
-impl Addresses {
-    pub(super) fn new(settings: &ClientLimits) -> Self {
-        Self {
-            announce: settings.announce.clone(),
-            service: settings.service.clone(),
-            pod_networks: settings.pod_networks.clone(),
-        }
-    }
+/// Returns the `host:port` for Olric's clients, which don't understand an empty host.
+pub(in crate::client) fn for_olric(settings: &ClientLimits, local: SocketAddr) -> String {
+    settings.announce.as_ref().or(settings.service.as_ref()).cloned().unwrap_or_else(|| local.to_string())
+}
 
-    /// Returns the `host:port` for Olric's clients, which don't understand an empty host.
-    pub(in crate::client) fn for_olric(&self, local: SocketAddr) -> String {
-        self.announce.as_ref().or(self.service.as_ref()).cloned().unwrap_or_else(|| local.to_string())
+/// Returns the single address to announce to a cluster-aware client, or `None` if the client can reach every node
+/// by its name.
+pub(in crate::client) fn single_endpoint(settings: &ClientLimits, ends: ConnectionEnds<'_>) -> Option<Endpoint> {
+    if reaches_every_node(settings, ends) {
+        return None;
     }
+    settings.announce.as_deref().and_then(Endpoint::parse).or_else(|| {
+        let service = settings.service.as_deref().and_then(Endpoint::parse);
+        Some(Endpoint { host: String::new(), port: service.map_or(ends.local.port(), |service| service.port) })
+    })
+}
 
-    /// Returns the single address to announce to a cluster-aware client, or `None` if the client can reach every node
-    /// by its name.
-    pub(in crate::client) fn single_endpoint(&self, ends: ConnectionEnds<'_>) -> Option<Endpoint> {
-        if self.reaches_every_node(ends) {
-            return None;
-        }
-        self.announce.as_deref().and_then(Endpoint::parse).or_else(|| {
-            let service = self.service.as_deref().and_then(Endpoint::parse);
-            Some(Endpoint { host: String::new(), port: service.map_or(ends.local.port(), |service| service.port) })
-        })
+fn reaches_every_node(settings: &ClientLimits, ends: ConnectionEnds<'_>) -> bool {
+    let ConnectionEnds { peer, local, node_name } = ends;
+    if let Some(networks) = &settings.pod_networks {
+        return networks.iter().any(|network| network.contains(&peer));
     }
-
-    fn reaches_every_node(&self, ends: ConnectionEnds<'_>) -> bool {
-        let ConnectionEnds { peer, local, node_name } = ends;
-        if let Some(networks) = &self.pod_networks {
-            return networks.iter().any(|network| network.contains(&peer));
-        }
-        if peer.is_loopback() {
-            // Unless the whole cluster runs on this machine, the client is behind `kubectl port-forward`, a tunnel or a
-            // sidecar.
-            return node_name.parse::<IpAddr>().is_ok_and(|name| name.is_loopback());
-        }
-        let (prefix, last_byte) = match peer {
-            IpAddr::V4(peer) => (IPV4_PREFIX, peer.octets()[3]),
-            IpAddr::V6(peer) => (IPV6_PREFIX, peer.octets()[15]),
-        };
-        let is_gateway = last_byte <= 1;
-        !is_gateway && IpNet::new(local.ip(), prefix).is_ok_and(|network| network.contains(&peer))
+    if peer.is_loopback() {
+        // Unless the whole cluster runs on this machine, the client is behind `kubectl port-forward`, a tunnel or a
+        // sidecar.
+        return node_name.parse::<IpAddr>().is_ok_and(|name| name.is_loopback());
     }
+    let (prefix, last_byte) = match peer {
+        IpAddr::V4(peer) => (IPV4_PREFIX, peer.octets()[3]),
+        IpAddr::V6(peer) => (IPV6_PREFIX, peer.octets()[15]),
+    };
+    let is_gateway = last_byte <= 1;
+    !is_gateway && IpNet::new(local.ip(), prefix).is_ok_and(|network| network.contains(&peer))
 }
 
 #[cfg(test)]
@@ -110,10 +93,10 @@ mod tests {
         ];
         for (case, peer, local, networks, expected) in cases {
             let pod_networks = networks.map(|list| list.iter().map(|network| network.parse().unwrap()).collect());
-            let addresses = Addresses { pod_networks, ..Addresses::default() };
+            let settings = ClientLimits { pod_networks, ..ClientLimits::default() };
             let ends =
                 ConnectionEnds { peer: peer.parse().unwrap(), local: local.parse().unwrap(), node_name: "x-0.x-peers" };
-            assert_eq!(addresses.single_endpoint(ends).is_none(), expected, "{case}");
+            assert_eq!(single_endpoint(&settings, ends).is_none(), expected, "{case}");
         }
     }
 }

@@ -5,16 +5,15 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use mizuya_settings::{ClientLimits, TrafficDistribution};
+use arc_swap::ArcSwap;
+use mizuya_settings::ClientLimits;
 use mizuya_store::clock::Millis;
-use parking_lot::Mutex;
 
-use super::addresses::Addresses;
 use crate::open_files;
 
 /// Limits for all connections, updated when the settings are reloaded.
@@ -23,20 +22,12 @@ pub(in crate::client) struct ConnectionLimits {
     most: AtomicUsize,
     /// In milliseconds; 0 disables the timeout.
     idle_timeout: AtomicU64,
-    is_redis_cluster: AtomicBool,
-    addresses: Mutex<Arc<Addresses>>,
-    traffic_distribution: Mutex<Option<TrafficDistribution>>,
+    settings: ArcSwap<ClientLimits>,
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
-        let limits = Self {
-            most: AtomicUsize::new(0),
-            idle_timeout: AtomicU64::new(0),
-            is_redis_cluster: AtomicBool::new(false),
-            addresses: Mutex::default(),
-            traffic_distribution: Mutex::default(),
-        };
+        let limits = Self { most: AtomicUsize::new(0), idle_timeout: AtomicU64::new(0), settings: ArcSwap::default() };
         limits.set(&ClientLimits::default());
         limits
     }
@@ -46,22 +37,16 @@ impl ConnectionLimits {
     pub(super) fn set(&self, limits: &ClientLimits) {
         self.most.store((limits.max_connections as usize).min(open_files::for_clients()), Ordering::Relaxed);
         self.idle_timeout.store(limits.idle_timeout.as_millis() as u64, Ordering::Relaxed);
-        *self.addresses.lock() = Arc::new(Addresses::new(limits));
-        self.is_redis_cluster.store(limits.redis_cluster, Ordering::Relaxed);
-        *self.traffic_distribution.lock() = limits.traffic_distribution;
+        self.settings.store(Arc::new(limits.clone()));
     }
 
-    pub(in crate::client) fn traffic_distribution(&self) -> Option<TrafficDistribution> {
-        *self.traffic_distribution.lock()
+    pub(in crate::client) fn settings(&self) -> Arc<ClientLimits> {
+        self.settings.load_full()
     }
 
     /// Whether clients see a Redis Cluster, instead of a single Redis (rule C5, cluster commands).
     pub(in crate::client) fn is_redis_cluster(&self) -> bool {
-        self.is_redis_cluster.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::client) fn addresses(&self) -> Arc<Addresses> {
-        self.addresses.lock().clone()
+        self.settings.load().redis_cluster
     }
 
     /// Returns the connection limit: the configured value, or less if the open file limit is lower.
@@ -87,20 +72,6 @@ pub(in crate::client) struct CommandRate {
     per_second: u64,
     /// The time at which the commands so far would finish at exactly the allowed rate, in nanoseconds since boot.
     used_until: AtomicU64,
-}
-
-/// Counts the socket reads that a user's rate limit delayed, for the metrics.
-#[derive(Default)]
-pub(in crate::client) struct LimitedReads(AtomicU64);
-
-impl LimitedReads {
-    pub(super) fn count(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::client) fn add(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
 }
 
 impl CommandRate {

@@ -40,7 +40,7 @@ pub use self::reload::AccessError;
 use self::{credentials::Passwords, permissions::Permissions};
 pub(super) use self::{
     denials::Denials,
-    limits::{CommandRate, ConnectionLimits, LimitedReads},
+    limits::{CommandRate, ConnectionLimits},
     permissions::{Refusal, authorize_script},
 };
 use super::stream::Stream;
@@ -66,6 +66,12 @@ pub(super) struct Users {
     are_configured: bool,
 }
 
+impl Default for Users {
+    fn default() -> Self {
+        Self::everybody(None)
+    }
+}
+
 impl Users {
     /// Returns a configuration without authentication or restrictions.
     fn everybody(rate: Option<Arc<CommandRate>>) -> Self {
@@ -84,10 +90,11 @@ impl Users {
 }
 
 /// The users, TLS configuration and limits of the client port, shared by all its connections.
+#[derive(Default)]
 pub(crate) struct Access {
     users: ArcSwap<Users>,
     tls: ArcSwap<Option<tls::Tls>>,
-    /// Fingerprint of the files that the users and the certificate were loaded from.
+    /// Fingerprint of the loaded password and TLS files, as defined in [`mizuya_settings::credentials`].
     fingerprint: ArcSwap<Vec<u8>>,
     /// Revision of the settings file that the rules were loaded from.
     revision: ArcSwap<String>,
@@ -98,24 +105,7 @@ pub(crate) struct Access {
     tls_failures: tls::TlsFailures,
     pub(super) denials: Denials,
     pub(super) connections: ConnectionLimits,
-    pub(super) limited_reads: LimitedReads,
-}
-
-impl Default for Access {
-    fn default() -> Self {
-        Self {
-            users: ArcSwap::from_pointee(Users::everybody(None)),
-            tls: ArcSwap::from_pointee(None),
-            fingerprint: ArcSwap::default(),
-            revision: ArcSwap::default(),
-            closed: ArcSwapOption::default(),
-            version: AtomicU64::new(0),
-            tls_failures: tls::TlsFailures::default(),
-            denials: Denials::default(),
-            connections: ConnectionLimits::default(),
-            limited_reads: LimitedReads::default(),
-        }
-    }
+    limited_reads: AtomicU64,
 }
 
 impl Access {
@@ -142,11 +132,6 @@ impl Access {
         self.users.load_full()
     }
 
-    /// Returns the fingerprint of the loaded password and TLS files, as defined in [`mizuya_settings::credentials`].
-    pub(crate) fn fingerprint(&self) -> Vec<u8> {
-        self.fingerprint.load().as_ref().clone()
-    }
-
     /// Returns `Ok` if clients can connect, or else the reason why they can't.
     pub(crate) fn ready(&self) -> Result<(), String> {
         match &*self.closed.load() {
@@ -157,7 +142,7 @@ impl Access {
 
     /// Adds the client port's fields to the node's status.
     pub(crate) fn complete(&self, mut status: StatusReply) -> StatusReply {
-        status.credentials = self.fingerprint().into();
+        status.credentials = self.fingerprint.load().to_vec().into();
         status.settings_revision.clone_from(&self.revision.load());
         if let Err(reason) = self.ready() {
             status.ready = false;
@@ -185,7 +170,11 @@ impl Access {
 
     /// Returns the number of socket reads that a user's rate limit delayed.
     pub(crate) fn limited_reads(&self) -> u64 {
-        self.limited_reads.count()
+        self.limited_reads.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_limited_read(&self) {
+        self.limited_reads.fetch_add(1, Ordering::Relaxed);
     }
 
     fn set_users(&self, users: Users) {

@@ -12,13 +12,13 @@ use futures::future::join_all;
 use hyper_util::rt::TokioIo;
 use mizuya_cluster::membership::member::{Member, MemberName};
 use mizuya_wire::admin::{ActivityRequest, CacheActivity, NodeActivity, admin_client::AdminClient};
-use rustls::pki_types::ServerName;
 use tokio::{net::TcpStream, sync::Mutex, time};
-use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{engine::Engine, security::Security};
+use crate::{
+    engine::Engine,
+    security::{Security, Socket},
+};
 
 /// Timeout for other members' counters. Many clients send `INFO` on connect, and wait this long if a member hangs.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -138,15 +138,11 @@ async fn start_round(last_start: Option<Instant>, interval: Duration) -> Instant
     Instant::now()
 }
 
-type Socket = Either<tokio_rustls::client::TlsStream<TcpStream>, TcpStream>;
-
 async fn connect(address: SocketAddr, name: MemberName, security: Arc<Security>) -> io::Result<TokioIo<Socket>> {
     let open = async {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        let Some(secrets) = security.secrets() else { return Ok(Either::Right(socket)) };
-        let host = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
-        TlsConnector::from(secrets.client.clone()).connect(host, socket).await.map(Either::Left)
+        security.secure(socket, name.as_str()).await
     };
     time::timeout(DETAILS_TIMEOUT, open).await?.map(TokioIo::new)
 }

@@ -15,7 +15,7 @@ use mizuya_store::{
 };
 
 use super::{CommandContext, help, subcommand};
-use crate::client::access::addresses::{ConnectionEnds, Endpoint};
+use crate::client::access::addresses::{ConnectionEnds, Endpoint, single_endpoint};
 
 const HELP: &[&str] = &[
     "INFO",
@@ -65,7 +65,7 @@ impl View {
         let own = &context.engine.identity().name;
         let client = context.client;
         let ends = ConnectionEnds { peer: client.peer().ip(), local: client.local_address(), node_name: own.as_str() };
-        let Some(endpoint) = context.access.connections.addresses().single_endpoint(ends) else {
+        let Some(endpoint) = single_endpoint(&context.access.connections.settings(), ends) else {
             return Self { topology, own: own.clone() };
         };
         let topology = topology.and_then(|topology| single_node(&topology, &endpoint)).map(Arc::new);

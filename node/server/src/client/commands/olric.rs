@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use twox_hash::XxHash64;
 
 use super::{Answer, CommandContext};
+use crate::client::access::addresses;
 
 /// Clients derive the member's id from its name and birthdate, so all nodes must report the same.
 const BIRTHDATE: i64 = 0;
@@ -21,7 +22,7 @@ const BIRTHDATE: i64 = 0;
 const OLRIC_VERSION: &str = "0.7.3";
 
 fn member_name(context: &CommandContext<'_>) -> String {
-    context.access.connections.addresses().for_olric(context.client.local_address())
+    addresses::for_olric(&context.access.connections.settings(), context.client.local_address())
 }
 
 /// Computes the id as Olric's client does: XXH64 of the birthdate, a zero for each byte of the name, and the name.
