@@ -46,9 +46,14 @@ fn placeholder(invalid: &Unreadable) -> CacheCluster {
 }
 
 async fn report(invalid: &Unreadable, client: &Client, events: &Recorder) {
-    let name = &invalid.metadata.name;
-    let namespace = &invalid.metadata.namespace;
-    warn!(cluster = ?name, ?namespace, error = invalid.error, "cannot read this CacheCluster; correct it, or update the operator");
+    let name = invalid.metadata.name.as_deref();
+    let namespace = invalid.metadata.namespace.as_deref();
+    warn!(
+        cluster = name,
+        namespace,
+        error = invalid.error,
+        "cannot read this CacheCluster; correct it, or update the operator"
+    );
     let text = format!("the operator cannot read this object ({}): correct it, or update the operator", invalid.error);
     if let (Some(namespace), Some(name)) = (namespace, name) {
         write_error(client, namespace, name, &text).await;
@@ -61,7 +66,7 @@ async fn report(invalid: &Unreadable, client: &Client, events: &Recorder) {
         secondary: None,
     };
     if let Err(error) = events.publish(&event, &placeholder(invalid).object_ref(&())).await {
-        warn!(cluster = ?name, %error, "cannot publish an event");
+        warn!(cluster = name, namespace, %error, "cannot publish an event");
     }
 }
 

@@ -91,7 +91,8 @@ impl StatusWriter {
             secondary: None,
         };
         if let Err(error) = self.events.publish(&event, &cluster.object_ref(&())).await {
-            warn!(cluster = ?cluster.metadata.name, %error, "cannot publish an event");
+            let metadata = &cluster.metadata;
+            warn!(cluster = metadata.name.as_deref(), namespace = metadata.namespace.as_deref(), %error, "cannot publish an event");
         }
     }
 }

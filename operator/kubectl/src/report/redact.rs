@@ -103,7 +103,7 @@ pub(super) fn operator_log(log: &str, cache: &ClusterName) -> String {
     let ClusterName { namespace, name } = cache;
     let is_about_cache = |line: &&str| {
         let has = |field: &str, value: &str| {
-            line.split(' ').any(|word| word == format!("{field}={value}"))
+            line.split(' ').any(|word| word.replace('"', "") == format!("{field}={value}"))
                 || line.contains(&format!(r#""{field}":"{value}""#))
         };
         has("cluster", name) && has("namespace", namespace)
@@ -161,6 +161,18 @@ mod tests {
         object(&mut value);
         let text = value.to_string();
         assert!(!text.contains("SEC") && text.matches("kept-").count() == 6, "{text}");
+    }
+
+    #[test]
+    fn the_operators_lines_about_a_cache_are_kept_however_they_quote_its_name() {
+        let kept = concat!(
+            "INFO applying cluster=shop namespace=web\n",
+            "WARN reconcile failed cluster=\"shop\" namespace=\"web\" error=timeout\n",
+            "{\"cluster\":\"shop\",\"namespace\":\"web\"}\n",
+        );
+        let others = "INFO applying cluster=shop-2 namespace=web\nWARN failed cluster=\"shop\" namespace=\"other\"\n";
+        let cache = ClusterName { namespace: "web".to_owned(), name: "shop".to_owned() };
+        assert_eq!(operator_log(&[others, kept].concat(), &cache), kept);
     }
 
     #[test]

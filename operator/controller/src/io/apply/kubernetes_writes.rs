@@ -114,7 +114,7 @@ impl KubernetesWriter {
             }
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
                 info!(%cluster, %namespace, pod, "resizing in place");
-                self.resize(namespace, pod, uid, resources).await?;
+                self.resize(&id, pod, uid, resources).await?;
                 let metadata = json!({ "uid": uid, "annotations": { RESIZING_ANNOTATION: annotation } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
@@ -262,18 +262,18 @@ impl KubernetesWriter {
     /// replacement too.
     async fn resize(
         &self,
-        namespace: &str,
+        id: &Identity,
         pod: &str,
         uid: &str,
         resources: &ContainerResources,
     ) -> Result<(), StepError> {
         let containers = json!([{ "name": CONTAINER, "resources": resources }]);
         let patch = Patch::Strategic(json!({ "metadata": { "uid": uid }, "spec": { "containers": containers } }));
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
         let resized = pods.patch_subresource("resize", pod, &as_manager(), &patch).await;
         match resized.map_err(KubernetesError::during(format!("resize pod {pod}"))) {
             Err(error) if error.is_invalid() || error.is_unsupported() => {
-                info!(%namespace, pod, %error, "the pod will be replaced instead");
+                info!(cluster = id.name, namespace = id.namespace, pod, %error, "the pod will be replaced instead");
                 Ok(())
             }
             resized => Ok(resized.map(drop)?),
