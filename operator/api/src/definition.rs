@@ -15,9 +15,6 @@ use super::{
     validation_rules::{KEY_RULE, RULES, Rule},
 };
 
-/// Maximum size of the CRD as JSON: the size limit of the annotation in which `kubectl apply` stores a copy.
-pub const MAX_CRD_BYTES: usize = 262_144;
-
 /// Default limits for fields that declare none.
 const MAX_ITEMS: u64 = 32;
 const MAX_PROPERTIES: u64 = 64;
@@ -168,6 +165,9 @@ fn limit(object: &mut Map<String, Value>, key: &str, max: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Maximum size of the CRD as JSON: the size limit of the annotation in which `kubectl apply` stores a copy.
+    const MAX_CRD_BYTES: usize = 262_144;
 
     fn schema() -> Value {
         let crd = serde_json::to_value(crd().unwrap()).unwrap();

@@ -27,7 +27,7 @@ pub use spec::{
 };
 pub use status::{
     Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, InternalStatus,
-    LoadsStatus, OperatorStatus, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingState,
+    LoadsStatus, OperatorFacts, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingState,
     SizingStatus, Statistics,
 };
 

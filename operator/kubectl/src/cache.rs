@@ -10,7 +10,7 @@ use hyper::{Request, client::conn::http1::handshake, header};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::{ResourceExt, api::ListParams};
-use mizuya_api::{CacheCluster, CacheClusterSpec, Tls, TlsMode};
+use mizuya_api::{CacheCluster, CacheClusterSpec, TlsMode};
 use mizuya_operator::logic::{names::Identity, observed::pod::PodState};
 use mizuya_pki::{
     CA_CERTIFICATE, CERTIFICATE, file,
@@ -21,10 +21,7 @@ use mizuya_wire::{admin::CacheActivity, stats::Stats};
 use rand::seq::IndexedRandom;
 use redis::{AsyncConnectionConfig, ProtocolVersion, RedisConnectionInfo, aio::MultiplexedConnection, cmd};
 use rustls::{ClientConfig, pki_types::ServerName};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, DuplexStream},
-    time::timeout,
-};
+use tokio::{io::DuplexStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
@@ -137,14 +134,6 @@ impl Cache {
         Ok(Either::Right(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?))
     }
 
-    /// Returns the TLS configuration, or `None` if the cache accepts plaintext clients.
-    async fn required_tls(&self) -> Result<Option<ClientConfig>> {
-        match self.spec().tls.as_ref().filter(|tls| tls.mode == TlsMode::Required) {
-            Some(tls) => Ok(Some(self.tls_config(tls).await?)),
-            None => Ok(None),
-        }
-    }
-
     /// Connects through the API server, as `kubectl port-forward` does.
     async fn forward(&self, pod: &str, port: i32) -> Result<DuplexStream> {
         let port = u16::try_from(port)?;
@@ -190,14 +179,22 @@ impl Cache {
         let login = self.login(purpose).await?.set_protocol(protocol);
         let tls = self.required_tls().await?;
         let port = self.spec().ports.client;
-        let open = async { open(&login, self.forward_as_client(&pod, port, tls).await?, config).await };
+        let open = async {
+            let stream = self.forward_as_client(&pod, port, tls).await?;
+            let (connection, driver) = MultiplexedConnection::new_with_config(&login, stream, config).await?;
+            tokio::spawn(driver);
+            anyhow::Ok(connection)
+        };
         let connection = timeout(RESPONSE_TIMEOUT, open).await.unwrap_or_else(|late| Err(late.into()));
         connection.with_context(|| format!("cannot connect to {pod}"))
     }
 
-    /// Builds a TLS configuration that doesn't verify the pod's certificate, whose CA may be known only to pods. This
-    /// is safe because the connection is a port forward through the verified API server.
-    async fn tls_config(&self, tls: &Tls) -> Result<ClientConfig> {
+    /// Returns the TLS configuration, or `None` if the cache accepts plaintext clients.
+    ///
+    /// It doesn't verify the pod's certificate, whose CA may be known only to pods. This is safe because the connection
+    /// is a port forward through the verified API server.
+    async fn required_tls(&self) -> Result<Option<ClientConfig>> {
+        let Some(tls) = self.spec().tls.as_ref().filter(|tls| tls.mode == TlsMode::Required) else { return Ok(None) };
         let mut config = unverified_client()?;
         if tls.require_client_certificate {
             let missing = || format!("{} requires a client certificate: add --cache-certificate SECRET", self.id.name);
@@ -208,7 +205,7 @@ impl Cache {
             files.insert(CA_CERTIFICATE.to_owned(), file(&files, CERTIFICATE).with_context(unusable)?.to_vec());
             config.client_auth_cert_resolver = mutual_client(&files).with_context(unusable)?.client_auth_cert_resolver;
         }
-        Ok(config)
+        Ok(Some(config))
     }
 
     async fn login(&self, purpose: ConnectionUse) -> Result<RedisConnectionInfo> {
@@ -271,16 +268,6 @@ impl ActivityReader {
             Err(error) => Err(error).context("ACTIVITY failed"),
         }
     }
-}
-
-async fn open(
-    login: &RedisConnectionInfo,
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    config: AsyncConnectionConfig,
-) -> Result<MultiplexedConnection> {
-    let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, config).await?;
-    tokio::spawn(driver);
-    Ok(connection)
 }
 
 pub(crate) fn connection_config() -> AsyncConnectionConfig {

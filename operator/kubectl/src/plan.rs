@@ -9,14 +9,14 @@ use kube::{
     api::{ListParams, Patch, PatchParams},
     runtime::events::Recorder,
 };
-use mizuya_api::{CacheCluster, ChangeKind, OperatorStatus, PlannedChange};
+use mizuya_api::{CacheCluster, ChangeKind, OperatorFacts, PlannedChange};
 use mizuya_operator::{
     io::{
         node_client::NodeClient,
         observe::{Observer, Source},
         watches::{PAGE, watch},
     },
-    logic::{operator_facts::OperatorFacts, preview::preview},
+    logic::preview::preview,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -89,27 +89,9 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
         proposal => proposal.context("the server-side dry run failed")?,
     };
     let operator = match live.and_then(|live| live.status?.internal.operator) {
-        Some(operator) => Some(operator),
-        None => operator_of_another_cache(client, namespace).await,
-    };
-    let operator = match operator {
-        Some(OperatorStatus {
-            namespace,
-            node_image,
-            reads_nodes,
-            forbids_external_services,
-            forbids_egress,
-            kubernetes_minor,
-        }) => OperatorFacts {
-            namespace,
-            node_image,
-            reads_nodes,
-            forbids_external_services,
-            forbids_egress,
-            kubernetes_minor,
-        },
-        // No operator has reconciled any cache yet, so there is nothing to compare with.
-        None => OperatorFacts::default(),
+        Some(operator) => operator,
+        // If no operator has reconciled any cache yet, there is nothing to compare with.
+        None => operator_of_another_cache(client, namespace).await.unwrap_or_default(),
     };
     // The watches are never started, so their stores stay empty.
     let (caches, _) = watch(client, Some(namespace), Recorder::new(client.clone(), "".into()), &Arc::default());
@@ -122,7 +104,7 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
 }
 
 /// Returns the operator's flags from a cache in this namespace, or else from any cache that the user may list.
-async fn operator_of_another_cache(client: &Client, namespace: &str) -> Option<OperatorStatus> {
+async fn operator_of_another_cache(client: &Client, namespace: &str) -> Option<OperatorFacts> {
     for api in [Api::<CacheCluster>::namespaced(client.clone(), namespace), Api::all(client.clone())] {
         let mut caches = api.list(&ListParams::default().limit(PAGE)).await.into_iter().flatten();
         // An operator that doesn't read Kubernetes nodes manages only the namespace of its own caches.

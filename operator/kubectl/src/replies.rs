@@ -1,4 +1,4 @@
-//! Redis commands and reply parsing that `warm` and `migrate` share.
+//! Redis commands and reply parsing that `warm`, `migrate` and `cli` share.
 
 use redis::{Cmd, ServerError, Value, cmd};
 

@@ -28,7 +28,7 @@ pub struct InternalStatus {
     pub started_empty_at: Option<Time>,
     /// The operator that manages this cache.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub operator: Option<OperatorStatus>,
+    pub operator: Option<OperatorFacts>,
     /// The node that is being drained. Absent when there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
@@ -47,9 +47,9 @@ pub struct InternalStatus {
 }
 
 /// How the operator was installed. `kubectl mizuya plan` needs it to plan as the operator does.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct OperatorStatus {
+pub struct OperatorFacts {
     /// Namespace that the operator runs in.
     pub namespace: String,
     /// The operator's default node image.
@@ -65,6 +65,13 @@ pub struct OperatorStatus {
     /// Minor version of Kubernetes when the operator started, such as 34.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes_minor: Option<i32>,
+}
+
+impl OperatorFacts {
+    /// Whether Kubernetes is known to be older than this minor version. An unknown version counts as the newest.
+    pub fn kubernetes_is_before(&self, minor: i32) -> bool {
+        self.kubernetes_minor.is_some_and(|running| running < minor)
+    }
 }
 
 /// A node that is being drained.

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use internal::{DrainStatus, InternalStatus, OperatorStatus};
+pub use internal::{DrainStatus, InternalStatus, OperatorFacts};
 pub use sizing::{SizingReason, SizingState, SizingStatus};
 
 /// Observed state of the cache at the last reconcile.

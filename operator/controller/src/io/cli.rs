@@ -23,11 +23,11 @@ use super::{
     watches,
 };
 use crate::{
-    crd,
+    crd::{self, OperatorFacts},
     logic::{
         install::{self, Install, monitoring},
         names::MANAGER,
-        operator_facts::{self, OperatorFacts},
+        operator_facts,
     },
 };
 

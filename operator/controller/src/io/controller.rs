@@ -26,15 +26,14 @@ use super::{
     metrics::{CacheGauges, Metrics},
     node_client::NodeClient,
     observe::{ObserveError, Observer, Source},
-    status_writer::{StatusWriter, WrittenVersions},
+    status_writer::StatusWriter,
     watches::{WatchCaches, WatchChanges},
 };
 use crate::{
-    crd::{CacheCluster, CacheClusterStatus},
+    crd::{CacheCluster, CacheClusterStatus, OperatorFacts},
     logic::{
         names::{ClusterName, Identity},
         observed::Observed,
-        operator_facts::OperatorFacts,
         plan::{Plan, plan, step::Step},
         queue::{ReconcileResult, RequeuePolicy, Trigger, WorkQueue},
         report::{ApplyOutcome, Failure, FailureKind, report},
@@ -68,8 +67,6 @@ pub struct Reconciler {
     observer: Observer,
     applier: Applier,
     status_writer: StatusWriter,
-    /// Resource versions of the last status writes, shared with the observer and the status writer.
-    written: Arc<WrittenVersions>,
     /// When observation began to fail, per cluster.
     failing_since: ExpiringCache<(), Instant>,
     /// The conflict that ended each cluster's last reconcile, and when it first occurred.
@@ -98,13 +95,7 @@ impl Reconciler {
             observer,
             applier: Applier { kubernetes, nodes, metrics: metrics.clone() },
             conflicts: ExpiringCache::new(FAILURE_MAX_AGE),
-            status_writer: StatusWriter {
-                client: client.clone(),
-                events,
-                written: written.clone(),
-                metrics: metrics.clone(),
-            },
-            written,
+            status_writer: StatusWriter { client: client.clone(), events, written, metrics: metrics.clone() },
             failing_since: ExpiringCache::new(FAILURE_MAX_AGE),
             metrics,
         }
@@ -113,7 +104,7 @@ impl Reconciler {
     /// Reconciles one cluster. Returns `None` if the cluster no longer exists.
     async fn reconcile(&self, name: &ClusterName) -> Option<ReconcileResult> {
         let Some(cluster) = self.observer.caches.cluster(name) else {
-            self.written.forget(name);
+            self.observer.written.forget(name);
             self.metrics.set_cache(name, &CacheGauges::default());
             return None;
         };

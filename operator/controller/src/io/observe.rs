@@ -39,7 +39,7 @@ use super::{
     watches::{PAGE, WatchCaches},
 };
 use crate::{
-    crd::CacheCluster,
+    crd::{CacheCluster, OperatorFacts},
     logic::{
         kept_fields,
         names::{Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
@@ -54,7 +54,6 @@ use crate::{
             resize::Revision,
             secrets::OwnSecret,
         },
-        operator_facts::OperatorFacts,
         plan::volume_changes::claims_to_create,
         volumes::Claim,
     },

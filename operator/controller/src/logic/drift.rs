@@ -10,7 +10,7 @@
 //! A mutating webhook may change an applied object, such as the registry of an image, which would look like permanent
 //! drift. So the API server's response is remembered, and a live object that equals it is left alone.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::quantity::thousandths;
@@ -21,12 +21,7 @@ pub const RENDERED_HASH_ANNOTATION: &str = "cache.mizuya.dev/rendered";
 /// Adds the annotation with the manifest's own hash.
 pub fn with_rendered_hash(mut rendered: Value) -> Value {
     let hash = hash(&rendered);
-    if let Some(metadata) = rendered.get_mut("metadata").and_then(Value::as_object_mut) {
-        let annotations = metadata.entry("annotations").or_insert_with(|| Value::Object(Map::new()));
-        if let Some(annotations) = annotations.as_object_mut() {
-            annotations.insert(RENDERED_HASH_ANNOTATION.to_owned(), Value::String(hash));
-        }
-    }
+    rendered["metadata"]["annotations"][RENDERED_HASH_ANNOTATION] = hash.into();
     rendered
 }
 
@@ -70,20 +65,12 @@ fn hash_value(value: &Value, hasher: &mut Sha256) {
 pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
     // Fast path: usually nothing differs, and checking that needs no copy of the manifest.
     compare(rendered, live, "")?;
-    let rendered_hash =
-        |value: &Value| value.get("metadata")?.get("annotations")?.get(RENDERED_HASH_ANNOTATION).cloned();
-    let without_hash = |value: &Value| {
-        let mut value = value.clone();
-        if let Some(annotations) = value.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-            annotations.remove(RENDERED_HASH_ANNOTATION);
-        }
-        value
-    };
+    let mut without_hash = rendered.clone();
+    if let Some(annotations) = without_hash.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        annotations.remove(RENDERED_HASH_ANNOTATION);
+    }
     // The hash differs whenever any field does, so report it only if nothing else differs.
-    compare(&without_hash(rendered), live, "").or_else(|| {
-        (rendered_hash(rendered) != rendered_hash(live))
-            .then(|| format!(".metadata.annotations.{RENDERED_HASH_ANNOTATION}"))
-    })
+    compare(&without_hash, live, "").or_else(|| Some(format!(".metadata.annotations.{RENDERED_HASH_ANNOTATION}")))
 }
 
 /// Whether a mutating webhook changed the object between request and storage.

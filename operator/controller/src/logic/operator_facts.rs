@@ -1,37 +1,13 @@
-//! How this operator was installed, and on which Kubernetes, as far as decisions depend on it.
+//! Derives the [`OperatorFacts`](crate::crd::OperatorFacts) that come from the operator's own image and from the
+//! version of Kubernetes.
 
 /// Oldest supported minor version of Kubernetes 1: the first with validating admission policies enabled by default.
 pub const OLDEST_KUBERNETES: i32 = 30;
 
-/// Facts about the installation, constant while the process runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OperatorFacts {
-    /// Image for the nodes of clusters without `spec.image` (rule O26, image names).
-    pub node_image: String,
-    /// Namespace that the operator's own pod runs in. The `NetworkPolicy` admits the operator's connections from this
-    /// namespace.
-    pub namespace: String,
-    /// Whether the operator may read Kubernetes nodes and their zones. Only a cluster-wide operator may.
-    pub reads_nodes: bool,
-    /// Specs with a Service of the type `NodePort` or `LoadBalancer` are refused.
-    pub forbids_external_services: bool,
-    /// No spec opens egress beyond its own nodes and DNS (rule O33, network policies).
-    pub forbids_egress: bool,
-    /// Minor version of Kubernetes 1. `None` if unknown, which counts as the newest.
-    pub kubernetes_minor: Option<i32>,
-}
-
-impl OperatorFacts {
-    /// Whether Kubernetes is known to be older than this minor version.
-    pub fn kubernetes_is_before(&self, minor: i32) -> bool {
-        self.kubernetes_minor.is_some_and(|running| running < minor)
-    }
-}
-
 /// Derives the node image from the operator's image: same registry, path and tag (rule O26, image names). The error
 /// names the fix.
 pub fn node_image_of(operator: &str) -> Result<String, String> {
-    let (folder, name) = operator.rsplit_once('/').map_or(("", operator), |(folder, name)| (folder, name));
+    let (folder, name) = operator.rsplit_once('/').unwrap_or(("", operator));
     let explain = |why: &str| {
         format!(
             "the image of the nodes can't be derived from the operator's image {operator}, {why}: set --node-image (MIZUYA_NODE_IMAGE, in Helm nodeImage)"

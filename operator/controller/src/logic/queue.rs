@@ -119,14 +119,13 @@ impl<C: Clone + Eq + Hash + Ord> WorkQueue<C> {
                 *woken_by = Some(woken_by.map_or(trigger, |known| known.min(trigger)));
                 return;
             }
-            Some(QueuedCluster { state: QueueState::Waiting { trigger: known, .. }, .. }) if *known <= trigger => {
-                return;
-            }
-            Some(QueuedCluster { state, .. }) => {
-                if let QueueState::Waiting { trigger: known, until } = *state {
-                    self.waiting[known as usize].remove(&(until, cluster.clone()));
+            Some(QueuedCluster { state: QueueState::Waiting { trigger: known, until: due }, .. }) => {
+                if *known <= trigger {
+                    return;
                 }
-                *state = QueueState::Waiting { trigger, until };
+                self.waiting[*known as usize].remove(&(*due, cluster.clone()));
+                *known = trigger;
+                *due = until;
             }
         }
         self.waiting[trigger as usize].insert((until, cluster));

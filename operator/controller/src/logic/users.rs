@@ -10,15 +10,12 @@ pub fn without_permissions<'a>(auth: &Auth, users: &'a BTreeSet<String>) -> Vec<
     users.iter().filter(|user| !has_rules(user)).collect()
 }
 
-/// Describes each mismatch with its fix. Returns `None` if the spec names no users.
-pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Option<Vec<String>> {
+/// Describes each mismatch with its fix.
+pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Vec<String> {
     let permissions = spec.auth.iter().flat_map(|auth| auth.permissions.keys());
     let limits = spec.client_limits.commands_per_second.keys();
     let named =
         [("auth.permissions", permissions.collect::<Vec<_>>()), ("clientLimits.commandsPerSecond", limits.collect())];
-    if named.iter().all(|(_, names)| names.is_empty()) {
-        return None;
-    }
     let mut texts = Vec::new();
     let stopped = spec.auth.as_ref().map(|auth| without_permissions(auth, users)).unwrap_or_default();
     if !stopped.is_empty() {
@@ -41,7 +38,7 @@ pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Option<
             texts.push(format!("{field} names {}, but {known}: correct or remove it", list(&unknown)));
         }
     }
-    Some(texts)
+    texts
 }
 
 fn list(names: &[&String]) -> String {
@@ -63,10 +60,10 @@ mod tests {
             spec
         };
         let users = names(&["shop", "web"]);
-        assert_eq!(differences(&spec(&[], &[]), &users), None);
-        assert_eq!(differences(&spec(&["shop", "web"], &["web"]), &users), Some(Vec::new()));
-        assert_eq!(differences(&spec(&[], &["web"]), &users), Some(Vec::new()));
-        let found = differences(&spec(&["shopp", "web"], &["webb"]), &users).unwrap();
+        assert_eq!(differences(&spec(&[], &[]), &users), Vec::<String>::new());
+        assert_eq!(differences(&spec(&["shop", "web"], &["web"]), &users), Vec::<String>::new());
+        assert_eq!(differences(&spec(&[], &["web"]), &users), Vec::<String>::new());
+        let found = differences(&spec(&["shopp", "web"], &["webb"]), &users);
         let expected = [
             "these users have no permissions, because auth.permissions has no rules for them: shop. Add rules, such as \
              '~* &* +@all' for everything",
@@ -75,7 +72,7 @@ mod tests {
         ];
         assert_eq!(found, expected);
         let open = CacheClusterSpec { auth: None, ..spec(&[], &["shop"]) };
-        let found = differences(&open, &names(&["default"])).unwrap();
+        let found = differences(&open, &names(&["default"]));
         assert!(found[0].contains("names shop, but without auth there is only the user default"), "{found:?}");
     }
 }

@@ -7,7 +7,7 @@ use super::{
     children::{DesiredState, RenderError, bytes, config_map, services},
     observed::KubernetesState,
 };
-use crate::crd::{CacheCluster, Mode, ReplicasFrom, ServiceType};
+use crate::crd::{CacheCluster, ReplicasFrom, ServiceType};
 
 /// Refuses settings that the nodes would refuse or that could never work. The error says how to fix them.
 pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
@@ -46,12 +46,6 @@ pub fn quorums(cluster: &CacheCluster, replicas: u32) -> Quorums {
         write: replication.write_quorum as u32,
         member_count: replication.member_count_quorum,
     }
-}
-
-/// Returns warnings about valid settings that tolerate fewer failures than a user would expect. Each warning says how
-/// to fix it.
-pub fn warnings(cluster: &CacheCluster, replicas: u32) -> Vec<String> {
-    if cluster.spec.mode == Mode::Ha { quorums(cluster, replicas).warnings() } else { Vec::new() }
 }
 
 /// Returns a warning if somebody sets `replicas` although the autoscaler overrides it.

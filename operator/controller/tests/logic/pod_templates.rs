@@ -9,11 +9,10 @@ use std::{
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{
-    crd::CacheCluster,
+    crd::{CacheCluster, OperatorFacts},
     logic::{
         children::{DesiredState, pod_template::NEWEST_VERSION},
         names::{Child, Identity},
-        operator_facts::OperatorFacts,
     },
 };
 use mizuya_settings::Environments;

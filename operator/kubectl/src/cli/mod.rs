@@ -20,6 +20,7 @@ use crate::{
     kubernetes::Kubernetes,
     login::{ConnectionUse, LoginFlags},
     output::{self, Format, error_line},
+    replies::error_text,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -115,7 +116,7 @@ impl Session {
         let reply = reply.context("the connection broke, and the command may or may not have run")?;
         self.connection = Some(connection);
         if let Value::ServerError(error) = &reply {
-            bail!(reply::error_text(error));
+            bail!(error_text(error));
         }
         if let ([_, number], Value::Okay, true) = (words, &reply, name.eq_ignore_ascii_case(b"select")) {
             self.database = str::from_utf8(number)?.parse()?;

@@ -1,13 +1,9 @@
 //! Formats replies: for a terminal, for a pipe, and as JSON.
 
-use redis::{ServerError, Value};
+use redis::Value;
 use serde_json::json;
 
-use crate::output::printable;
-
-pub(super) fn error_text(error: &ServerError) -> String {
-    format!("{} {}", error.code(), error.details().unwrap_or_default())
-}
+use crate::{output::printable, replies::error_text};
 
 /// Returns the elements of an aggregate. RESP3 has further kinds, which appear after `HELLO 3`.
 fn elements(reply: &Value) -> Option<Vec<&Value>> {

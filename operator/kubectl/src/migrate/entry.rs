@@ -28,29 +28,6 @@ impl ClockOffset {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    String,
-    List,
-    Hash,
-    Set,
-    SortedSet,
-}
-
-impl Kind {
-    /// Parses the reply to `TYPE`.
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        match name {
-            "string" => Some(Self::String),
-            "list" => Some(Self::List),
-            "hash" => Some(Self::Hash),
-            "set" => Some(Self::Set),
-            "zset" => Some(Self::SortedSet),
-            _ => None,
-        }
-    }
-}
-
 /// The value of a hash's field, or the score of a sorted set's member. Empty in a set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Element {
@@ -69,6 +46,20 @@ pub(super) enum Content {
     SortedSet(Elements),
 }
 
+impl Content {
+    /// Returns an empty value of the type in a reply to `TYPE`.
+    pub(super) fn empty(type_name: &str) -> Option<Self> {
+        match type_name {
+            "string" => Some(Self::String(Vec::new())),
+            "list" => Some(Self::List(Vec::new())),
+            "hash" => Some(Self::Hash(Elements::new())),
+            "set" => Some(Self::Set(Elements::new())),
+            "zset" => Some(Self::SortedSet(Elements::new())),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) content: Content,
@@ -76,17 +67,6 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn empty(kind: Kind) -> Self {
-        let content = match kind {
-            Kind::String => Content::String(Vec::new()),
-            Kind::List => Content::List(Vec::new()),
-            Kind::Hash => Content::Hash(Elements::new()),
-            Kind::Set => Content::Set(Elements::new()),
-            Kind::SortedSet => Content::SortedSet(Elements::new()),
-        };
-        Self { content, deadline: None }
-    }
-
     /// Returns when the key disappears, which a hash also does with its last field.
     fn end(&self) -> Option<UnixMillis> {
         let Content::Hash(fields) = &self.content else { return self.deadline };

@@ -165,8 +165,10 @@ impl<'a> Pair<'a> {
         let (source_shapes, target_shapes) =
             try_join(shapes(&mut self.source, in_source), shapes(&mut self.target, reads_target)).await?;
         if !in_target {
-            let refuse =
-                |shape| if shape == Ok(None) { KeyOutcome::Absent } else { KeyOutcome::Failed(Fault::NoDatabase) };
+            let refuse = |shape: Shape| match shape {
+                Ok(None) => KeyOutcome::Absent,
+                _ => KeyOutcome::Failed(Fault::NoDatabase),
+            };
             return Ok(source_shapes.into_iter().map(refuse).collect());
         }
         let mut outcomes = Vec::with_capacity(keys.len());

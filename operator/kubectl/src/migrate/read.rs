@@ -6,7 +6,7 @@ use anyhow::Result;
 use redis::{Cmd, Value, cmd, from_redis_value};
 
 use super::{
-    entry::{Content, Element, Elements, Entry, Kind, UnixMillis},
+    entry::{Content, Element, Elements, Entry, UnixMillis},
     fault::Fault,
     side::{self, Request, Side},
 };
@@ -24,8 +24,8 @@ const UNKNOWN_BYTES: u64 = 64 << 10;
 const NO_DEADLINE: i64 = -1;
 const NO_KEY: i64 = -2;
 
-/// A key's type and approximate size, or `None` if the key is missing.
-pub(super) type Shape = Result<Option<(Kind, u64)>, Fault>;
+/// An empty value of a key's type and the key's approximate size, or `None` if the key is missing.
+pub(super) type Shape = Result<Option<(Content, u64)>, Fault>;
 pub(super) type Found = Result<Option<Entry>, Fault>;
 
 pub(super) async fn shapes(side: &mut Side, keys: &[Vec<u8>]) -> Result<Vec<Shape>> {
@@ -39,11 +39,11 @@ pub(super) async fn shapes(side: &mut Side, keys: &[Vec<u8>]) -> Result<Vec<Shap
         check(side, &replies[..1])?;
         let name: String = parse(replies[0].clone())?;
         let bytes = if let Some(Value::Int(bytes)) = replies.get(1) { *bytes as u64 } else { UNKNOWN_BYTES };
-        match Kind::parse(&name) {
+        match Content::empty(&name) {
             None if name == "none" => Ok(None),
             None => Err(Fault::Type(name)),
             Some(_) if bytes > MAX_ENTRY_BYTES => Err(Fault::TooLarge { limit: MAX_ENTRY_BYTES }),
-            Some(kind) => Ok(Some((kind, bytes))),
+            Some(empty) => Ok(Some((empty, bytes))),
         }
     };
     Ok(replies.iter().map(shape).collect())
@@ -52,8 +52,8 @@ pub(super) async fn shapes(side: &mut Side, keys: &[Vec<u8>]) -> Result<Vec<Shap
 pub(super) async fn entries(side: &mut Side, keys: &[Vec<u8>], shapes: &[Shape]) -> Result<Vec<Found>> {
     let mut found: Vec<Found> = shapes.iter().map(|shape| shape.clone().map(|_| None)).collect();
     let start = |(index, shape): (usize, &Shape)| {
-        let (kind, bytes) = shape.clone().ok()??;
-        Some((index, PartialEntry::new(kind, bytes)))
+        let (empty, bytes) = shape.clone().ok()??;
+        Some((index, PartialEntry::new(empty, bytes)))
     };
     let mut unfinished: Vec<_> = shapes.iter().enumerate().filter_map(start).collect();
     while !unfinished.is_empty() {
@@ -124,10 +124,10 @@ struct PartialEntry {
 }
 
 impl PartialEntry {
-    fn new(kind: Kind, bytes: u64) -> Self {
+    fn new(empty: Content, bytes: u64) -> Self {
         // A large collection may consist of a few large elements.
         let count = if bytes > PIECE_BYTES as u64 { 1 } else { PIECE_ELEMENTS };
-        Self { entry: Entry::empty(kind), cursor: FIRST_CURSOR.to_owned(), count, bytes: 0 }
+        Self { entry: Entry { content: empty, deadline: None }, cursor: FIRST_CURSOR.to_owned(), count, bytes: 0 }
     }
 
     fn next_piece(&self, key: &[u8]) -> Cmd {

@@ -118,7 +118,10 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::migrate::entry::Kind;
+
+    fn list() -> Entry {
+        Entry { content: Content::List(Vec::new()), deadline: None }
+    }
 
     #[test]
     fn the_spec_of_the_target_excludes_responses_and_explains_shorter_ttls() {
@@ -130,7 +133,7 @@ mod tests {
         let scope = Scope { prefix: String::new(), only: None, source: CacheKeys::default(), target };
         let response = Origin::key_prefix("shop") + "/";
         assert_eq!([0, 1].map(|database| scope.contains(database, response.as_bytes())), [false, true]);
-        let shortens_ttl = |key: &str| scope.shortening(0, key.as_bytes(), &Entry::empty(Kind::List)).is_some();
+        let shortens_ttl = |key: &str| scope.shortening(0, key.as_bytes(), &list()).is_some();
         assert_eq!(["page:1", "page:cart:1", "user:1"].map(shortens_ttl), [true, false, false]);
     }
 
@@ -144,7 +147,7 @@ mod tests {
             let is_refused = |prefix: &str| {
                 let target = CacheKeys::of(&from_value(spec.clone()).unwrap()).unwrap();
                 let scope = Scope { prefix: prefix.to_owned(), only: None, source: CacheKeys::default(), target };
-                assert_eq!(scope.shortening(0, b"cart:1", &Entry::empty(Kind::List)), None);
+                assert_eq!(scope.shortening(0, b"cart:1", &list()), None);
                 scope.require_no_fill_window().is_err()
             };
             assert_eq!(["", "cart:1", "page:"].map(is_refused), [true, true, false]);

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::ServiceAccount;
 use mizuya_settings::{
     KeyRule, MapSettings, TAG_PREFIX,
     invalidation::{FORMAT_VERSION, KeyTemplate, LoadedTable, Settings, Table},
@@ -33,14 +32,6 @@ const DATABASE_FOLDER: &str = "/etc/mizuya-database";
 const FILL_WINDOW: std::time::Duration = std::time::Duration::from_secs(5);
 /// PostgreSQL identifiers have at most 63 bytes, and the pod appends 13 bytes to the slot name.
 const MAX_NAME: usize = 30;
-
-pub fn account(desired: &DesiredState<'_>) -> ServiceAccount {
-    ServiceAccount {
-        metadata: desired.id.metadata(Child::InvalidationAccount),
-        automount_service_account_token: Some(false),
-        ..ServiceAccount::default()
-    }
-}
 
 /// Renders the settings file for `mizuya-node invalidate`.
 pub fn settings(desired: &DesiredState<'_>, postgres: &Postgres) -> Result<String, RenderError> {

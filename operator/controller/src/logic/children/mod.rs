@@ -24,10 +24,9 @@ use self::disruption_budget::Budget;
 use super::{
     drift,
     names::{Child, Identity, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
-    operator_facts::OperatorFacts,
     quantity,
 };
-use crate::crd::{CacheCluster, NOT_A_SIZE};
+use crate::crd::{CacheCluster, NOT_A_SIZE, OperatorFacts};
 
 /// Everything that the children are rendered from.
 #[derive(Clone, Debug)]
@@ -101,7 +100,9 @@ impl DesiredState<'_> {
             | Child::ClientAuthority
             | Child::ClientCertificate
             | Child::Connection => return Ok(None),
-            Child::ServiceAccount => serde_json::to_value(service_account::render(self)),
+            Child::ServiceAccount | Child::InvalidationAccount => {
+                serde_json::to_value(service_account::render(self, child))
+            }
             Child::Settings => serde_json::to_value(config_map::render(self)?),
             Child::PeersService => serde_json::to_value(services::peers(self)),
             Child::ClientService => serde_json::to_value(services::client(self)),
@@ -111,10 +112,9 @@ impl DesiredState<'_> {
             Child::DaemonSet if self.replicas == 0 => return Ok(None),
             Child::DaemonSet => serde_json::to_value(daemon_set::render(self)?),
             Child::StatefulSet => serde_json::to_value(stateful_set::render(self)?),
-            Child::InvalidationAccount | Child::Invalidation => match &self.cluster.spec.postgres {
-                None => return Ok(None),
-                Some(_) if child == Child::InvalidationAccount => serde_json::to_value(invalidation::account(self)),
+            Child::Invalidation => match &self.cluster.spec.postgres {
                 Some(spec) => Ok(invalidation::deployment(self, spec)),
+                None => return Ok(None),
             },
             Child::DisruptionBudget => match self.budget {
                 Some(budget) => serde_json::to_value(disruption_budget::render(self, budget)),

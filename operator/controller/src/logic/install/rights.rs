@@ -41,18 +41,17 @@ fn rules_for_clusters() -> Vec<Value> {
     ]
 }
 
-fn binding(kind: &str, name: &str, namespace: Option<&str>, install: &Install) -> Value {
-    let mut metadata = json!({ "name": name, "labels": labels() });
-    if let Some(namespace) = namespace {
-        metadata["namespace"] = json!(namespace);
-    }
-    json!({
+/// Returns a role, and its binding to the operator's account.
+fn bound_role(kind: &str, name: &str, namespace: Option<&str>, rules: &[Value], install: &Install) -> [Value; 2] {
+    let role = role(kind, name, namespace, rules);
+    let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": format!("{kind}Binding"),
-        "metadata": metadata,
+        "metadata": role["metadata"],
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name },
         "subjects": [{ "kind": "ServiceAccount", "name": install.service_account, "namespace": install.namespace }],
-    })
+    });
+    [role, binding]
 }
 
 fn role(kind: &str, name: &str, namespace: Option<&str>, rules: &[Value]) -> Value {
@@ -81,12 +80,9 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
         }
         Some(namespace) => ("Role", Some(namespace.as_str())),
     };
-    vec![
-        role(kind, &install.name, watched, &rules),
-        binding(kind, &install.name, watched, install),
-        role("Role", &own_name, own, &rules_for_itself),
-        binding("Role", &own_name, own, install),
-    ]
+    let for_clusters = bound_role(kind, &install.name, watched, &rules, install);
+    let for_itself = bound_role("Role", &own_name, own, &rules_for_itself, install);
+    [for_clusters, for_itself].concat()
 }
 
 /// Roles for users, aggregated into Kubernetes' own roles `view`, `edit` and `admin`.

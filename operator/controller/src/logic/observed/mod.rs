@@ -26,7 +26,8 @@ pub use pod::PodState;
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
 
-use super::{drift, names::Identity, operator_facts::OperatorFacts};
+use super::{drift, names::Identity};
+use crate::crd::OperatorFacts;
 
 /// The complete input of planning and reporting.
 #[derive(Clone, Debug)]

@@ -69,8 +69,8 @@ impl PodState {
         let meta = &pod.metadata;
         let status = pod.status.clone().unwrap_or_default();
         let container = container_status(&status);
-        let ready_condition = condition(&status, "Ready");
-        let ready = ready_condition.is_some_and(|(value, _)| value == "True");
+        let ready_condition = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
+        let ready = ready_condition.is_some_and(|condition| condition.status == "True");
         let state = container.and_then(|container| container.state.as_ref());
         let running = state.is_some_and(|state| state.running.is_some());
         let ended = state.is_some_and(|state| state.terminated.is_some());
@@ -78,14 +78,14 @@ impl PodState {
             container.restart_count > 0 || container.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
         });
         let annotation = |name: &str| meta.annotations.as_ref()?.get(name).cloned();
-        let created_at = || meta.creation_timestamp.as_ref().map(|time| time.0);
+        let changed_at = ready_condition.and_then(|condition| condition.last_transition_time.as_ref());
         Self {
             name: meta.name.clone().unwrap_or_default(),
             uid: meta.uid.clone().unwrap_or_default(),
             resource_version: meta.resource_version.clone().unwrap_or_default(),
             address: status.pod_ip.clone().filter(|address| !address.is_empty()),
             ready,
-            ready_changed_at: ready_condition.and_then(|(_, changed_at)| changed_at).or_else(created_at),
+            ready_changed_at: changed_at.or(meta.creation_timestamp.as_ref()).map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
             terminating_since: terminating_since(meta),
             running,
@@ -202,11 +202,6 @@ fn terminating_since(meta: &ObjectMeta) -> Option<Timestamp> {
 
 fn container_status(status: &PodStatus) -> Option<&ContainerStatus> {
     status.container_statuses.as_ref()?.iter().find(|container| container.name == CONTAINER)
-}
-
-fn condition<'a>(status: &'a PodStatus, name: &str) -> Option<(&'a str, Option<Timestamp>)> {
-    let found = status.conditions.as_ref()?.iter().find(|condition| condition.type_ == name)?;
-    Some((&found.status, found.last_transition_time.as_ref().map(|time| time.0)))
 }
 
 fn waiting(status: &PodStatus) -> Option<(String, String)> {

@@ -365,7 +365,7 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
     if reconciled.plan.replicas == 0 {
         return ConditionValue::no(KIND, Reason::Stopped, "replicas is 0");
     }
-    let warnings = validation::warnings(&reconciled.observed.kubernetes.cluster, reconciled.plan.replicas);
+    let warnings = validation::quorums(&observed.kubernetes.cluster, reconciled.plan.replicas).warnings();
     if !warnings.is_empty() {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }

@@ -39,7 +39,7 @@ fn is_own(problem: &ProblemStatus) -> bool {
 /// them.
 fn differing_users(observed: &Observed) -> Option<ProblemStatus> {
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
-    let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
+    let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users);
     (!differences.is_empty()).then(|| ProblemStatus {
         code: Reason::UsersDiffer.to_string(),
         subject: String::new(),

@@ -7,13 +7,12 @@ use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
     crd::{
         Binding, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, InternalStatus, LoadsStatus,
-        OperatorStatus, PlannedChange, Ports, QuorumStatus, ReplicasFrom, SizingStatus,
+        PlannedChange, Ports, QuorumStatus, ReplicasFrom, SizingStatus,
     },
     logic::{
         children,
         names::Child,
         observed::Observed,
-        operator_facts::OperatorFacts,
         plan::{capacity::ClusterSize, progress::ClusterProgress, rotation},
         preview::preview,
         quantity, validation,
@@ -77,28 +76,13 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
     let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied(reconciled) && is_complete && !plan.is_stopped());
     let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
-    let OperatorFacts {
-        namespace,
-        node_image,
-        reads_nodes,
-        forbids_external_services,
-        forbids_egress,
-        kubernetes_minor,
-    } = observed.operator.clone();
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     InternalStatus {
         corrected_replicas: corrected_replicas(reconciled),
         last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
         last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
         started_empty_at: started_empty_at(reconciled, cluster_id),
-        operator: Some(OperatorStatus {
-            namespace,
-            node_image,
-            reads_nodes,
-            forbids_external_services,
-            forbids_egress,
-            kubernetes_minor,
-        }),
+        operator: Some(observed.operator.clone()),
         drain: drain(reconciled),
         restarting_pod: plan.restarting.map(|ordinal| observed.id().pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),

@@ -19,7 +19,7 @@ use k8s_openapi::{
 };
 use kubernetes::{Kubernetes, Phase};
 use mizuya_operator::{
-    crd::{CacheCluster, CacheClusterSpec, Resources},
+    crd::{CacheCluster, CacheClusterSpec, OperatorFacts, Resources},
     logic::{
         names::{Child, Identity, LATE_ZONE_REVISION, MANAGER, ROTATED_AT_ANNOTATION},
         observed::{
@@ -29,7 +29,6 @@ use mizuya_operator::{
             node_sizes::{self, Size},
             nodes::NodeReply,
         },
-        operator_facts::OperatorFacts,
         plan::{
             Plan, plan,
             progress::ClusterProgress,
