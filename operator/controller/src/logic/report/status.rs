@@ -6,8 +6,8 @@ use mizuya_settings::quorum::Consistency;
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
     crd::{
-        Binding, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, InternalStatus, LoadsStatus,
-        PlannedChange, Ports, QuorumStatus, ReplicasFrom, SizingStatus,
+        Binding, CacheClusterSpec, CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, InternalStatus,
+        LoadsStatus, PlannedChange, QuorumStatus, ReplicasFrom, SizingStatus,
     },
     logic::{
         children,
@@ -27,7 +27,6 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
     let id = observed.id();
-    let ports = kubernetes.cluster.spec.ports;
     let pods = kubernetes.pods.len();
     let ready = kubernetes.pods.values().filter(|pod| pod.is_serving()).count();
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
@@ -52,7 +51,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
         binding: Some(Binding { name: Child::Connection.name(&id.name) }),
         origins: id.origin_urls(&kubernetes.cluster.spec),
-        ports: firewall_ports(ports),
+        ports: firewall_ports(&kubernetes.cluster.spec),
         cluster_id,
         quorum: Some(quorum(observed, plan.replicas)),
         statistics: statistics::statistics(reconciled),
@@ -178,18 +177,21 @@ fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
     ClusterSize::of(observed, &ordinals)?.capacity(observed).try_into().ok()
 }
 
-fn firewall_ports(ports: Ports) -> Vec<FirewallPort> {
+fn firewall_ports(spec: &CacheClusterSpec) -> Vec<FirewallPort> {
+    let ports = spec.ports;
     let port = |port: i32, protocol: &str, purpose: &str| FirewallPort {
         port,
         protocol: protocol.to_owned(),
         purpose: purpose.to_owned(),
     };
-    vec![
+    let mut all = vec![
         port(ports.client, "TCP", "clients"),
         port(ports.gossip_port(), "TCP", "replication between nodes, and admin calls from the operator"),
         port(ports.gossip_port(), "UDP", "gossip between nodes"),
         port(ports.http, "TCP", "health and metrics"),
-    ]
+    ];
+    all.extend(spec.origins.iter().map(|origin| port(origin.port, "TCP", "HTTP clients")));
+    all
 }
 
 fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {

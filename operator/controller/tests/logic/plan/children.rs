@@ -227,6 +227,7 @@ fn origins_have_a_service_with_unready_pods_for_as_long_as_they_exist() {
     let settings = world.kubernetes.children[&Child::Settings]["data"].to_string();
     assert!(settings.contains("timeout: 300000ms") && settings.contains("error_ttl: 3000ms"), "{settings}");
     assert_eq!(world.cluster.status.as_ref().unwrap().origins["shop"], "http://quickstart-http.default.svc:8090");
+    assert!(world.cluster.status.as_ref().unwrap().ports.iter().any(|it| it.port == 8090));
     world.cluster.spec.origins.clear();
     world.run_until_rest(60);
     assert!(!world.kubernetes.children.contains_key(&Child::OriginsService));
