@@ -101,8 +101,8 @@ fn requests(name: &str, redis: &mut Client) -> Vec<Words> {
     distinct.into_iter().map(|words| name.split('|').map(str::to_owned).chain(words).collect()).collect()
 }
 
-/// Sends the requests. Before each, creates its keys with one of [`VALUES`], and after each, deletes whatever key it may
-/// have left.
+/// Sends the requests. Before each, creates its keys with one of [`VALUES`], and after each, deletes whatever key it
+/// may have left.
 fn replies(client: &mut Client, command: &Command, requests: &[Words], value: Option<&str>) -> Vec<Reply> {
     let mut pipeline = Vec::new();
     let mut positions = Vec::new();
