@@ -13,8 +13,8 @@
 //! commands), unless they are delayed.
 //!
 //! [`Requests`] owns the state and chooses the path. Its methods are in this file for clients, in `from_peers` for
-//! other members' messages, in `serve` for requests that may have to wait, and in `commits` for the node's own
-//! requests. The other modules do the work, borrow only the state that they need, and never call back:
+//! other members' messages, in `serve` for requests that may have to wait, and in `attempt_commits` for the node's
+//! own requests. The other modules do the work, borrow only the state that they need, and never call back:
 //!
 //! | work | modules |
 //! |---|---|
@@ -22,8 +22,8 @@
 //! | sending them to another member, and handling the outcome | `forward`; [`near_cache`] answers hot keys instead |
 //! | waiting | `queue`, `delayed` |
 
+mod attempt_commits;
 pub mod awaited;
-mod commits;
 mod delayed;
 pub mod execute;
 mod forward;

@@ -10,10 +10,10 @@
 //! watermarks that measure the stream's progress. [`confirmations`] reports that progress to the nodes, with the
 //! problems from [`freshness`].
 
+mod cache_deletion;
 mod catalog;
 mod confirmations;
 mod database;
-mod deletion;
 mod freshness;
 mod http;
 mod marks;
@@ -83,7 +83,7 @@ pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     }
     progress.set_problem(Some("stopping".to_owned()));
     let settings = read(&settings_file)?;
-    if deletion::is_cache_gone(&Nodes::new(&settings)).await {
+    if cache_deletion::is_cache_gone(&Nodes::new(&settings)).await {
         forget_changes(&settings).await?;
     }
     Ok(())
