@@ -260,7 +260,10 @@ fn many_unfinished_commands_raise_the_alert_for_memory_pressure() {
         let address = cache.service_address().await?;
         let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$60000\r\n{}", "x".repeat(59_000));
         let mut connections = Vec::new();
-        for _ in 0..600 {
+        // Stops at the first cut of the budget. With more pressure the node disconnects these clients and recovers, and
+        // then the alert must not fire.
+        while cache.node_statuses().await?[0].totals.is_none_or(|totals| totals.budget_bytes == totals.max_bytes) {
+            ensure!(connections.len() < 600, "the node has not cut its budget");
             let mut connection = TcpStream::connect(address).await?;
             connection.write_all(unfinished.as_bytes()).await?;
             connections.push(connection);
