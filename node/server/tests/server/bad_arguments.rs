@@ -125,7 +125,7 @@ fn is_among(names: &str, command: &Command) -> bool {
     names.split(' ').any(|name| name == command.name)
 }
 
-/// Whether our error is right, although Redis replies otherwise.
+/// Whether our error for an existing key is right, although Redis replies otherwise.
 fn is_expected_difference(request: &[String], ours: &Reply) -> bool {
     match request[0].as_str() {
         // Redis also lists the newer options.
@@ -156,7 +156,7 @@ fn assert_same_replies(commands: impl Iterator<Item = &'static Command>, values:
                 let both_fail = ours.text.starts_with('-') && theirs.text.starts_with('-');
                 if ours != theirs
                     && !(is_among(OWN_WORDING, command) && both_fail)
-                    && !is_expected_difference(request, &ours)
+                    && !(value.is_some() && is_expected_difference(request, &ours))
                 {
                     different
                         .push(format!("{request:?} after {value:?}\n    ours:   {ours:?}\n    theirs: {theirs:?}"));
