@@ -94,6 +94,7 @@ impl Shared {
         MemberReport {
             totals: self.totals(),
             stored: self.counters.snapshot_stored.load(Ordering::Relaxed),
+            is_ready_to_close: self.task_resources.stepwise.is_ready_to_close(),
             matched_rules: self.partitions.protection.quotas().matched_rules(),
             miniatures: self.partitions.miniature_counts(),
         }
@@ -103,7 +104,8 @@ impl Shared {
     /// script may hold such a lock for longer than a lease.
     pub(crate) fn heartbeat_report(&self) -> MemberReport {
         let stored = self.counters.snapshot_stored.load(Ordering::Relaxed);
-        MemberReport { stored, ..self.counters.heartbeat_report.lock().report }
+        let is_ready_to_close = self.task_resources.stepwise.is_ready_to_close();
+        MemberReport { stored, is_ready_to_close, ..self.counters.heartbeat_report.lock().report }
     }
 
     /// Returns the sizes of this member's primaries, cached like [`Shared::heartbeat_report`].

@@ -442,6 +442,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "older_cluster_gives_way",
         "scenarios::losses::two_clusters_become_one_with_the_keys_of_the_node_that_ran_on",
     ),
+    mutant("cluster_closes_during_a_script", "scenarios::late_pods::a_cache_stops_between_two_scripts"),
+    mutant("script_begins_while_the_cluster_closes", "scenarios::late_pods::a_cache_stops_between_two_scripts"),
+    mutant("members_leave_during_a_script", "scenarios::late_pods::a_cache_stops_between_two_scripts"),
     mutant(
         "who_leaves_a_closed_cluster_loses_its_marks",
         "scenarios::volumes::a_lost_volume_loses_nothing_after_a_shutdown_of_all_nodes",

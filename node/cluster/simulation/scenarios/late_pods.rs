@@ -5,15 +5,16 @@ mod random;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mizuya_cluster::{
     membership::member::{Intent, MemberState},
-    protocol::message::TopologyChange,
+    protocol::{message::TopologyChange, origin::RequestId},
     topology::{LiveSettings, Purpose},
 };
 use mizuya_store::resp::Reply;
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
-use super::transactions::words;
+use super::{request_of_scenario, transactions::words};
 use crate::{
     nodes::{host_of, name_of},
     world::Disk,
@@ -266,6 +267,46 @@ fn a_crash_just_after_a_clean_start_loses_nothing() {
         cache.run_for(3000);
         cache.start(crashed);
         cache.assert_nothing_lost();
+    }
+}
+
+/// Returns a call of a script that runs step by step for `millis`. It writes `done:N` before it returns.
+fn slow_script(number: u64, millis: u64) -> Vec<Bytes> {
+    let script = "redis.call('DBSIZE') redis.call('SET', 'begun:' .. ARGV[1], 1) \
+        redis.call('SET', 'timer:' .. ARGV[1], 1, 'PX', ARGV[2]) \
+        while redis.call('GET', 'timer:' .. ARGV[1]) do redis.call('DBSIZE') end \
+        return redis.call('SET', 'done:' .. ARGV[1], 1)";
+    [vec!["EVAL".into(), script.into()], words(&format!("0 {number} {millis}"))].concat()
+}
+
+/// The first script outlasts `leave_timeout`, and clients keep sending others until the cluster is closed.
+#[test]
+fn a_cache_stops_between_two_scripts() {
+    for (members, seed) in [(3, 0), (3, 1), (3, 2), (8, 3)] {
+        let mut cache = Cache::new(Layout { members, pages: 10, ..VOLUMES }, seed);
+        let start_script = |cache: &mut Cache, number: u64, millis| {
+            let host = members - 1 - number as usize % 2;
+            let client = RequestId { connection: 100 + number, ..request_of_scenario(host) };
+            cache.cluster.start_task(host, client, &slow_script(number, millis));
+            cache.run_for(100);
+        };
+        start_script(&mut cache, 0, 5000);
+        if seed == 1 {
+            cache.cluster.request_change(0, TopologyChange::Close);
+        }
+        (0..members).for_each(|host| cache.terminate(host));
+        for number in 1..80 {
+            if cache.cluster.nodes.topology().is_some_and(|topology| !topology.closed) {
+                start_script(&mut cache, number, 500);
+            }
+        }
+        cache.stop(&[]);
+        cache.cluster.world.disks.hosts[seed as usize] = Disk::default();
+        (0..members).for_each(|host| cache.start(host));
+        cache.assert_nothing_lost();
+        let keys = cache.keys();
+        let count = |prefix: &str| keys.iter().filter(|key| key.starts_with(prefix.as_bytes())).count();
+        cache.require(count("begun:") > 0 && count("begun:") == count("done:"), "each script that began is done");
     }
 }
 

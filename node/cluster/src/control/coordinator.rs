@@ -193,6 +193,7 @@ impl Coordinator {
             joiners,
             caught_up: local.reachability.caught_up(topology),
             rejoining: local.rejoining(topology, now),
+            ready_to_close: local.reachability.ready_to_close(topology, cx.shared),
             overdue: local.missing.overdue(topology),
             states: requests.states.iter().map(|(id, (state, _))| (*id, *state)).collect(),
             forget: requests.forget.keys().filter(|name| has_successor || *name != own_name).cloned().collect(),

@@ -28,6 +28,8 @@ pub(crate) struct Departure {
     pub(super) rejoins: u32,
     /// What changes as long as the handover advances, and when it last changed (rule U5, handover).
     last_advance: Option<((u64, u64), Millis)>,
+    /// When a member's scripts or transactions last kept the cluster from closing (rule V6, closed clusters).
+    pub(super) closing_delayed: Option<Millis>,
     /// Partitions whose primary has left while this member was leaving too, and has reported their keys as lost.
     pub(crate) reported_by_others: BTreeSet<Partition>,
 }
@@ -46,6 +48,8 @@ pub struct LeaveProgress {
     pub gone: bool,
     /// When a topology was last committed or entries were last moved, since the member began to leave.
     pub advanced: Option<Millis>,
+    /// When a member's scripts or transactions last kept the cluster from closing.
+    pub closing_delayed: Option<Millis>,
 }
 
 /// The time limits of a handover after SIGTERM (rule U5, handover).
@@ -69,6 +73,14 @@ impl LeaveLimits {
         // A snapshot saves everything, and may need all of a grace period that is shorter than announced.
         let advanced = progress.advanced.filter(|_| !self.has_volume && !mutant!("handover_ends_despite_progress"));
         (advanced.unwrap_or(self.began) + self.leave_timeout).min(self.began + self.time_to_serve())
+    }
+
+    /// Returns when the member exits although it is not drained. That is later than [`LeaveLimits::deadline`] if the
+    /// cluster has waited for a script or transaction before it closes.
+    pub fn last_deadline(&self, progress: LeaveProgress) -> Millis {
+        let delayed = progress.closing_delayed.filter(|_| !mutant!("members_leave_during_a_script"));
+        let closes = delayed.map_or(self.began, |at| at.min(self.deadline_of_commands()) + self.leave_timeout);
+        self.deadline(progress).max(closes.min(self.began + self.time_to_serve()))
     }
 
     /// Returns when the member stops waiting for its clients' running commands. Half of the time is left for a
@@ -238,7 +250,7 @@ impl Departure {
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
-        let must_wait = volume.works() && topology.all_restart() && !topology.closed || is_vote_needed(topology, me);
+        let must_wait = topology.is_closing(volume.works()) || is_vote_needed(topology, me);
         // Copies that lack memory are built anyway once the wait for a paused member is over.
         let would_lose_keys = awaits_taker(routing, missing) || has_taker(routing, missing);
         LeaveProgress {
@@ -247,6 +259,7 @@ impl Departure {
             drained: (drained(topology, me) && !must_wait || !others) && !would_lose_keys,
             gone: self.removed || !others,
             advanced,
+            closing_delayed: self.closing_delayed,
         }
     }
 

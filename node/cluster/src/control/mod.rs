@@ -582,6 +582,13 @@ impl Control {
     fn watch_handover(&mut self, cx: &CallContext<'_>) {
         self.proposed_lately.take_if(|at| *at + ABANDONED_AFTER <= cx.now());
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
+        if topology.is_closing(self.missing.has_volumes) {
+            let ready = self.reachability.ready_to_close(topology, cx.shared);
+            if topology.live().any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
+            {
+                self.departure.closing_delayed = Some(cx.now());
+            }
+        }
         let others = topology.live().filter_map(|member| Some(self.reachability.heartbeats.get(&member.name)?.report));
         let moved = others.chain([cx.shared.heartbeat_report()]).map(|report| report.totals.moved_bytes);
         self.departure.watch_handover(

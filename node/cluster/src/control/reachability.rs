@@ -23,6 +23,7 @@ use super::{
     heartbeats::{Heartbeats, MISSED_HEARTBEATS},
 };
 use crate::{
+    call::Shared,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     protocol::message::Path,
     topology::{Epoch, Topology, view::View},
@@ -206,6 +207,18 @@ impl Reachability {
             contact.is_some_and(|contact| contact.generation == member.generation && contact.committed.counter > 0)
         };
         topology.in_state(MemberState::Joining).filter(has_topology).map(|member| member.id).collect()
+    }
+
+    /// Returns the live members that are ready for the cluster to close (rule V6, closed clusters).
+    pub(super) fn ready_to_close(&self, topology: &Topology, shared: &Shared) -> BTreeSet<MemberId> {
+        let is_ready = |member: &&Member| {
+            if member.name == self.own_name {
+                return shared.task_resources.stepwise.is_ready_to_close();
+            }
+            let contact = self.heartbeats.get(&member.name);
+            contact.is_some_and(|contact| contact.generation == member.generation && contact.report.is_ready_to_close)
+        };
+        topology.live().filter(is_ready).map(|member| member.id).collect()
     }
 
     /// Returns the live members whose heartbeats don't arrive here.

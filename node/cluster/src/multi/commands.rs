@@ -71,7 +71,7 @@ pub(super) async fn several_keys(
 }
 
 /// Counts a command that is too large for isolation, and returns its error.
-pub(super) fn refuse(router: &Router, body: Body<'_>, limit: Limit) -> CommandResult {
+pub(super) fn refuse(router: &mut Router, body: Body<'_>, limit: Limit) -> CommandResult {
     body.allow_unisolated(router, limit, Fallback::Refuse).map(|()| unexpected_reply())
 }
 

@@ -87,8 +87,8 @@ impl Body<'_> {
     }
 
     /// Counts a command that is too large for isolation. Fails if it must not run without isolation (rule X10, limits
-    /// of isolation).
-    pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
+    /// of isolation), or [can't begin](Router::begin_steps) now.
+    pub(super) fn allow_unisolated(self, router: &mut Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.task_resources.report;
         report.count(self.kind(), Ending::TooLarge);
         if fallback == Fallback::Refuse || router.isolation != Isolation::Auto {
@@ -99,7 +99,7 @@ impl Body<'_> {
             )));
         }
         report.not_isolated(&self.name(), limit.text(), router.clock().now);
-        Ok(())
+        router.begin_steps()
     }
 }
 

@@ -35,6 +35,7 @@ use crate::{
         TaskResources,
         attempts::{Commit, CommitOutcome},
         memory::{MemoryWait, Reservation},
+        stepwise::StepwiseOperation,
     },
 };
 
@@ -89,6 +90,7 @@ pub(super) struct Router {
     pub(super) rules: Arc<Rules>,
     pub(super) permissions: Option<Bytes>,
     memory: Reservation,
+    stepwise: Option<StepwiseOperation>,
     id: RequestId,
     random: u64,
 }
@@ -111,6 +113,7 @@ impl Router {
             rules,
             permissions,
             memory,
+            stepwise: None,
             id,
             random,
         }
@@ -293,6 +296,16 @@ impl Router {
     pub(super) fn exceed(&mut self, limit: Limit) -> Result<(), Reply> {
         self.fail(Failure::TooLarge(limit));
         if self.has_failed() { Err(ABORTED) } else { Ok(()) }
+    }
+
+    /// Keeps the cluster from closing until the task ends. Call this before writes that are not one commit. Fails if
+    /// the cluster is already closing (rule V6, closed clusters).
+    pub(super) fn begin_steps(&mut self) -> Result<(), Reply> {
+        self.stepwise = self.task_resources.stepwise.begin(self.id.connection);
+        if self.stepwise.is_none() {
+            return Err(Reply::error("UNAVAILABLE not executed: all nodes of the cache are stopping; try again later"));
+        }
+        Ok(())
     }
 
     // ---- requests

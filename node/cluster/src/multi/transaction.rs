@@ -133,6 +133,9 @@ async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
     keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
     let partitions: Vec<_> = batches.keys().copied().collect();
     if writes_to_several_partitions(steps) {
+        if let Err(error) = router.begin_steps() {
+            return error;
+        }
         router.task_resources.report.count_split_transaction();
     }
     let request = |(partition, steps)| {

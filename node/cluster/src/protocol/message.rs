@@ -100,6 +100,9 @@ pub struct MemberReport {
     pub totals: Totals,
     /// Whether the member's volume currently has a snapshot.
     pub stored: bool,
+    /// The member knows that all members are leaving, and its clients' scripts and transactions have finished (rule V6,
+    /// closed clusters).
+    pub is_ready_to_close: bool,
     pub matched_rules: MatchedRules,
     pub miniatures: miniatures::Counts,
 }

@@ -6,6 +6,7 @@ pub(crate) mod known_scripts;
 pub(crate) mod memory;
 pub mod report;
 pub(crate) mod running_scripts;
+pub(crate) mod stepwise;
 
 use std::{
     sync::{
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 
 use self::{
     attempts::OpenAttempts, known_scripts::KnownScripts, memory::MemoryPool, report::Report,
-    running_scripts::RunningScripts,
+    running_scripts::RunningScripts, stepwise::StepwiseOperations,
 };
 use crate::{config::Config, membership::member::MemberId, protocol::origin::RequestId};
 
@@ -54,6 +55,7 @@ pub struct TaskResources {
     pub(crate) misses_without_store: AtomicU64,
     pub(crate) known_scripts: KnownScripts,
     pub(crate) running_scripts: RunningScripts,
+    pub(crate) stepwise: StepwiseOperations,
     pub(crate) memory: Arc<MemoryPool>,
     pub(crate) attempts: OpenAttempts,
     pub report: Report,
@@ -78,6 +80,7 @@ impl TaskResources {
             misses_without_store: AtomicU64::new(0),
             known_scripts: KnownScripts::default(),
             running_scripts: RunningScripts::default(),
+            stepwise: StepwiseOperations::default(),
             memory: Arc::new(MemoryPool::new(max_value)),
             attempts: OpenAttempts::default(),
             report: Report::default(),

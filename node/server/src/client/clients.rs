@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     os::fd::RawFd,
     ptr,
@@ -90,8 +90,6 @@ pub(super) struct Client {
     is_killed: AtomicBool,
     /// The connection executes no further command, and only sends its last replies.
     has_finished: AtomicBool,
-    /// The number of the multi-step command that is running, or 0.
-    running_task: AtomicU64,
 }
 
 impl Client {
@@ -116,7 +114,6 @@ impl Client {
             should_move: AtomicBool::new(false),
             is_killed: AtomicBool::new(false),
             has_finished: AtomicBool::new(false),
-            running_task: AtomicU64::new(0),
         }
     }
 
@@ -132,10 +129,6 @@ impl Client {
 
     pub(super) fn set_finished(&self) {
         self.has_finished.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn set_running_task(&self, number: Option<u64>) {
-        self.running_task.store(number.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The address at which the client has reached this node.
@@ -397,13 +390,6 @@ impl Clients {
     /// Whether no connection executes commands any more.
     pub(super) fn have_finished(&self) -> bool {
         self.open.lock().values().all(|client| client.has_finished.load(Ordering::Relaxed))
-    }
-
-    /// Returns the connection and the number of each multi-step command that is running.
-    pub(super) fn running_tasks(&self) -> BTreeSet<(u64, u64)> {
-        let open = self.open.lock();
-        let tasks = open.values().map(|client| (client.id, client.running_task.load(Ordering::Relaxed)));
-        tasks.filter(|(_, number)| *number != 0).collect()
     }
 
     /// The busiest clients, by host and user.

@@ -236,12 +236,6 @@ impl ClientPort {
         self.context.clients.kill_users(|name| users.find(name.as_bytes()).is_none());
     }
 
-    /// Returns a check for whether the multi-step commands that are running now have ended.
-    pub(crate) fn watch_running_commands(&self) -> impl Fn() -> bool {
-        let running = self.context.clients.running_tasks();
-        move || self.context.clients.running_tasks().is_disjoint(&running)
-    }
-
     /// Whether no connection executes commands any more, after [`ClientPort::close`].
     pub(crate) fn has_finished_commands(&self) -> bool {
         self.context.clients.have_finished()

@@ -10,8 +10,9 @@
 
 use std::{env, time::Duration};
 
-use mizuya_cluster::{LeaveLimits, membership::member::Intent};
+use mizuya_cluster::{LeaveLimits, LeaveProgress, membership::member::Intent};
 use mizuya_settings::Settings;
+use mizuya_store::clock::Millis;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Instant, sleep, sleep_until, timeout},
@@ -94,15 +95,9 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     let engine = server.engine().clone();
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
     let Settings { leave_timeout, grace_period, .. } = *engine.settings();
-    let mut limits =
+    let limits =
         LeaveLimits { began: engine.clock().now, leave_timeout, grace_period, has_volume: engine.volume().is_some() };
     let commands_end = began + Duration::from_millis(limits.deadline_of_commands().since(limits.began));
-    if limits.has_volume {
-        // If all members leave, writes stop (rule V6, closed clusters), and the snapshots would have half a script.
-        until(commands_end.min(began + LONGEST_COMMAND), server.client_port().watch_running_commands()).await;
-        limits.grace_period = grace_period.saturating_sub(began.elapsed());
-        limits.began = engine.clock().now;
-    }
     engine.node().admin().begin_leave(Intent::Restart, engine.clock());
     // The handover runs meanwhile. Check it afterwards, because a node that was still starting may have joined by then.
     sleep_until(began + settle).await;
@@ -113,8 +108,8 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
         .await;
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     until(commands_end.min(Instant::now() + LONGEST_REPLY), || !engine.node().admin().holds_long_replies()).await;
-    // The node may also have joined while its clients were draining.
-    until_drained(&engine, limits).await;
+    // The node may also have joined while its clients were draining, and a closing cluster may wait for a script.
+    until_drained(&engine, |progress| limits.last_deadline(progress)).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
     until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;
@@ -129,7 +124,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
 /// Returns the number of keys that no remaining member has.
 async fn wait_for_handover(engine: &Engine, limits: LeaveLimits) -> u64 {
     let node = engine.node();
-    if !until_drained(engine, limits).await && !limits.has_volume {
+    if !until_drained(engine, |progress| limits.deadline(progress)).await && !limits.has_volume {
         let primaries = node.admin().leave_progress().primaries;
         tracing::error!(primaries, "the handover made no progress for leave_timeout, or outlasted grace_period");
     }
@@ -143,10 +138,10 @@ async fn wait_for_handover(engine: &Engine, limits: LeaveLimits) -> u64 {
 }
 
 /// Returns false if the handover has timed out.
-async fn until_drained(engine: &Engine, limits: LeaveLimits) -> bool {
+async fn until_drained(engine: &Engine, deadline: impl Fn(LeaveProgress) -> Millis) -> bool {
     loop {
         let progress = engine.node().admin().leave_progress();
-        if progress.drained || engine.clock().now >= limits.deadline(progress) {
+        if progress.drained || engine.clock().now >= deadline(progress) {
             return progress.drained;
         }
         sleep(CHECK_EVERY).await;

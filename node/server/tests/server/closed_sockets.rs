@@ -169,16 +169,38 @@ fn a_shutdown_waits_for_a_script_that_has_written() {
     observer.expect(&[("EXISTS done", ":1")]);
 }
 
+/// Runs in steps for 2.5 s. Writes `begun` all the while, and `done` at the end.
+const SLOW_SCRIPT: &str = "redis.call('DBSIZE') redis.call('SET', 'timer', 1, 'PX', 2500) \
+    repeat redis.call('SET', 'begun', 1) until not redis.call('GET', 'timer') return redis.call('SET', 'done', 1)";
+
 #[test]
 fn the_last_snapshot_has_all_of_a_script_that_ran_at_the_signal() {
     let single = |settings| Settings { mode: Mode::Single, ..settings };
     let mut cluster = Cluster::new(1).with(single).with_volumes().started();
-    let script = "redis.call('DBSIZE') redis.call('SET', 'timer', 1, 'PX', 2500) \
-        repeat redis.call('SET', 'begun', 1) until not redis.call('GET', 'timer') return redis.call('SET', 'done', 1)";
     let mut client = cluster.client(1);
-    client.send_all(&parse(&format!("EVAL \"{script}\" 0")));
+    client.send_all(&parse(&format!("EVAL \"{SLOW_SCRIPT}\" 0")));
     cluster.client(1).ask_until("EXISTS begun", |reply| reply == ":1\r\n");
     cluster.restart(1);
     assert_eq!(client.rest(), b"+OK\r\n");
     cluster.client(1).expect(&[("EXISTS begun done", ":2")]);
+}
+
+/// The script outlasts `leave_timeout`, and needs the other nodes, which have nothing else to wait for.
+#[test]
+fn nodes_that_all_stop_finish_a_script_and_can_then_lose_a_volume() {
+    let impatient = |settings| Settings { leave_timeout: Duration::from_secs(2), ..settings };
+    let mut cluster = Cluster::new(3).with(impatient).with_volumes().started();
+    let mut client = cluster.client(1);
+    client.pipeline(&sets(100));
+    client.send_all(&parse(&format!("EVAL \"{SLOW_SCRIPT}\" 0")));
+    cluster.client(2).ask_until("EXISTS begun", |reply| reply == ":1\r\n");
+    (1..=3).for_each(|member| cluster.terminate(member));
+    assert_eq!(client.rest(), b"+OK\r\n");
+    for member in 1..=3 {
+        assert!(cluster.exited(member).success());
+    }
+    fs::remove_dir_all(cluster.volume(1)).unwrap();
+    (1..=3).for_each(|member| cluster.start(member));
+    cluster.settled();
+    cluster.client(1).expect(&[("EXISTS begun done", ":2"), ("DBSIZE", ":102")]);
 }

@@ -263,7 +263,7 @@ impl Cache {
         let progress = cluster.nodes.node(host)?.admin().leave_progress();
         Some(match step {
             Stopping::HandingOver(limits)
-                if progress.drained || cluster.clock(host).now >= limits.deadline(progress) =>
+                if progress.drained || cluster.clock(host).now >= limits.last_deadline(progress) =>
             {
                 cluster.finish_leave(host);
                 Stopping::SayingGoodbye { until: cluster.world.now + GOODBYE_TIMEOUT }

@@ -321,6 +321,7 @@ fn report_out(report: &MemberReport) -> wire::MemberReport {
     wire::MemberReport {
         totals: Some(report.totals),
         stored: report.stored,
+        is_ready_to_close: report.is_ready_to_close,
         matched_rules: report.matched_rules.to_vec(),
         miniatures: Some(wire::MiniatureCounts {
             nodes: report.miniatures.scale.nodes,
@@ -346,6 +347,7 @@ fn report_in(report: wire::MemberReport) -> MemberReport {
     MemberReport {
         totals: report.totals.unwrap_or_default(),
         stored: report.stored,
+        is_ready_to_close: report.is_ready_to_close,
         matched_rules: report.matched_rules.try_into().unwrap_or_default(),
         miniatures: report.miniatures.and_then(counts_in).unwrap_or_default(),
     }

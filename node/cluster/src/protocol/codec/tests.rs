@@ -252,6 +252,7 @@ fn control() -> impl Strategy<Value = Message> {
             |((sent, keys), accepted, committed, silent)| {
                 let report = Box::new(MemberReport {
                     totals: Totals { keys, ..Totals::default() },
+                    is_ready_to_close: keys % 2 == 0,
                     matched_rules: [keys; 4],
                     miniatures: Counts { misses: [keys; 6], ..Counts::default() },
                     ..MemberReport::default()

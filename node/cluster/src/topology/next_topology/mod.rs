@@ -90,6 +90,8 @@ pub struct CoordinatorInput {
     pub caught_up: BTreeSet<MemberId>,
     /// Members that were declared down, still run, and ask to rejoin (rule U2, rejoining).
     pub rejoining: BTreeSet<MemberId>,
+    /// Members that know that all members are leaving, and whose clients' scripts and transactions have finished.
+    pub ready_to_close: BTreeSet<MemberId>,
     pub overdue: Overdue,
     /// Member states requested by users, the operator, or the members themselves.
     pub states: BTreeMap<MemberId, MemberState>,
@@ -384,13 +386,14 @@ impl Next<'_> {
         }
     }
 
-    /// Closes the cluster when all members are restarting: writes stop, and members that have left stay in sync, so any
-    /// of their volumes is enough (rule V6, closed clusters). Reopens it as soon as a member stays.
+    /// Closes the cluster when all members are restarting and ready: writes stop, and members that have left stay in
+    /// sync, so any of their volumes is enough (rule V6, closed clusters). Reopens it as soon as a member stays.
     fn close_or_open(&mut self) {
         let topology = &self.topology;
         let has_volumes = self.input.restore.is_some();
+        let are_ready = topology.live().all(|member| self.input.ready_to_close.contains(&member.id));
         if topology.live().next().is_some() {
-            self.topology.closed = has_volumes && topology.all_restart();
+            self.topology.closed = has_volumes && topology.all_restart() && (topology.closed || are_ready);
         }
         // Frozen primaries evict nothing, so a build could exceed its member's memory.
         for assignment in self.topology.partitions.iter_mut().filter(|_| self.topology.closed) {

@@ -123,7 +123,6 @@ impl Session {
         if self.waits.ends_connection_now() {
             self.end_after_reply();
         }
-        self.client.set_running_task(self.waits.running_task().filter(|_| !self.waits_for_reader()));
         self.waits.release_if_done();
     }
 

@@ -106,14 +106,6 @@ impl Waits {
         self.0.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
     }
 
-    /// Returns the number of the task that blocks later commands, if it has begun and doesn't wait for another client.
-    pub(super) fn running_task(&self) -> Option<u64> {
-        match self.0.as_ref()?.stack.first()? {
-            Wait::Turn(task) | Wait::Replies { task, .. } if !task.is_interruptible => Some(task.number()),
-            _ => None,
-        }
-    }
-
     /// Bytes of the requests that block later commands.
     #[inline]
     pub(super) fn blocking_bytes(&self) -> usize {
