@@ -295,10 +295,11 @@ fn a_cache_stops_between_two_scripts() {
             cache.cluster.request_change(0, TopologyChange::Close);
         }
         (0..members).for_each(|host| cache.terminate(host));
-        for number in 1..80 {
-            if cache.cluster.nodes.topology().is_some_and(|topology| !topology.closed) {
-                start_script(&mut cache, number, 500);
-            }
+        let mut number = 0;
+        while cache.cluster.nodes.topology().is_some_and(|topology| !topology.closed) {
+            number += 1;
+            cache.require(number < 80, "the cluster closes soon after the first script");
+            start_script(&mut cache, number, 500);
         }
         cache.stop(&[]);
         cache.cluster.world.disks.hosts[seed as usize] = Disk::default();
