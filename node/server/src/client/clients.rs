@@ -22,7 +22,7 @@ use mizuya_wire::{
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
 
-use super::{access::DEFAULT_USER, stream::Transport};
+use super::{access::DEFAULT_USER, draining::READER_STALL, stream::Transport};
 
 /// A client that has sent nothing for this long is idle, and is not rebalanced.
 const IDLE: Duration = Duration::from_mins(1);
@@ -193,8 +193,8 @@ impl Client {
         }
     }
 
-    fn is_stalled(&self, now: Millis) -> bool {
-        Millis(self.last_progress.load(Ordering::Relaxed)) + Shedding::STALL <= now
+    fn is_stalled_for(&self, duration: Duration, now: Millis) -> bool {
+        Millis(self.last_progress.load(Ordering::Relaxed)) + duration <= now
     }
 
     /// Whether the connection closes after its next reply, for rebalancing.
@@ -342,7 +342,9 @@ impl Clients {
         let open = self.open.lock();
         let mut candidates: Vec<_> = open
             .values()
-            .filter(|client| client.pinned_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled(now)))
+            .filter(|client| {
+                client.pinned_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled_for(Shedding::STALL, now))
+            })
             .map(|client| (client.no_evict.load(Ordering::Relaxed), Reverse(client.pinned_bytes()), client.id))
             .collect();
         drop(open);
@@ -390,6 +392,11 @@ impl Clients {
     /// Whether no connection executes commands any more.
     pub(super) fn have_finished(&self) -> bool {
         self.open.lock().values().all(|client| client.has_finished.load(Ordering::Relaxed))
+    }
+
+    /// Whether a client is reading its last replies, after [`Clients::have_finished`].
+    pub(super) fn have_readers(&self, now: Millis) -> bool {
+        self.open.lock().values().any(|client| client.pinned_bytes() > 0 && !client.is_stalled_for(READER_STALL, now))
     }
 
     /// The busiest clients, by host and user.

@@ -382,6 +382,9 @@ impl Connection {
                 biased;
                 written = writer.send(writes.then(|| session.output())), if writes || writer.is_unflushed() => {
                     written?.map_or(Ok(()), |written| self.count_written(written))?;
+                    if let Some(draining) = &mut draining {
+                        draining.keeps_up(Instant::now());
+                    }
                 }
                 Ok(replies) = late_replies.recv(), if polls_late_replies => {
                     session.receive_replies(replies);
@@ -441,12 +444,17 @@ impl Connection {
     }
 
     /// Keeps a pipeline or a client that doesn't read from delaying the shutdown (rule L2, shutdown).
-    fn check_overdue(&mut self) -> io::Result<()> {
+    fn check_overdue(&mut self, draining: &mut Draining) -> io::Result<()> {
+        let now = Instant::now();
+        let is_held_up = self.session.is_held_up_by_client() && !self.session.is_answered();
+        if !is_held_up {
+            draining.keeps_up(now);
+        }
         if !self.registration.port.admission.is_overdue.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.session.refuse_further_commands();
-        if self.session.is_held_up_by_client() && !self.session.is_answered() {
+        if is_held_up && draining.gives_up_on_reader(now) {
             self.session.break_off();
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the client doesn't read while the node shuts down"));
         }
@@ -456,7 +464,7 @@ impl Connection {
     /// Returns `None` if the connection should be closed.
     fn next_wait(&mut self, mut draining: Option<&mut Draining>) -> io::Result<Option<Wait>> {
         if let Some(draining) = &mut draining {
-            self.check_overdue()?;
+            self.check_overdue(draining)?;
             draining.allow_for_pause(draining.deadline(), Instant::now());
         }
         let draining = draining.as_deref();

@@ -25,6 +25,10 @@ const SILENCE: Duration = Duration::from_millis(30);
 const LONGEST_BURST: Duration = Duration::from_millis(100);
 /// How long after its start a drain may still be extended, because the node itself has stood still.
 const EXTENSIBLE: Duration = Duration::from_secs(5);
+/// A shutdown waits for a client to read its replies, but not once the client has read nothing for this long.
+pub(super) const READER_STALL: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for a client that keeps reading.
+pub(crate) const LONGEST_REPLY: Duration = Duration::from_secs(30);
 
 /// The state of a draining connection.
 pub(super) struct Draining {
@@ -33,11 +37,13 @@ pub(super) struct Draining {
     extensible_until: Option<Instant>,
     /// When the first and the last bytes of the burst arrived.
     burst: Option<(Instant, Instant)>,
+    /// When the client last read, or had nothing to read.
+    kept_up: Instant,
 }
 
 impl Draining {
     pub(super) fn new(now: Instant) -> Self {
-        Self { deadline: now + LAST_BURST, extensible_until: Some(now + EXTENSIBLE), burst: None }
+        Self { deadline: now + LAST_BURST, extensible_until: Some(now + EXTENSIBLE), burst: None, kept_up: now }
     }
 
     /// Allows one more burst if the node has overslept `due`, because commands that arrived in time may still be
@@ -57,6 +63,16 @@ impl Draining {
     pub(super) fn received(&mut self, now: Instant) {
         let first = self.burst.map_or(now, |(first, _)| first);
         self.burst = Some((first, now));
+    }
+
+    /// Records that the client has read replies, or has none to read.
+    pub(super) fn keeps_up(&mut self, now: Instant) {
+        self.kept_up = now;
+    }
+
+    /// Whether a shutdown has waited long enough for the client to read.
+    pub(super) fn gives_up_on_reader(&self, now: Instant) -> bool {
+        now >= (self.kept_up + READER_STALL).min(self.deadline + LONGEST_REPLY)
     }
 
     /// Nothing is read after this time. An unfinished command or transaction keeps the connection open until then.
@@ -114,6 +130,16 @@ mod tests {
         assert!(!is_late_after(&[10, 2000]) && !is_late_after(&[2000, 3000]));
         assert!(is_late_after(&[601]) && is_late_after(&[601, 2000]) && is_late_after(&[2000, 2101]));
         assert!(is_late_after(&[2000, 5000]));
+    }
+
+    #[test]
+    fn a_reader_is_waited_for_until_it_stalls_or_takes_too_long() {
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let mut draining = Draining::new(start);
+        assert!(!draining.gives_up_on_reader(after(4)) && draining.gives_up_on_reader(after(5)));
+        draining.keeps_up(after(29));
+        assert!(!draining.gives_up_on_reader(after(30)) && draining.gives_up_on_reader(after(31)));
     }
 
     #[test]

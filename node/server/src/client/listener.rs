@@ -22,7 +22,7 @@ use super::{
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long after the port was closed connections may start commands, and wait for their clients to read.
+/// How long after the port was closed connections may start commands.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the commands that have begun may take after that. A script takes at most a minute.
 const FINISH_TIMEOUT: Duration = Duration::from_mins(2);

@@ -27,7 +27,7 @@ mod command_stats;
 mod commands;
 mod connection;
 pub(crate) mod dispatcher;
-mod draining;
+pub(crate) mod draining;
 mod listener;
 mod long_reply;
 mod port;

@@ -241,6 +241,11 @@ impl ClientPort {
         self.context.clients.have_finished()
     }
 
+    /// Whether a client is reading its last replies, after [`ClientPort::has_finished_commands`].
+    pub(crate) fn has_readers(&self) -> bool {
+        self.context.clients.have_readers(self.context.engine.clock().now)
+    }
+
     /// Accepts no more connections, and lets the open ones end between two commands (rule L3, closed connections).
     pub fn close(&self) {
         self.context.admission.closed.cancel();

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::server::Server;
-use crate::engine::Engine;
+use crate::{client::draining::LONGEST_REPLY, engine::Engine};
 
 /// How long a pod may get new connections after it was removed from the endpoints (rule L2, shutdown).
 const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
@@ -28,8 +28,6 @@ const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit of a script, with a margin.
 const LONGEST_COMMAND: Duration = Duration::from_secs(65);
-/// How long the clients of other nodes may take to read the long replies that this node holds.
-const LONGEST_REPLY: Duration = Duration::from_secs(30);
 /// How long each announcement may take: first over the streams, then by gossip.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval for the shutdown's progress.
@@ -107,7 +105,9 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     until(commands_end.min(Instant::now() + 2 * LONGEST_COMMAND), || server.client_port().has_finished_commands())
         .await;
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
-    until(commands_end.min(Instant::now() + LONGEST_REPLY), || !engine.node().admin().holds_long_replies()).await;
+    // The long replies that this node holds are read by the clients of other nodes.
+    let are_replies_read = || !server.client_port().has_readers() && !engine.node().admin().holds_long_replies();
+    until(commands_end.min(Instant::now() + LONGEST_REPLY), are_replies_read).await;
     // The node may also have joined while its clients were draining, and a closing cluster may wait for a script.
     until_drained(&engine, |progress| limits.last_deadline(progress)).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));

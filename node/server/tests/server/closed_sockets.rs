@@ -144,6 +144,38 @@ fn a_shutdown_finishes_the_transaction_of_a_client_that_does_not_read() {
     check_only_the_transaction_has_finished(&mut cluster.client(2));
 }
 
+/// Sends a pipeline of `first` and long reads, stops node 1, and reads for longer than a closing port starts commands.
+/// Returns the number of replies. Panics if the last one is incomplete.
+fn read_slowly_during_shutdown(cluster: &mut Cluster, first: &str) -> usize {
+    let mut client = cluster.client(1);
+    (0..20).for_each(|key| client.expect(&[(&format!("SETRANGE {key} 15000 x"), ":")]));
+    let pairs = (0..3000).flat_map(|number| parse(&format!("{first}\nGET {}", number % 20)));
+    client.send_all(&pairs.collect::<Vec<_>>());
+    client.receive();
+    cluster.terminate(1);
+    let mut replies = 1;
+    while client.receive_unless_closed().is_some() {
+        replies += 1;
+        thread::sleep(Duration::from_millis(3));
+    }
+    assert!(cluster.exited(1).success());
+    replies
+}
+
+#[test]
+fn a_shutdown_sends_a_slow_reader_the_reply_to_each_executed_command() {
+    let mut cluster = Cluster::new(3).started();
+    let replies = read_slowly_during_shutdown(&mut cluster, "INCR counter");
+    assert_eq!(cluster.client(2).ask_strings("GET counter"), [replies.div_ceil(2).to_string()]);
+}
+
+/// All commands are answered at once, so only their replies keep the connection open.
+#[test]
+fn a_single_node_finishes_its_last_replies_before_it_exits() {
+    let mut cluster = Cluster::new(1).started();
+    read_slowly_during_shutdown(&mut cluster, "PING");
+}
+
 /// `DBSIZE` makes the scripts too large for isolation, so their first write is visible at once.
 #[test]
 fn a_shutdown_waits_for_a_script_that_has_written() {
