@@ -82,7 +82,8 @@ pub(super) struct Client {
     buffered: (AtomicUsize, AtomicUsize),
     /// Bytes that closing the connection may free, or 0 if they are negligible.
     pinned: AtomicU32,
-    /// When the client last sent or read anything, in `Millis`. Updated only while the connection pins memory.
+    /// When the client last sent or read anything, in `Millis`. Updated only while the connection pins memory
+    /// or closes.
     last_progress: AtomicU64,
     pub(super) gets_pushes: AtomicBool,
     should_move: AtomicBool,
@@ -181,7 +182,7 @@ impl Client {
     pub(super) fn set_pinned(&self, bytes: usize, now: impl FnOnce() -> Millis) {
         let bytes = if bytes > NEGLIGIBLE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
         if bytes > 0 && self.pinned_bytes() == 0 {
-            self.last_progress.store(now().0, Ordering::Relaxed);
+            self.set_last_progress(now());
         }
         self.pinned.store(bytes, Ordering::Relaxed);
     }
@@ -189,8 +190,12 @@ impl Client {
     /// Records that the client has sent or read something.
     pub(super) fn record_progress(&self, now: impl FnOnce() -> Millis) {
         if self.pinned_bytes() > 0 {
-            self.last_progress.store(now().0, Ordering::Relaxed);
+            self.set_last_progress(now());
         }
+    }
+
+    pub(super) fn set_last_progress(&self, now: Millis) {
+        self.last_progress.store(now.0, Ordering::Relaxed);
     }
 
     fn is_stalled_for(&self, duration: Duration, now: Millis) -> bool {
@@ -396,7 +401,7 @@ impl Clients {
 
     /// Whether a client is reading its last replies, after [`Clients::have_finished`].
     pub(super) fn have_readers(&self, now: Millis) -> bool {
-        self.open.lock().values().any(|client| client.pinned_bytes() > 0 && !client.is_stalled_for(READER_STALL, now))
+        self.open.lock().values().any(|client| !client.is_stalled_for(READER_STALL, now))
     }
 
     /// The busiest clients, by host and user.

@@ -68,6 +68,8 @@ const LONG_LINGER: Duration = Duration::from_secs(10);
 const LONG_LINGER_BYTES: u64 = 1 << 30;
 /// How long a client may stop reading its final replies before it is disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
+/// Poll interval of a closing connection whose last replies are still in the kernel.
+const DELIVERY_CHECK: Duration = Duration::from_millis(50);
 /// How long after its socket has failed a connection may start commands.
 const WITHOUT_CLIENT: Duration = Duration::from_mins(1);
 /// Poll interval of a paused connection, which checks whether it may continue, and of a connection with a memory
@@ -754,11 +756,30 @@ impl Connection {
             // Thousands of clients may disconnect simultaneously, so skip the lingering read.
             return Ok(());
         }
+        self.until_delivered().await;
         // After `QUIT`, the socket's buffer may still hold megabytes of a pipeline.
         let keeps_sending = self.session.is_refused() || self.session.is_closing() && discarded_bytes > 0;
         let (linger, bytes) = if keeps_sending { (LONG_LINGER, LONG_LINGER_BYTES) } else { (LINGER, LINGER_BYTES) };
         let _ = timeout(linger, discard((&mut self.reader).take(bytes))).await;
         Ok(())
+    }
+
+    /// Waits until the client's kernel has all replies, or the client stalls. This kernel would drop the rest if the
+    /// client sent a command to the closed socket, or when the pod's network is removed.
+    async fn until_delivered(&mut self) {
+        let mut draining = Draining::new(Instant::now());
+        let mut least = usize::MAX;
+        while let unacknowledged @ 1.. = self.writer.unacknowledged_bytes() {
+            if unacknowledged < least {
+                least = unacknowledged;
+                draining.keeps_up(Instant::now());
+                self.session.client().set_last_progress(self.registration.port.engine.clock().now);
+            }
+            let has_closed = timeout(DELIVERY_CHECK, discard(&mut self.reader)).await.is_ok();
+            if has_closed || draining.gives_up_on_reader(Instant::now()) {
+                return;
+            }
+        }
     }
 
     /// Writes the remaining replies. Input is discarded meanwhile, because the client may send everything before it

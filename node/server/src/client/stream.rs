@@ -3,12 +3,14 @@
 use std::{
     io::{self, IoSlice},
     net::Shutdown,
+    os::fd::AsRawFd,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
 };
 
 use mizuya_store::resp::OutputBuffer;
+use nix::libc;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::{
@@ -148,6 +150,14 @@ impl Writer {
         matches!(self, Self::Plain(_))
     }
 
+    /// Returns the written bytes that the client's kernel has not acknowledged.
+    pub(super) fn unacknowledged_bytes(&self) -> usize {
+        match self {
+            Self::Plain(writer) => unacknowledged_bytes(writer.as_ref()),
+            Self::Tls { writer, .. } => unacknowledged_bytes(writer.lock().get_ref().0),
+        }
+    }
+
     /// Sets `TCP_CORK`, so that the kernel sends the last writes, including TLS's `close_notify`, together with the
     /// FIN.
     #[cfg(target_os = "linux")]
@@ -157,6 +167,15 @@ impl Writer {
             Self::Tls { writer, .. } => SockRef::from(writer.lock().get_ref().0).set_tcp_cork(true),
         }
     }
+}
+
+/// Returns 0 on systems whose sockets lack `TIOCOUTQ`.
+#[allow(unsafe_code)] // neither nix nor socket2 wraps this request
+fn unacknowledged_bytes(socket: &impl AsRawFd) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: The request writes one `c_int`, or nothing if it fails.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).unwrap_or(0)
 }
 
 /// Converts `Poll::Pending` into a `WouldBlock` error.
@@ -206,5 +225,25 @@ impl AsyncWrite for Writer {
             Self::Plain(writer) => Pin::new(writer).poll_shutdown(context),
             Self::Tls { writer, .. } => Pin::new(&mut *writer.lock()).poll_shutdown(context),
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::{
+        io::Write,
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::unacknowledged_bytes;
+
+    #[test]
+    fn bytes_beyond_the_window_of_a_peer_that_does_not_read_are_unacknowledged() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert_eq!(unacknowledged_bytes(&socket), 0);
+        socket.set_nonblocking(true).unwrap();
+        while socket.write(&[0; 4096]).is_ok() {}
+        assert!(unacknowledged_bytes(&socket) > 0);
     }
 }

@@ -1,6 +1,6 @@
 //! A connection that ends leaves no half of a transaction or script (rule C9, closed sockets; rule L2, shutdown).
 
-use std::{fs, thread, time::Duration};
+use std::{fs, io::Write, thread, time::Duration};
 
 use mizuya_settings::{Auth, Isolation, Mode, Settings};
 use mizuya_testkit::{Answer, Client, Cluster, Redis, Words, parse, wait_until};
@@ -174,6 +174,26 @@ fn a_shutdown_sends_a_slow_reader_the_reply_to_each_executed_command() {
 fn a_single_node_finishes_its_last_replies_before_it_exits() {
     let mut cluster = Cluster::new(1).started();
     read_slowly_during_shutdown(&mut cluster, "PING");
+}
+
+/// The node has written all replies, but most are still in its kernel. A command to a closed socket would reset it.
+#[test]
+fn a_shutdown_delivers_the_replies_of_a_slow_reader_that_keeps_sending() {
+    let mut cluster = Cluster::new(3).started();
+    let mut client = cluster.client(1);
+    SockRef::from(client.socket()).set_recv_buffer_size(16 << 10).unwrap();
+    client.expect(&[("SETRANGE long 4000 x", ":")]);
+    client.send_all(&parse(&"GET long\nINCR counter\n".repeat(100)));
+    client.receive();
+    cluster.terminate(1);
+    let mut counted = None;
+    while let Some(reply) = client.receive_unless_closed() {
+        counted = reply.text.strip_prefix(':').map(str::to_owned).or(counted);
+        let _ = client.socket().write_all(b"INCR counter\r\n");
+        thread::sleep(Duration::from_millis(20));
+    }
+    assert!(cluster.exited(1).success());
+    assert_eq!(cluster.client(2).ask_strings("GET counter"), [counted.unwrap()]);
 }
 
 /// `DBSIZE` makes the scripts too large for isolation, so their first write is visible at once.
