@@ -44,7 +44,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("builds_are_not_planned_again", "scenarios::pinned::builds_are_cancelled_when_their_node_loses_its_memory"),
     mutant(
         "missing_copy_waits_for_a_full_member",
-        "scenarios::pinned::the_copies_of_a_node_that_returns_with_less_memory_go_to_the_others",
+        "topology::next_topology::tests::pinned_copies_that_no_longer_fit_on_their_home_are_built_elsewhere",
     ),
     mutant(
         "chunks_wait_for_the_eviction_of_pinned_entries",
@@ -497,7 +497,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     // W7, T2: leases and moves of primaries
     mutant("fast_path_ignores_the_read_quorum", monotonic_reads::NAME),
     mutant("lease_is_ignored", no_stale_read::NAME),
-    mutant("new_primary_does_not_wait_for_the_old_lease", former_primary_is_silent::NAME),
+    mutant(
+        "new_primary_does_not_wait_for_the_old_lease",
+        "tests::coordinator::a_voter_confirms_the_exclusion_of_a_member_only_after_its_lease",
+    ),
     mutant(
         "environments_are_mixed",
         "scenarios::failures::a_member_that_is_cut_off_while_the_environment_changes_answers_no_stale_read",
@@ -697,7 +700,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
     mutant(
         "drain_ignores_the_sizes_of_partitions",
-        "scenarios::late_pods::a_drain_moves_large_partitions_to_where_they_fit",
+        "topology::next_topology::tests::a_drain_builds_its_copies_where_they_fit",
     ),
     mutant(
         "drain_evicts_for_a_large_partition",

@@ -109,6 +109,23 @@ fn a_vote_moves_only_after_the_voters_were_unchanged_for_a_lease() {
     assert!(net.clock.now >= changed + Environment::Local.timing().longest_lease);
 }
 
+/// `b` has just confirmed the lease of `c`, which may serve until that lease ends (rule W7, leases).
+#[test]
+fn a_voter_confirms_the_exclusion_of_a_member_only_after_its_lease() {
+    let mut net = Net::settled();
+    net.isolate_c();
+    let proposal = net.proposal_of_c(2, MemberState::Down);
+    net.inject(0, 1, Message::Propose(proposal.clone()));
+    let limit = net.clock.now + 2 * Environment::Local.timing().longest_lease;
+    let confirms = |message: &Message| matches!(message, Message::Accepted { epoch, .. } if *epoch == proposal.epoch);
+    while !take_all(&net.nodes[1].0, &net.nodes[0].1, 1 << 20, net.clock).iter().any(confirms) {
+        assert!(net.clock.now < limit, "the topology is not confirmed");
+        net.clock.now = net.clock.now + Duration::from_millis(20);
+        net.nodes[1].0.tick(net.clock, 1, &mut Effects::default());
+    }
+    assert!(!net.nodes[2].0.has_lease(net.clock.now));
+}
+
 /// The former process was never a member, so no topology has recorded that it was replaced.
 #[test]
 fn a_late_hello_does_not_replace_a_member_that_sends_heartbeats() {

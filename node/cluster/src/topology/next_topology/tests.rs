@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     membership::member::Past,
-    topology::{ClusterId, Epoch, difference::Difference},
+    topology::{ClusterId, Epoch, difference::Difference, memory_map::Size},
 };
 
 fn joiner(generation: u64, zone: &str) -> Joiner {
@@ -259,6 +259,34 @@ fn copies_without_which_writes_are_refused_are_built_all_at_once_and_others_a_fe
         let short = next.partitions.iter().filter(|assignment| assignment.copies.len() < write_quorum as usize);
         assert_eq!(short.count(), 0);
     }
+}
+
+/// Plans the next topology for partitions of one size. Member 0 has memory for none, and the others for all.
+fn with_a_full_member(topology: &Topology, size: Size) -> Topology {
+    let sizes = [(Partition(0), size)].into();
+    let budgets = [(0, 1), (1, 1 << 20), (2, 1 << 20)].map(|(id, bytes)| (MemberId(id), bytes)).into();
+    let input = CoordinatorInput { memory: Arc::new(MemoryMap::new(sizes, budgets)), ..CoordinatorInput::default() };
+    next_topology(topology, &input, 2, BaseState::Committed).expect("something changes")
+}
+
+#[test]
+fn a_drain_builds_its_copies_where_they_fit() {
+    let mut topology = Cluster::new(3, 0, 16, 1).topology;
+    topology.members[2].state = MemberState::Leaving(Intent::Depart);
+    let next = with_a_full_member(&topology, Size { bytes: 1000, ..Size::default() });
+    let drained = next.partitions.iter().filter(|assignment| assignment.holds(MemberId(2)));
+    assert_eq!(drained.map(|assignment| assignment.holds(MemberId(1))).min(), Some(true));
+}
+
+#[test]
+fn pinned_copies_that_no_longer_fit_on_their_home_are_built_elsewhere() {
+    let mut topology = Cluster::new(3, 0, 16, 2).topology;
+    for assignment in topology.partitions.iter_mut().filter(|assignment| assignment.holds(MemberId(0))) {
+        assignment.copies.retain(|copy| copy.member != MemberId(0));
+        assignment.reserved.push(MemberId(0));
+    }
+    let next = with_a_full_member(&topology, Size { bytes: 1000, protected_bytes: 1000, pinned_bytes: 1000, keys: 1 });
+    assert!(next.partitions.iter().all(|assignment| assignment.holds(MemberId(1)) && assignment.holds(MemberId(2))));
 }
 
 #[test]
