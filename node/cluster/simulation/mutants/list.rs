@@ -446,6 +446,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("script_begins_while_the_cluster_closes", "scenarios::late_pods::a_cache_stops_between_two_scripts"),
     mutant("members_leave_during_a_script", "scenarios::late_pods::a_cache_stops_between_two_scripts"),
     mutant(
+        "exit_that_ends_the_quorum_leaves_the_cluster_open",
+        "scenarios::late_pods::the_node_whose_exit_ends_the_quorum_saves_its_keys",
+    ),
+    mutant(
         "who_leaves_a_closed_cluster_loses_its_marks",
         "scenarios::volumes::a_lost_volume_loses_nothing_after_a_shutdown_of_all_nodes",
     ),

@@ -231,6 +231,29 @@ fn a_volume_that_comes_too_late_is_reported_and_not_served() {
     assert!(cache.keys().is_empty());
 }
 
+/// The first node's copies are outdated, because the others have accepted writes without it.
+#[test]
+fn the_node_whose_exit_ends_the_quorum_saves_its_keys() {
+    for (members, seed) in [(3, 0), (3, 1), (5, 2)] {
+        let mut cache = Cache::new(Layout { members, ..VOLUMES }, seed);
+        let last_voter = members / 2;
+        for host in 0..last_voter {
+            cache.stop(&[host]);
+            cache.run_for(1000);
+            cache.delete_one();
+        }
+        let saved = cache.keys_of(last_voter);
+        for host in last_voter..members {
+            cache.stop(&[host]);
+            cache.run_for(3000);
+        }
+        cache.cluster.world.disks.hosts[members - 1] = Disk::default();
+        (0..members).for_each(|host| cache.start(host));
+        let lost = cache.lost();
+        cache.require(!lost.iter().any(|key| saved.contains(key)), "the keys on that node's volume are restored");
+    }
+}
+
 #[test]
 fn a_last_holder_that_is_terminated_as_it_rejoins_keeps_its_partitions() {
     for seed in 0..40 {

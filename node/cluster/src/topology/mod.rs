@@ -213,8 +213,9 @@ pub struct Topology {
     pub members: Vec<Member>,
     /// Indexed by partition number.
     pub partitions: Vec<Assignment>,
-    /// Set when all members are leaving: no primary executes writes any more. Members that have left stay marked as in
-    /// sync, so the final snapshot of any of them has every acknowledged write (rule V6, closed clusters).
+    /// Set when all members are leaving, or too few voters are left: no primary executes writes any more. Members that
+    /// have left stay marked as in sync, so the final snapshot of any of them has every acknowledged write (rule V6,
+    /// closed clusters).
     pub closed: bool,
     /// Copies whose build starts when others have finished. Only used to report progress.
     pub queued_builds: u32,
@@ -431,6 +432,11 @@ impl Topology {
                 None
             }
         })
+    }
+
+    /// Whether too few voters run to renew a lease, so that no member can serve until another one returns.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.live().filter(|member| member.has_vote).count() < self.quorum as usize
     }
 
     /// Whether every live member is leaving for a restart.

@@ -68,6 +68,18 @@ fn everything_is_stopped_in_order_and_one_volume_is_lost() {
     assert_eq!(count_after_recovery(&cluster, 1, 0..KEYS), KEYS);
 }
 
+#[test]
+fn nodes_are_stopped_one_after_the_other_and_the_last_volume_is_lost() {
+    let mut cluster = Cluster::new(3).with_volumes().started();
+    fill(cluster.client(1), 0..KEYS);
+    (1..=3).for_each(|member| cluster.stop(member));
+    std::fs::remove_dir_all(cluster.volume(3)).unwrap();
+    (1..=3).for_each(|member| cluster.start(member));
+    // The second node has two thirds, and no write was acknowledged after its exit.
+    let kept = count_after_recovery(&cluster, 1, 0..KEYS);
+    assert!(kept > KEYS / 2, "{kept}");
+}
+
 mod as_root {
     use super::*;
 

@@ -15,7 +15,11 @@ use mizuya_store::{
 use rand::RngExt;
 
 use crate::{
-    cluster::Cluster, invariants::copies_are_equal, nodes::host_of, scenarios::failures::hosts_of, spec::ClusterSpec,
+    cluster::Cluster,
+    invariants::copies_are_equal,
+    nodes::{host_of, name_of},
+    scenarios::failures::hosts_of,
+    spec::ClusterSpec,
     world::HOSTS,
 };
 
@@ -284,6 +288,15 @@ impl Cache {
             Some(self.cluster.nodes.node(host_of(&primary.name))?.reports().dump_partition(partition).1)
         });
         entries.flatten().filter_map(|record| Some(record.op.entry()?.1.clone())).collect()
+    }
+
+    /// Returns the keys of which a node has an in-sync copy.
+    pub(super) fn keys_of(&self, host: usize) -> BTreeSet<Bytes> {
+        let topology = self.cluster.nodes.topology().expect("a topology");
+        let id = topology.named(&name_of(host)).expect("a member").id;
+        let mut keys = self.keys();
+        keys.retain(|key| topology.assignment(partition_of(key, self.layout.partitions)).in_sync().any(|it| it == id));
+        keys
     }
 
     /// Returns the message of a problem that a node reports.

@@ -386,14 +386,17 @@ impl Next<'_> {
         }
     }
 
-    /// Closes the cluster when all members are restarting and ready: writes stop, and members that have left stay in
-    /// sync, so any of their volumes is enough (rule V6, closed clusters). Reopens it as soon as a member stays.
+    /// Closes the cluster when all members are restarting and ready, or when an exit ends the quorum: writes stop, and
+    /// members that have left stay in sync, so any of their volumes is enough (rule V6, closed clusters). Reopens it as
+    /// soon as a quorum runs and a member stays.
     fn close_or_open(&mut self) {
         let topology = &self.topology;
         let has_volumes = self.input.restore.is_some();
         let are_ready = topology.live().all(|member| self.input.ready_to_close.contains(&member.id));
+        let all_stop = topology.all_restart() && (topology.closed || are_ready);
+        let lacks_quorum = topology.lacks_quorum() && !mutant!("exit_that_ends_the_quorum_leaves_the_cluster_open");
         if topology.live().next().is_some() {
-            self.topology.closed = has_volumes && topology.all_restart() && (topology.closed || are_ready);
+            self.topology.closed = has_volumes && (all_stop || lacks_quorum);
         }
         // Frozen primaries evict nothing, so a build could exceed its member's memory.
         for assignment in self.topology.partitions.iter_mut().filter(|_| self.topology.closed) {

@@ -84,10 +84,10 @@ impl Next<'_> {
     }
 
     /// Returns the homes of each partition, the wanted primary first, and the partitions whose moves wait for memory.
-    /// Returns `None` while no member can take partitions.
+    /// Returns `None` while no member can take partitions, or the cluster is closed.
     fn target(&self) -> Option<(Vec<Vec<MemberId>>, BTreeSet<usize>)> {
         let topology = &self.topology;
-        topology.in_state(MemberState::Active).next()?;
+        topology.in_state(MemberState::Active).next().filter(|_| !topology.closed)?;
         let seated = topology.members.iter().filter(|member| self.is_seated(member));
         let seats: Vec<Seat<'_>> = seated.map(|member| Seat { id: member.id, zone: &member.zone }).collect();
         let current: Vec<Assignment> =
