@@ -63,6 +63,33 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
     });
 }
 
+/// Nothing is written during the roll, because any write to a full cache evicts.
+#[test]
+fn roll_of_a_cache_without_free_memory_evicts_nothing_for_its_write_quorum() {
+    scenario("roll-full", LIMIT, async |scenario| {
+        let cache = scenario.cache("full");
+        let spec = json!({ "replicas": 3, "replication": { "writeQuorum": 2 }, "memory": { "maxMemory": "16Mi" } });
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let value = "x".repeat(4000);
+        let keys: Vec<_> = (0..8000).map(|key| format!("page:{key}")).collect();
+        let mut connection = Connection::open(cache.service_address().await?).await?;
+        for batch in keys.chunks(100) {
+            connection.execute_all(&batch.iter().map(|key| args(["SET", key, &value])).collect::<Vec<_>>()).await?;
+        }
+        let count = async || Connection::open(cache.service_address().await?).await?.call(&["DBSIZE"]).await;
+        cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
+        cache.wait_for_pods(4, READY_LIMIT).await?;
+        let before = count().await?;
+        ensure!(matches!(before, Reply::Integer(5000..8000)), "the cache is not full: {before:?}");
+        cache.wait_until_ready(LIMIT).await?;
+        cache.wait_for_pods(3, READY_LIMIT).await?;
+        let after = count().await?;
+        ensure!(after == before, "{before:?} keys before the roll, and {after:?} after it");
+        Ok(())
+    });
+}
+
 /// The hash is larger than any message between nodes.
 #[test]
 fn roll_of_a_full_cache_keeps_a_hash_of_76_mib() {

@@ -78,8 +78,8 @@ impl Config {
     }
 }
 
-/// How long the cluster waits for a missing member, and what it may evict afterwards.
-#[derive(Clone, Copy, Debug)]
+/// How long the cluster waits for a missing member, where it builds stand-ins, and what it may evict for them.
+#[derive(Clone, Debug)]
 pub struct RepairPolicy {
     /// Until then, the copies of a member that is away are not rebuilt (rule L1, leaving).
     pub rejoin_timeout: Duration,
@@ -89,12 +89,15 @@ pub struct RepairPolicy {
     pub restore_timeout: Duration,
     /// The copies of a removed member are rebuilt even if that evicts protected entries.
     pub allows_eviction: bool,
+    /// This member holds only stand-ins (rule U9, surge nodes).
+    pub surge_node: Option<MemberName>,
 }
 
 impl RepairPolicy {
     pub fn of(settings: &Settings) -> Self {
         let Settings { rejoin_timeout, repair_after, restore_timeout, allow_eviction, .. } = *settings;
-        Self { rejoin_timeout, repair_after, restore_timeout, allows_eviction: allow_eviction }
+        let surge_node = settings.surge_node.as_deref().map(MemberName::from);
+        Self { rejoin_timeout, repair_after, restore_timeout, allows_eviction: allow_eviction, surge_node }
     }
 }
 

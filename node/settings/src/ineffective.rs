@@ -7,9 +7,10 @@ use serde_yaml_ng::Value;
 use super::{MapSettings, Mode, Settings};
 
 /// Settings that only affect members of a cluster.
-const OF_MEMBERS: [&str; 9] = [
+const OF_MEMBERS: [&str; 10] = [
     "peers",
     "former_size",
+    "surge_node",
     "environment",
     "replica_count",
     "read_quorum",

@@ -174,6 +174,10 @@ pub struct Settings {
     /// without more than half of them (rule V3, a start without all).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_size: Option<u32>,
+    /// The name of a node that is added only for a rolling restart. Its memory stays free for the copies of the node
+    /// that restarts (rule U9, surge nodes). A change takes effect without a restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub surge_node: Option<String>,
     /// For programs that embed the cache: client ports of a cluster to connect to, each as `host:port` or as
     /// `redis://user:password@host:port`, instead of becoming a member. `rediss://` uses TLS.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -528,6 +532,7 @@ impl Default for Settings {
             http_addr: SocketAddr::from(([0, 0, 0, 0], DEFAULT_HTTP_PORT)),
             peers: Vec::new(),
             former_size: None,
+            surge_node: None,
             addresses: Vec::new(),
             near_cache_size: None,
             dmap_name: "cc-relay".to_owned(),

@@ -63,6 +63,7 @@ impl Settings {
             revision: new.revision,
             // A node stops looking for a removed peer. An added peer connects by itself.
             peers: new.peers,
+            surge_node: new.surge_node,
             rejoin_timeout: new.rejoin_timeout,
             repair_after: new.repair_after,
             allow_eviction: new.allow_eviction,

@@ -18,7 +18,7 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 }
 
 pub(crate) const MUTANTS: &[Mutant] = &[
-    // U1 to U8: late members
+    // U1 to U9: late members
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
@@ -700,6 +700,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant(
         "outdated_entries_displace_live_ones",
         "scenarios::late_pods::the_outdated_entries_of_a_paused_node_displace_no_live_ones",
+    ),
+    mutant(
+        "surge_node_takes_its_share",
+        "scenarios::late_pods::a_roll_of_a_full_cache_evicts_nothing_with_a_surge_node",
     ),
     mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
     mutant(

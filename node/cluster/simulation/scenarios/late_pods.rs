@@ -1,4 +1,4 @@
-//! Full caches whose pods are late or paused (rules U1 to U8, late members).
+//! Full caches whose pods are late or paused (rules U1 to U9, late members).
 
 mod cache;
 mod random;
@@ -546,6 +546,27 @@ fn a_roll_evicts_nothing_while_another_node_is_paused() {
     cache.stop(&[2]);
     cache.start(2);
     cache.assert_nothing_lost();
+}
+
+#[test]
+fn a_roll_of_a_full_cache_evicts_nothing_with_a_surge_node() {
+    for (seed, (members, factor)) in (0..6).zip([(3, 2), (4, 2), (2, 1)].into_iter().cycle()) {
+        let zones: &[&str] = if seed < 3 { &[""] } else { &["a", "b", "c"] };
+        let mut cache = Cache::new(Layout { members, factor, write_quorum: factor, zones, ..Layout::FULL }, seed);
+        let keys = cache.keys();
+        cache.add_surge_node(members);
+        for host in (0..members).rev() {
+            cache.assert_nothing_lost();
+            cache.stop(&[host]);
+            cache.run_for(1000);
+            cache.start(host);
+        }
+        cache.assert_nothing_lost();
+        cache.cluster.drain(members);
+        cache.cluster.wait_until_empty(members);
+        cache.run_for(2000);
+        assert_eq!(cache.keys().len(), keys.len(), "seed {seed}");
+    }
 }
 
 #[test]

@@ -204,6 +204,7 @@ impl Coordinator {
             returned: local.returned(topology, config),
             memory: self.memory.0.clone(),
             allows_eviction: local.missing.policy.allows_eviction,
+            surge_node: local.missing.policy.surge_node.clone(),
             recently_started: local.handshakes.recently_started(topology, config.timing.longest_lease, now),
             max_voters: config.max_voters,
             votes_may_move: now >= local.reachability.voters_since + config.timing.longest_lease

@@ -43,7 +43,7 @@ pub(crate) struct MissingMembers {
 impl MissingMembers {
     pub(super) fn new(config: &Config, now: Millis) -> Self {
         Self {
-            policy: config.repair,
+            policy: config.repair.clone(),
             has_volumes: config.restore.is_some(),
             absences: BTreeMap::new(),
             ticked: now,

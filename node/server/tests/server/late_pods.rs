@@ -1,4 +1,4 @@
-//! Full caches whose processes are late or paused keep their keys (rules U1 to U8, late members).
+//! Full caches whose processes are late or paused keep their keys (rules U1 to U9, late members).
 
 use std::{fs, time::Duration};
 

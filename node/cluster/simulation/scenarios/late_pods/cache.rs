@@ -106,6 +106,7 @@ impl Cache {
             repair_after: Duration::from_millis(REPAIR_AFTER),
             restore_timeout: Duration::from_millis(RESTORE_TIMEOUT),
             allows_eviction: false,
+            surge_node: None,
         };
         let rule = KeyRule { prefix: SESSION.to_owned(), eviction: RuleEviction::Last, ..KeyRule::default() };
         cluster.maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
@@ -198,6 +199,16 @@ impl Cache {
     pub(super) fn start(&mut self, host: usize) {
         self.starts += 1;
         self.cluster.start(host);
+    }
+
+    /// Names a surge node in the settings of all nodes, and starts it.
+    pub(super) fn add_surge_node(&mut self, host: usize) {
+        self.cluster.repair.surge_node = Some(name_of(host));
+        for process in self.cluster.nodes.processes() {
+            process.node.admin().set_repair_policy(self.cluster.repair.clone());
+        }
+        self.cluster.faults.expect(host);
+        self.start(host);
     }
 
     /// Accepts that this many nodes may restart by themselves before the next check.

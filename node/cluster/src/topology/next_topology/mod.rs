@@ -114,6 +114,8 @@ pub struct CoordinatorInput {
     pub memory: Arc<MemoryMap>,
     /// The copies of a departing or removed member are rebuilt even if that evicts protected entries.
     pub allows_eviction: bool,
+    /// This member holds only stand-ins (rule U9, surge nodes).
+    pub surge_node: Option<MemberName>,
     pub max_voters: MaxVoters,
     /// Whether the voters have been unchanged for at least a lease. Otherwise a member that knows neither of the last
     /// two voter sets might hold a lease that no quorum can end (rule T11, five voters).

@@ -88,8 +88,7 @@ impl Next<'_> {
     fn target(&self) -> Option<(Vec<Vec<MemberId>>, BTreeSet<usize>)> {
         let topology = &self.topology;
         topology.in_state(MemberState::Active).next().filter(|_| !topology.closed)?;
-        let seated = topology.members.iter().filter(|member| self.is_seated(member));
-        let seats: Vec<Seat<'_>> = seated.map(|member| Seat { id: member.id, zone: &member.zone }).collect();
+        let seats = self.seats();
         let current: Vec<Assignment> =
             topology.partitions.iter().map(|each| self.present_homes(each, &seats)).collect();
         let mut postponed = BTreeSet::new();
@@ -105,6 +104,16 @@ impl Next<'_> {
             }
         }
         Some((target, postponed))
+    }
+
+    /// Returns the members that may be homes. A surge node is one only if the others are too few for all copies (rule
+    /// U9, surge nodes).
+    fn seats(&self) -> Vec<Seat<'_>> {
+        let mut seated: Vec<&Member> = self.topology.members.iter().filter(|member| self.is_seated(member)).collect();
+        if seated.len() > self.topology.live.factor as usize && !mutant!("surge_node_takes_its_share") {
+            seated.retain(|member| Some(&member.name) != self.input.surge_node.as_ref());
+        }
+        seated.into_iter().map(|member| Seat { id: member.id, zone: &member.zone }).collect()
     }
 
     fn is_seated(&self, member: &Member) -> bool {

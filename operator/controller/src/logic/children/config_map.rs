@@ -74,6 +74,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         http_addr: address(spec.ports.http)?,
         peers: if spec.is_clustered() { peers.collect() } else { Vec::new() },
         former_size: desired.former_size,
+        surge_node: desired.surged_from.map(|ordinal| id.member(ordinal)),
         dmap_name: default_map,
         environment: nearest,
         compatible_environment: (farthest != nearest).then_some(farthest),

@@ -386,6 +386,11 @@ impl KubernetesState {
         self.current_setting("former_size")?.parse().ok()
     }
 
+    /// `surge_node` in the nodes' settings file.
+    pub fn announced_surge_node(&self) -> Option<&str> {
+        self.current_setting("surge_node")
+    }
+
     /// `hash_seed` in the nodes' settings file. `None` if the file is missing, or was copied from another cache.
     pub fn current_hash_seed(&self) -> Option<u64> {
         self.current_setting("cluster_name").filter(|name| *name == self.id().cluster_name())?;

@@ -377,7 +377,7 @@ impl Plan {
     ) -> DesiredState<'a> {
         let kubernetes = &observed.kubernetes;
         let restoring = stop::restoring_replicas(observed);
-        let wanted = restoring.unwrap_or_else(|| surge::with_surge(observed, self.replicas));
+        let wanted = restoring.unwrap_or_else(|| surge::with_announced_surge(observed, self.replicas));
         let replicas = kubernetes.current_replicas().max(wanted.min(quota::size_limit(observed).unwrap_or(wanted)));
         // Kubernetes decides on the number of pods in a `DaemonSet`.
         let replicas = if cluster.spec.placement.per_node { self.replicas } else { replicas };

@@ -1,25 +1,39 @@
 //! Adds a surge pod for a rolling restart that would otherwise lose keys (rule O35, surge): in a cache of one pod, or
 //! if a restarting pod's copies must be rebuilt and don't fit on the others.
 //!
-//! This module only decides that the extra pod is needed. The rolling restart then treats it like any other, and an
-//! ordinary scale-down removes it.
+//! This module only decides that the extra pod is needed. The nodes keep its memory free for the pod that restarts, and
+//! an ordinary scale-down removes it.
 
 use mizuya_wire::Reason;
 
 use super::{
     capacity::{self, ClusterSize},
     in_place,
+    newest_files::are_loaded,
     progress::ClusterProgress,
     volume_changes,
 };
 use crate::logic::observed::{Observed, PodState};
+
+/// How long a surge pod waits for the nodes to load their settings. A node that refuses the newest settings needs the
+/// rolling restart.
+const ANNOUNCEMENT_SECONDS: i64 = 120;
 
 /// Returns `replicas`, or one more while a surge pod is needed.
 pub fn with_surge(observed: &Observed, replicas: u32) -> u32 {
     if is_needed(observed) { replicas + 1 } else { replicas }
 }
 
-/// Returns `replicas` from the moment a surge pod is added until it is removed. A cache whose spec has no `replicas`
+/// As [`with_surge`], but only once the nodes know which pod is the surge pod. Otherwise they would move partitions to
+/// it, and those might not fit back (rule U9, surge nodes).
+pub fn with_announced_surge(observed: &Observed, replicas: u32) -> u32 {
+    let kubernetes = &observed.kubernetes;
+    let is_known = kubernetes.announced_surge_node() == Some(&observed.id().member(replicas)) && are_loaded(observed);
+    let waited = kubernetes.not_ready_since().map_or(0, |since| observed.now.as_second() - since.as_second());
+    if is_known || waited > ANNOUNCEMENT_SECONDS { with_surge(observed, replicas) } else { replicas }
+}
+
+/// Returns `replicas` from the moment a surge pod is needed until it is removed. A cache whose spec has no `replicas`
 /// keeps its size, and would otherwise keep the surge pod.
 pub fn surged_from(observed: &Observed, replicas: u32) -> Option<u32> {
     (is_needed(observed) || observed.kubernetes.surged_from() == Some(replicas)).then_some(replicas)

@@ -46,6 +46,32 @@ fn a_restart_adds_a_pod_only_if_writes_need_copies_that_do_not_fit() {
 }
 
 #[test]
+fn the_nodes_know_the_surge_pod_before_it_is_added_and_until_it_is_removed() {
+    for loads_settings in [true, false] {
+        let mut world = World::filled(3, "256Mi", 80);
+        world.edit(|spec| spec.replication.write_quorum = 2);
+        world.run_until_rest(60);
+        world.nodes.settings_revision = "old".to_owned();
+        world.kubernetes.restart();
+        world.run(60);
+        assert_eq!(world.kubernetes.pods.len(), 3);
+        if loads_settings {
+            world.nodes.settings_revision = world.observe().kubernetes.settings_revision().unwrap().to_owned();
+            world.run(5);
+        } else {
+            world.run(65);
+        }
+        let observed = world.observe();
+        assert_eq!(observed.kubernetes.current_replicas(), 4);
+        assert_eq!(observed.kubernetes.announced_surge_node(), Some(&*observed.id().member(3)));
+        world.nodes.settings_revision.clear();
+        world.run_until_rest(900);
+        world.assert_healthy();
+        assert_eq!(world.observe().kubernetes.announced_surge_node(), None);
+    }
+}
+
+#[test]
 fn fewer_and_larger_nodes_with_one_copy_are_refused_if_a_restart_would_evict() {
     let mut world = World::filled(3, "256Mi", 80);
     world.edit(|spec| spec.replication.factor = 1);
