@@ -180,9 +180,8 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
             if let Some(partition) = contended {
                 task_resources.report.lock_contention(&body.name(), partition, now);
             }
-            return Ok(Reply::error(
-                "UNAVAILABLE not executed: timed out after 2 s waiting for locks or for a primary; try again",
-            ));
+            let timeout = "UNAVAILABLE not executed: timed out after 2 s waiting for locks or for a primary; try again";
+            return Ok(router.mailbox.lock().quorum_error.clone().unwrap_or_else(|| Reply::error(timeout)));
         }
     }
 }

@@ -88,6 +88,8 @@ pub(super) struct Mailbox {
     pub(super) clock: Clock,
     /// This member's ID at the current poll. `None` while the topology doesn't list it as running.
     pub(super) member: Option<MemberId>,
+    /// Why this member can't serve at the current poll. `None` while it has a lease.
+    pub(super) quorum_error: Option<Reply>,
     /// The commit that the future waits for.
     pub(super) commit: Option<Arc<Commit>>,
     /// Requests that have not been submitted yet, each with its part number.

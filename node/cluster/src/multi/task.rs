@@ -36,7 +36,7 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     protocol::origin::{RequestId, RequestOptions},
-    requests::Requests,
+    requests::{Requests, serve::quorum_error},
     task_resources::TaskResources,
 };
 
@@ -233,6 +233,7 @@ impl Task {
         let mut mailbox = self.mailbox.lock();
         mailbox.clock = cx.clock;
         mailbox.member = cx.shared.view.routing().me;
+        mailbox.quorum_error = quorum_error(cx);
         drop(mailbox);
         let progress = loop {
             let poll = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));

@@ -218,19 +218,26 @@ impl Requests {
 
 /// Returns the error for a command whose partition was unavailable until its deadline.
 fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
+    if let Some(error) = quorum_error(cx) {
+        return error;
+    }
+    if cx.shared.partitions.is_growing_too_fast() {
+        return Reply::error(
+            "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
+        );
+    }
+    let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));
+    if is_behind { copies_behind(partition) } else { not_begun(partition) }
+}
+
+/// Returns the error for a command that has timed out, if this member can't serve any partition now.
+pub(crate) fn quorum_error(cx: &CallContext<'_>) -> Option<Reply> {
     let routing = cx.shared.view.routing();
     let Some(topology) = &routing.topology else {
-        return not_a_member();
+        return Some(not_a_member());
     };
-    if cx.shared.view.has_lease(cx.now()) {
-        if cx.shared.partitions.is_growing_too_fast() {
-            return Reply::error(
-                "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
-            );
-        }
-        let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));
-        return if is_behind { copies_behind(partition) } else { not_begun(partition) };
-    }
-    let needed = problems::needed(topology);
-    Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+    (!cx.shared.view.has_lease(cx.now())).then(|| {
+        let needed = problems::needed(topology);
+        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+    })
 }

@@ -77,6 +77,8 @@ fn the_two_node_files_share_keys_and_warn_that_they_survive_no_failure() {
     // As the warning says, the remaining node refuses commands, with `CLUSTERQUORUM`.
     nodes[1].kill();
     first.ask_until("SET greeting again", |reply| reply.starts_with("-CLUSTERQUORUM"));
+    let across_slots = first.ask_text("RENAME greeting farewell");
+    assert!(across_slots.starts_with("-CLUSTERQUORUM"), "{across_slots}");
 }
 
 #[test]
