@@ -250,7 +250,7 @@ impl Departure {
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
-        let must_wait = topology.is_closing(volume.works()) || is_vote_needed(topology, me);
+        let must_wait = volume.works() && topology.is_closing() || is_vote_needed(topology, me);
         // Copies that lack memory are built anyway once the wait for a paused member is over.
         let would_lose_keys = awaits_taker(routing, missing) || has_taker(routing, missing);
         LeaveProgress {

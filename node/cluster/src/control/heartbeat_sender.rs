@@ -59,7 +59,7 @@ impl HeartbeatSender {
             || topology.size() <= cx.shared.config.max_voters.0
             || is_alone
             || has_new_pinned_bytes
-            || topology.is_closing(cx.shared.config.restore.is_some())
+            || cx.shared.config.restore.is_some() && topology.is_closing()
             || cx.now() >= self.next_report;
         if to_all {
             self.next_report = cx.now() + REPORT_INTERVAL;

@@ -582,7 +582,7 @@ impl Control {
     fn watch_handover(&mut self, cx: &CallContext<'_>) {
         self.proposed_lately.take_if(|at| *at + ABANDONED_AFTER <= cx.now());
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
-        if topology.is_closing(self.missing.has_volumes) {
+        if self.missing.has_volumes && topology.is_closing() {
             let ready = self.reachability.ready_to_close(topology, cx.shared);
             if topology.live().any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
             {

@@ -200,7 +200,7 @@ impl Control {
         let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);
         cx.shared.partitions.protection.fills.share_among(sharing);
         self.renew_lease(cx.shared);
-        let is_closing = topology.is_closing(self.missing.has_volumes);
+        let is_closing = self.missing.has_volumes && topology.is_closing();
         cx.shared.task_resources.stepwise.set_closing(is_closing);
         if topology.reads_from_replicas() || is_closing {
             self.send_heartbeat_now(cx);

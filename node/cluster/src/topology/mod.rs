@@ -444,9 +444,9 @@ impl Topology {
         self.live().all(|member| member.state == MemberState::Leaving(Intent::Restart))
     }
 
-    /// Whether the cluster closes as soon as its members are ready (rule V6, closed clusters).
-    pub(crate) fn is_closing(&self, has_volumes: bool) -> bool {
-        has_volumes && self.all_restart() && !self.closed
+    /// Whether a cluster with volumes closes as soon as its members are ready (rule V6, closed clusters).
+    pub(crate) fn is_closing(&self) -> bool {
+        self.all_restart() && !self.closed
     }
 
     pub fn in_state(&self, state: MemberState) -> impl Iterator<Item = &Member> {
