@@ -74,6 +74,9 @@ class Application:
         """Checks the results of all rounds so far."""
         raise NotImplementedError
 
+    def finish(self):
+        """Waits for the background work that the application would abandon when it is stopped."""
+
     def launch(self, command, port, environment=()):
         """Starts a process that ends with the driver at the latest, and waits until it listens."""
         with LOG.open("a") as log:
@@ -172,6 +175,7 @@ def follow_orders(application):
     order = " ".join(sys.argv[1:3])
     while order != "exit":
         if order == "stop":
+            application.finish()
             application.stop()
         else:
             if order != "verify":

@@ -10,6 +10,7 @@ CACHE_DATABASE = 0
 QUEUE_DATABASE = 1
 USER = ("alice", "password of alice")
 ENVIRONMENT = {"SSL_CERT_FILE": AUTHORITY}
+GITEA = ["gitea", "--work-path", FOLDER, "--config", FOLDER / "app.ini"]
 COOKIE = "i_like_gitea"
 # Gitea can't count this many commits, so a page that shows the number has it from the cache.
 PLANTED_COUNT = 987
@@ -31,12 +32,11 @@ class Gitea(Application):
         self.cache = server.connect(CACHE_DATABASE)
         is_new = not (FOLDER / "app.ini").exists()
         (FOLDER / "app.ini").write_text(settings(port, server))
-        gitea = ["gitea", "--work-path", FOLDER, "--config", FOLDER / "app.ini"]
         if is_new:
             user = ["--username", USER[0], "--password", USER[1], "--email", "alice@example.com", "--admin"]
             for command in [["migrate"], ["admin", "user", "create", *user]]:
-                run([*gitea, *command], ENVIRONMENT)
-        self.launch([*gitea, "web"], port, ENVIRONMENT)
+                run([*GITEA, *command], ENVIRONMENT)
+        self.launch([*GITEA, "web"], port, ENVIRONMENT)
         if is_new:
             self.create("user/repos", name="shop", auto_init=True)
             hook = {"url": self.webhook, "content_type": "json"}
@@ -65,11 +65,18 @@ class Gitea(Application):
         if not self.sessions[session]:
             self.submit(200, "/user/logout", browser)
 
+    def await_webhooks(self):
+        """Each webhook passes through a queue."""
+        until("every issue has reached the webhook", lambda: len(self.delivered) >= len(self.issues))
+
+    def finish(self):
+        self.await_webhooks()
+        run([*GITEA, "manager", "flush-queues"], ENVIRONMENT)
+
     def verify(self):
         for session, is_logged_in in self.sessions.items():
             request(200 if is_logged_in else 303, "GET", f"{self.url}/user/settings", cookies={COOKIE: session})
-        # Each webhook passes through a queue.
-        until("every issue has reached the webhook", lambda: len(self.delivered) >= len(self.issues))
+        self.await_webhooks()
         assert sorted(self.delivered) == sorted(self.issues)
         admin = next(session for session, is_logged_in in self.sessions.items() if is_logged_in)
         queues = request(200, "GET", f"{self.url}/-/admin/monitor/queue", cookies={COOKIE: admin}).text
