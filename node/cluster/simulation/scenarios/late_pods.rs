@@ -34,7 +34,7 @@ impl Cache {
         topology.partitions.iter().filter(|each| topology.holders(each).all(|member| member.zone == "a")).count()
     }
 
-    /// Stops the nodes 7 s apart, and starts all but the last, which has the only current copies.
+    /// Stops the nodes 7 s apart, and starts all but the last, which has the only current copies of some keys.
     fn restart_without_the_last_holder(&mut self) {
         for host in 0..3 {
             self.stop(&[host]);
@@ -222,13 +222,14 @@ fn a_stopped_cache_waits_for_the_volume_of_its_last_node() {
 #[test]
 fn a_volume_that_comes_too_late_is_reported_and_not_served() {
     let mut cache = Cache::new(VOLUMES, 0);
+    let on_second_volume = cache.keys_of(1);
     cache.restart_without_the_last_holder();
     cache.run_for(RESTORE_TIMEOUT);
     let message = cache.problem(0, "PartitionsLost").expect("a problem");
-    assert!(message.starts_with("32 of 32 partitions") && message.contains("did not return"), "{message}");
+    assert!(message.starts_with("10 of 32 partitions") && message.contains("did not return"), "{message}");
     cache.start(2);
     cache.lost();
-    assert!(cache.keys().is_empty());
+    assert_eq!(cache.keys(), on_second_volume);
 }
 
 /// The first node's copies are outdated, because the others have accepted writes without it.

@@ -38,7 +38,7 @@ pub struct DesiredState<'a> {
     pub replicas: i32,
     /// Number of pods before the cache was stopped, until it serves again.
     pub stopped_replicas: Option<u32>,
-    /// Number of pods without the surge pod, which is also that pod's ordinal. Set shortly before `replicas` includes it.
+    /// Number of pods without the surge pod, which is also that pod's ordinal. Set before the pod is added.
     pub surged_from: Option<u32>,
     /// Number of members that the settings file lists as peers. Pods that are still stopping count too.
     pub peers: u32,
