@@ -27,6 +27,15 @@ fn roll_by_kubectl_rollout_restart_causes_no_client_errors() {
     });
 }
 
+async fn write(cache: &Cache, keys: &[String], value_bytes: usize) -> Result<()> {
+    let value = "x".repeat(value_bytes);
+    let mut connection = Connection::open(cache.service_address().await?).await?;
+    for batch in keys.chunks(100) {
+        connection.execute_all(&batch.iter().map(|key| args(["SET", key, &value])).collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
+
 /// Every write needs two copies, and two pods can't hold two copies of the sessions.
 #[test]
 fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
@@ -41,12 +50,8 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
         });
         cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        let value = "x".repeat(8000);
         let keys: Vec<_> = (0..4400).map(|key| format!("session:{key}")).collect();
-        let mut connection = Connection::open(cache.service_address().await?).await?;
-        for batch in keys.chunks(100) {
-            connection.execute_all(&batch.iter().map(|key| args(["SET", key, &value])).collect::<Vec<_>>()).await?;
-        }
+        write(&cache, &keys, 8000).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;
@@ -71,12 +76,8 @@ fn roll_of_a_cache_without_free_memory_evicts_nothing_for_its_write_quorum() {
         let spec = json!({ "replicas": 3, "replication": { "writeQuorum": 2 }, "memory": { "maxMemory": "16Mi" } });
         cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        let value = "x".repeat(4000);
         let keys: Vec<_> = (0..8000).map(|key| format!("page:{key}")).collect();
-        let mut connection = Connection::open(cache.service_address().await?).await?;
-        for batch in keys.chunks(100) {
-            connection.execute_all(&batch.iter().map(|key| args(["SET", key, &value])).collect::<Vec<_>>()).await?;
-        }
+        write(&cache, &keys, 4000).await?;
         let count = async || Connection::open(cache.service_address().await?).await?.call(&["DBSIZE"]).await;
         cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;

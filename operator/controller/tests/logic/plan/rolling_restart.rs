@@ -46,7 +46,7 @@ fn a_restart_adds_a_pod_only_if_writes_need_copies_that_do_not_fit() {
 }
 
 #[test]
-fn the_nodes_know_the_surge_pod_before_it_is_added_and_until_it_is_removed() {
+fn a_surge_pod_waits_up_to_two_minutes_for_the_nodes_to_learn_its_name() {
     for loads_settings in [true, false] {
         let mut world = World::filled(3, "256Mi", 80);
         world.edit(|spec| spec.replication.write_quorum = 2);
