@@ -1524,7 +1524,7 @@ spec:
                     maxItems: 32
                     type: array
                   topologySpreadConstraints:
-                    description: Spread constraints, as in a pod. They replace the default, which spreads the pods over zones and hosts if possible.
+                    description: Spread constraints, as in a pod. They replace the default, which spreads the pods over zones and hosts if possible. No constraint counts a pod that is added for a rolling restart.
                     items:
                       description: TopologySpreadConstraint specifies how to spread matching pods among the given topology.
                       properties:

@@ -1,10 +1,8 @@
 //! The faults, and how each is injected.
 
 use crate::testbed::{Cache, Wait};
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
 use mizuya_local_kubernetes::faults;
 use mizuya_wire::admin::{MemberState, StatusReply};
 use rand::RngExt;
@@ -259,17 +257,9 @@ impl<'a> FaultInjector<'a> {
         duration: Duration,
         meanwhile: impl AsyncFnOnce(&str) -> Result<()>,
     ) -> Result<String> {
-        let pods: Api<Pod> = self.cache.api();
-        let node_of = async |pod: String| -> Result<String> {
-            pods.get(&pod)
-                .await?
-                .spec
-                .and_then(|spec| spec.node_name)
-                .with_context(|| format!("{pod} is not scheduled"))
-        };
-        let lost = node_of(victim.to_owned()).await?;
+        let lost = self.cache.kubernetes_node_of(victim).await?;
         for other in self.pods_except(victim) {
-            if node_of(other.clone()).await? == lost {
+            if self.cache.kubernetes_node_of(&other).await? == lost {
                 self.crash(victim).await?;
                 return Ok(format!("SIGKILL to {victim}, because {other} is on {lost} too"));
             }

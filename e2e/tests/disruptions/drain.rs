@@ -1,8 +1,6 @@
 //! `kubectl drain` of a Kubernetes node.
 
-use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
+use anyhow::Result;
 use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::{Outcome, RecordedLoad};
@@ -70,7 +68,7 @@ async fn drain_under_load(
     let count = ballast.count().await?;
     let load = RecordedLoad::start(&cache, Retries::Off).await?;
     let pod = cache.pod(1);
-    let node = node_of(&cache, &pod).await?;
+    let node = cache.kubernetes_node_of(&pod).await?;
     let before = cache.pod_uid(&pod).await?;
     also(&cache).await?;
     let timeout = format!("--timeout={}s", STEP_LIMIT.as_secs());
@@ -87,10 +85,4 @@ async fn drain_under_load(
     let outcome = load.finish(&cache).await?;
     scenario.log(&outcome);
     Ok((outcome, count))
-}
-
-async fn node_of(cache: &Cache, pod: &str) -> Result<String> {
-    let pods: Api<Pod> = cache.api();
-    let spec = pods.get(pod).await?.spec.unwrap_or_default();
-    spec.node_name.with_context(|| format!("{pod} is on no node"))
 }

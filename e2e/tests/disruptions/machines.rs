@@ -1,6 +1,6 @@
 //! Kubernetes nodes that are lost for good.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::ListParams;
@@ -19,7 +19,7 @@ const TAINT: &str = "node.kubernetes.io/out-of-service";
 fn machine_that_is_lost_is_named_and_its_pod_can_be_removed_at_once() {
     scenario("lost-last", LIMIT, async |scenario| {
         let cache = create(scenario).await?;
-        let node = node_of(&cache, &cache.pod(2)).await?;
+        let node = cache.kubernetes_node_of(&cache.pod(2)).await?;
         without_node(scenario, &node, async || {
             let ready = wait_for_reason(&cache, "KubernetesNodeLost").await?;
             scenario.log(&ready);
@@ -44,7 +44,7 @@ fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_
         let cache = create(scenario).await?;
         let pod = cache.pod(1);
         let last = cache.pod_uid(&cache.pod(2)).await?;
-        let node = node_of(&cache, &pod).await?;
+        let node = cache.kubernetes_node_of(&pod).await?;
         without_node(scenario, &node, async || {
             wait_for_reason(&cache, "KubernetesNodeLost").await?;
             cache.scale(2).await?;
@@ -167,10 +167,4 @@ async fn move_operator_away(scenario: &Scenario, node: &str) -> Result<()> {
 async fn wait_for_reason(cache: &Cache, reason: &str) -> Result<String> {
     let found = |object: &_| condition(object, "Ready").filter(|ready| ready.reason == reason);
     Ok(cache.wait_for(reason, READY_LIMIT, found).await?.message)
-}
-
-async fn node_of(cache: &Cache, pod: &str) -> Result<String> {
-    let pods: Api<Pod> = cache.api();
-    let spec = pods.get(pod).await?.spec.unwrap_or_default();
-    spec.node_name.with_context(|| format!("{pod} is on no node"))
 }

@@ -20,7 +20,7 @@ const OTHER_IMAGE: &str = "localhost/mizuya/node:next";
 fn missing_pods_without_room_are_explained_and_can_be_removed_at_once() {
     scenario("pending", LIMIT, async |scenario| {
         let cache = scenario.cache("pending");
-        grow_and_shrink(scenario, &cache, one_for_each_node(&cache), "Unschedulable", "anti-affinity").await
+        grow_and_shrink(scenario, &cache, cache.one_pod_per_node(), "Unschedulable", "anti-affinity").await
     });
 }
 
@@ -29,7 +29,7 @@ fn missing_pods_at_the_first_start_are_not_waited_for() {
     scenario("late", LIMIT, async |scenario| {
         let cache = scenario.cache("late");
         let start = Instant::now();
-        cache.apply(&json!({ "replicas": 4, "placement": one_for_each_node(&cache) })).await?;
+        cache.apply(&json!({ "replicas": 4, "placement": cache.one_pod_per_node() })).await?;
         cache.wait_for_condition("Available", "True", READY_LIMIT).await?;
         scenario.log(format!("three of four nodes serve {:.1} s after `apply`", start.elapsed().as_secs_f64()));
         let named = |object: &_| condition(object, "Ready").filter(|ready| ready.message.contains(&cache.pod(3)));
@@ -223,14 +223,6 @@ async fn images(cache: &Cache) -> Result<Vec<String>> {
         images.push(container.and_then(|container| container.image).unwrap_or_default());
     }
     Ok(images)
-}
-
-fn one_for_each_node(cache: &Cache) -> Value {
-    let term = json!({
-        "topologyKey": "kubernetes.io/hostname",
-        "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
-    });
-    json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } })
 }
 
 /// The fourth pod never runs.

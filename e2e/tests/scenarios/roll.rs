@@ -1,6 +1,7 @@
 //! Rolling restarts and new images.
 
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 use kube::core::DynamicObject;
@@ -10,7 +11,7 @@ use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
 use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Policy, Scenario, scenario};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(8);
@@ -73,12 +74,18 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
 fn roll_of_a_cache_without_free_memory_evicts_nothing_for_its_write_quorum() {
     scenario("roll-full", LIMIT, async |scenario| {
         let cache = scenario.cache("full");
-        let spec = json!({ "replicas": 3, "replication": { "writeQuorum": 2 }, "memory": { "maxMemory": "16Mi" } });
-        cache.apply(&spec).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let keys: Vec<_> = (0..8000).map(|key| format!("page:{key}")).collect();
-        write(&cache, &keys, 4000).await?;
+        let spread = json!({
+            "maxSkew": 1,
+            "topologyKey": "kubernetes.io/hostname",
+            "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
+        });
+        create_full_with_write_quorum(&cache, json!({ "topologySpreadConstraints": [spread] })).await?;
         let count = async || Connection::open(cache.service_address().await?).await?.call(&["DBSIZE"]).await;
+        let placement = async || {
+            try_join_all((0..3).map(async |ordinal| cache.kubernetes_node_of(&cache.pod(ordinal)).await)).await
+        };
+        let placed = placement().await?;
         cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;
         let before = count().await?;
@@ -87,8 +94,41 @@ fn roll_of_a_cache_without_free_memory_evicts_nothing_for_its_write_quorum() {
         cache.wait_for_pods(3, READY_LIMIT).await?;
         let after = count().await?;
         ensure!(after == before, "{before:?} keys before the roll, and {after:?} after it");
+        let moved = placement().await?;
+        ensure!(moved == placed, "the pods were on {placed:?}, and are on {moved:?}");
         Ok(())
     });
+}
+
+#[test]
+fn roll_without_room_for_its_surge_pod_waits_until_evictions_are_allowed() {
+    scenario("roll-no-room", LIMIT, async |scenario| {
+        let cache = scenario.cache("full");
+        create_full_with_write_quorum(&cache, cache.one_pod_per_node()).await?;
+        let before = cache.pod_uids().await?;
+        cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
+        let parts = ["the rolling restart has added this pod", "scaleDown.allowEviction"];
+        let explained = |object: &_| {
+            condition(object, "Ready").filter(|ready| parts.iter().all(|part| ready.message.contains(part)))
+        };
+        scenario.log(cache.wait_for("the surge pod in the status", READY_LIMIT, explained).await?.message);
+        ensure!(cache.pod_uids().await?[..3] == before, "a pod was replaced");
+        cache.patch(&json!({ "scaleDown": { "allowEviction": true } })).await?;
+        cache.wait_until_ready(LIMIT).await?;
+        cache.wait_for_pods(3, READY_LIMIT).await?;
+        ensure!(cache.pod_uids().await?.iter().all(|uid| !before.contains(uid)), "a pod was not replaced");
+        Ok(())
+    });
+}
+
+async fn create_full_with_write_quorum(cache: &Cache, placement: Value) -> Result<()> {
+    let spec = json!({
+        "replicas": 3, "replication": { "writeQuorum": 2 }, "memory": { "maxMemory": "16Mi" }, "placement": placement,
+    });
+    cache.apply(&spec).await?;
+    cache.wait_until_ready(READY_LIMIT).await?;
+    let keys: Vec<_> = (0..8000).map(|key| format!("page:{key}")).collect();
+    write(cache, &keys, 4000).await
 }
 
 /// The hash is larger than any message between nodes.

@@ -286,6 +286,22 @@ impl Cache {
         pods.get(pod).await?.uid().with_context(|| format!("{pod} has no uid"))
     }
 
+    /// The Kubernetes node of a pod. Fails if the pod is not scheduled.
+    pub async fn kubernetes_node_of(&self, pod: &str) -> Result<String> {
+        let pods: Api<Pod> = self.api();
+        let spec = pods.get(pod).await?.spec.unwrap_or_default();
+        spec.node_name.with_context(|| format!("{pod} is not scheduled"))
+    }
+
+    /// A `spec.placement` that allows one of its pods on each Kubernetes node.
+    pub fn one_pod_per_node(&self) -> Value {
+        let term = json!({
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": self.name } },
+        });
+        json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } })
+    }
+
     /// The uids of its pods, in the order of their ordinals.
     pub async fn pod_uids(&self) -> Result<Vec<String>> {
         let mut uids = Vec::new();

@@ -96,7 +96,7 @@ pub struct Placement {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
     /// Spread constraints, as in a pod. They replace the default, which spreads the pods over zones and hosts if
-    /// possible.
+    /// possible. No constraint counts a pod that is added for a rolling restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
     /// `auto`: copies of a key are kept in different zones if there are enough zones. `disabled`: zones are

@@ -14,6 +14,8 @@ pub const MANAGER: &str = "mizuya-operator";
 /// Label of a pod whose node has been drained. The disruption budget ignores such a pod, so it can be evicted while all
 /// others stay protected (see [`super::plan::rolling_restart`]).
 pub const HANDED_OVER_LABEL: &str = "cache.mizuya.dev/handed-over";
+/// Label of the surge pod. Spread constraints don't count that pod, because it is removed after the rolling restart.
+pub const SURGE_LABEL: &str = "cache.mizuya.dev/surge";
 /// Annotation on a CacheCluster: a new value restarts the nodes.
 pub const RESTARTED_AT_ANNOTATION: &str = "cache.mizuya.dev/restartedAt";
 /// Annotation on a CacheCluster: a new value rotates the CA, the certificates and the gossip key. The operator's Secret

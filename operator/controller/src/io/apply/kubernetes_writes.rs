@@ -30,7 +30,7 @@ use crate::{
         drift,
         names::{
             CONTAINER, Child, HANDED_OVER_LABEL, Identity, LATE_ZONE_REVISION, MANAGER, REFRESHED_ANNOTATION,
-            RESIZING_ANNOTATION, REVISION_LABEL, ROTATED_AT_ANNOTATION, ZONE_ANNOTATION,
+            RESIZING_ANNOTATION, REVISION_LABEL, ROTATED_AT_ANNOTATION, SURGE_LABEL, ZONE_ANNOTATION,
         },
         observed::{
             Observed, client_secrets::OPTIONAL_ENTRIES, credentials::NamedSecret, resize::ContainerResources,
@@ -127,6 +127,11 @@ impl KubernetesWriter {
             KubernetesWrite::AnnotateZone { pod, uid, zone } => {
                 info!(%cluster, %namespace, pod, zone, "annotating the pod with its zone");
                 let metadata = json!({ "uid": uid, "annotations": { ZONE_ANNOTATION: zone } });
+                self.patch_pod(namespace, pod, &metadata).await.map(drop)
+            }
+            KubernetesWrite::LabelSurgePod { pod, uid, is_surge_pod } => {
+                info!(%cluster, %namespace, pod, is_surge_pod, "changing the pod's surge label");
+                let metadata = json!({ "uid": uid, "labels": { SURGE_LABEL: is_surge_pod.then_some("true") } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::OutdateForZone { pod, uid } => {

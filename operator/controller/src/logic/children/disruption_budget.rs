@@ -5,13 +5,13 @@
 use k8s_openapi::{
     api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec},
     apimachinery::pkg::{
-        apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta},
+        apis::meta::v1::{LabelSelector, ObjectMeta},
         util::intstr::IntOrString,
     },
 };
 use serde_json::Value;
 
-use super::DesiredState;
+use super::{DesiredState, without_label};
 use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity, ZERO_REFUSED_ANNOTATION};
 
 /// Annotation that tells a user whose `kubectl drain` is blocked how to proceed.
@@ -42,11 +42,7 @@ pub fn render(desired: &DesiredState<'_>, budget: Budget) -> PodDisruptionBudget
             max_unavailable: Some(IntOrString::Int(budget.max_unavailable)),
             selector: Some(LabelSelector {
                 match_labels: Some(desired.id.labels()),
-                match_expressions: Some(vec![LabelSelectorRequirement {
-                    key: HANDED_OVER_LABEL.to_owned(),
-                    operator: "DoesNotExist".to_owned(),
-                    values: None,
-                }]),
+                match_expressions: Some(vec![without_label(HANDED_OVER_LABEL)]),
             }),
             unhealthy_pod_eviction_policy: Some(unready_pods.to_owned()),
             ..PodDisruptionBudgetSpec::default()

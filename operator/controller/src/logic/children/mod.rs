@@ -16,7 +16,7 @@ pub mod stateful_set;
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::LabelSelectorRequirement};
 use mizuya_settings::Environments;
 use serde_json::Value;
 
@@ -130,6 +130,10 @@ impl DesiredState<'_> {
         }
         Ok(Some(drift::with_rendered_hash(json)))
     }
+}
+
+fn without_label(label: &str) -> LabelSelectorRequirement {
+    LabelSelectorRequirement { key: label.to_owned(), operator: "DoesNotExist".to_owned(), values: None }
 }
 
 /// Hashes a pod template without the node container's resource amounts, which can be resized in place.

@@ -21,11 +21,15 @@ use k8s_openapi::{
 use super::{
     DesiredState, RenderError, config_map, loads,
     pod_size::{grace_period, memory_limit},
+    without_label,
 };
 use crate::{
     crd::{CacheClusterSpec, Mode, Resources, Zones},
     logic::{
-        names::{CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, ZONE_ANNOTATION, ZONE_LABEL},
+        names::{
+            CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, SURGE_LABEL, ZONE_ANNOTATION,
+            ZONE_LABEL,
+        },
         program_pod::FILE_MODE,
         quantity,
     },
@@ -289,11 +293,10 @@ fn tolerations(desired: &DesiredState<'_>) -> Vec<Toleration> {
     own.into_iter().chain(desired.cluster.spec.placement.tolerations.iter().cloned()).collect()
 }
 
+/// Returns the spec's constraints, or the default ones. None counts the surge pod: a restarting pod would avoid that
+/// pod's Kubernetes node, which would then be left without a pod (rule O35, surge).
 fn spread(desired: &DesiredState<'_>) -> Vec<TopologySpreadConstraint> {
     let given = &desired.cluster.spec.placement.topology_spread_constraints;
-    if !given.is_empty() {
-        return given.clone();
-    }
     let over = |key: &str| TopologySpreadConstraint {
         max_skew: 1,
         topology_key: key.to_owned(),
@@ -301,5 +304,10 @@ fn spread(desired: &DesiredState<'_>) -> Vec<TopologySpreadConstraint> {
         label_selector: Some(LabelSelector { match_labels: Some(desired.id.labels()), match_expressions: None }),
         ..TopologySpreadConstraint::default()
     };
-    vec![over(ZONE_LABEL), over("kubernetes.io/hostname")]
+    let mut constraints =
+        if given.is_empty() { vec![over(ZONE_LABEL), over("kubernetes.io/hostname")] } else { given.clone() };
+    for selector in constraints.iter_mut().filter_map(|constraint| constraint.label_selector.as_mut()) {
+        selector.match_expressions.get_or_insert_default().push(without_label(SURGE_LABEL));
+    }
+    constraints
 }

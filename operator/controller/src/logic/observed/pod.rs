@@ -8,7 +8,9 @@ use k8s_openapi::{
 
 use super::resize::{ContainerResources, Resize};
 use crate::logic::children::pod_template::DATA_VOLUME;
-use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, ZONE_ANNOTATION};
+use crate::logic::names::{
+    CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, SURGE_LABEL, ZONE_ANNOTATION,
+};
 
 /// Waiting reasons that mean that the image can't be pulled.
 const IMAGE_ERRORS: [&str; 4] = ["ImagePullBackOff", "ErrImagePull", "InvalidImageName", "ErrImageNeverPull"];
@@ -44,6 +46,8 @@ pub struct PodState {
     pub finished: bool,
     /// The pod has `HANDED_OVER_LABEL`, which excludes it from the disruption budget.
     pub handed_over: bool,
+    /// The pod has `SURGE_LABEL`.
+    pub surge: bool,
     /// Revision of the template that the pod was created from, or resized to.
     pub revision: String,
     /// In bytes. A policy or an autoscaler may have made it differ from the revision's.
@@ -77,6 +81,7 @@ impl PodState {
         let restarted = container.is_some_and(|container| {
             container.restart_count > 0 || container.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
         });
+        let label = |name: &str| meta.labels.as_ref()?.get(name);
         let annotation = |name: &str| meta.annotations.as_ref()?.get(name).cloned();
         let changed_at = ready_condition.and_then(|condition| condition.last_transition_time.as_ref());
         Self {
@@ -91,8 +96,9 @@ impl PodState {
             running,
             ever_ran: running || restarted || ended,
             finished: matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")),
-            handed_over: meta.labels.as_ref().is_some_and(|labels| labels.contains_key(HANDED_OVER_LABEL)),
-            revision: meta.labels.as_ref().and_then(|labels| labels.get(REVISION_LABEL)).cloned().unwrap_or_default(),
+            handed_over: label(HANDED_OVER_LABEL).is_some(),
+            surge: label(SURGE_LABEL).is_some(),
+            revision: label(REVISION_LABEL).cloned().unwrap_or_default(),
             memory_limit: ContainerResources::of_pod(pod).and_then(|resources| resources.memory_limit()),
             resize: Resize::of(pod),
             waiting: if ready { None } else { waiting(&status) },

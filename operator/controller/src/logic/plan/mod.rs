@@ -8,7 +8,7 @@
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
 //! | What happens if copies fit on no node? | [`missing_copies`] |
 //! | Why has a cache one pod more than `replicas`? | [`surge`] |
-//! | Why does the `StatefulSet` briefly ask for fewer pods? | [`quota`] |
+//! | Why does the `StatefulSet` briefly ask for fewer pods? | [`pending_pods`] |
 //! | When are certificates and keys replaced? | [`rotation`] |
 //! | When does the connection Secret change? | [`client_secrets`] |
 //! | How are volumes added, enlarged and deleted? | [`volume_changes`] |
@@ -38,10 +38,10 @@ pub mod name_conflicts;
 pub mod newest_files;
 pub mod operation;
 pub mod paused;
+pub mod pending_pods;
 pub mod pod_problems;
 pub mod progress;
 pub mod quorum_wait;
-pub mod quota;
 pub mod refused_pods;
 pub mod refused_resources;
 pub mod remaining_work;
@@ -278,6 +278,7 @@ impl Plan {
         let has_newest_file = !writes.iter().any(is_settings_change);
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
         steps.extend(zone_annotations(kubernetes));
+        steps.extend(surge::labels(kubernetes));
         if kubernetes.cluster.spec.paused {
             let pending_changes = paused::pending_changes(observed, &desired)?;
             self.progress =
@@ -308,8 +309,8 @@ impl Plan {
         }
         if !template_changes {
             steps.extend(operation_steps);
-            let for_quota = quota::size_limit(observed).filter(|limit| *limit < kubernetes.current_replicas());
-            let lowered = operation.lowers_replicas_to().or(for_quota);
+            let lowered =
+                operation.lowers_replicas_to().or_else(|| pending_pods::lowers_replicas_to(observed, operation));
             steps.extend(lowered.and_then(|to| lower_replicas(kubernetes, &desired, to)).map(Step::from));
         }
         self.progress = match (planned.progress, pod_problem(observed)) {
@@ -378,7 +379,8 @@ impl Plan {
         let kubernetes = &observed.kubernetes;
         let restoring = stop::restoring_replicas(observed);
         let wanted = restoring.unwrap_or_else(|| surge::with_announced_surge(observed, self.replicas));
-        let replicas = kubernetes.current_replicas().max(wanted.min(quota::size_limit(observed).unwrap_or(wanted)));
+        let replicas =
+            kubernetes.current_replicas().max(wanted.min(pending_pods::size_limit(observed).unwrap_or(wanted)));
         // Kubernetes decides on the number of pods in a `DaemonSet`.
         let replicas = if cluster.spec.placement.per_node { self.replicas } else { replicas };
         let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };

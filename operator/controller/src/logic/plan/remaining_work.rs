@@ -7,7 +7,7 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{paused, pod_problems::pod_problem, progress::ClusterProgress, quota};
+use super::{paused, pending_pods, pod_problems::pod_problem, progress::ClusterProgress};
 use crate::logic::observed::Observed;
 
 /// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet` or
@@ -37,7 +37,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     } else if !kubernetes.has_workload() {
         return ClusterProgress::Complete;
     }
-    if current < replicas && quota::size_limit(observed).is_none() {
+    if current < replicas && pending_pods::size_limit(observed).is_none() {
         return ClusterProgress::in_progress(
             Reason::ScalingUp,
             format!("scaling up from {current} to {}", counted(replicas, "node")),

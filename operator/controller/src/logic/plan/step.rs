@@ -43,6 +43,7 @@ impl Step {
                 | KubernetesWrite::PatchClaim { .. }
                 | KubernetesWrite::ApplyChild { changed_field: None, .. }
                 | KubernetesWrite::AnnotateZone { .. }
+                | KubernetesWrite::LabelSurgePod { .. }
                 | KubernetesWrite::RefreshFiles { .. } => false,
                 KubernetesWrite::ApplyChild { .. }
                 | KubernetesWrite::AdoptChild { .. }
@@ -69,6 +70,7 @@ impl Step {
             Self::Kubernetes(
                 KubernetesWrite::WriteClientSecret(_)
                 | KubernetesWrite::AnnotateZone { .. }
+                | KubernetesWrite::LabelSurgePod { .. }
                 | KubernetesWrite::CorrectScale { .. },
             ) => false,
             _ => self.written_child().is_none_or(Child::is_needed_by_nodes),
@@ -121,6 +123,7 @@ impl Step {
                 KubernetesWrite::ResizePod { .. } => "resize_pod",
                 KubernetesWrite::FinishResize { .. } => "finish_resize",
                 KubernetesWrite::AnnotateZone { .. } => "annotate_zone",
+                KubernetesWrite::LabelSurgePod { .. } => "label_surge_pod",
                 KubernetesWrite::OutdateForZone { .. } => "outdate_for_zone",
                 KubernetesWrite::RemoveHandedOverLabel { .. } => "remove_handed_over_label",
                 KubernetesWrite::RefreshFiles { .. } => "refresh_files",
@@ -189,6 +192,8 @@ pub enum KubernetesWrite {
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone { pod: String, uid: String, zone: String },
+    /// Set or remove the label that keeps a pod out of the spread constraints (rule O35, surge).
+    LabelSurgePod { pod: String, uid: String, is_surge_pod: bool },
     /// Make a roll replace a pod whose node started before its zone was written (rule O13, zones).
     OutdateForZone { pod: String, uid: String },
     /// Change an annotation of a pod, so that the kubelet updates its mounted files immediately.

@@ -11,9 +11,10 @@ use super::{
     in_place,
     newest_files::are_loaded,
     progress::ClusterProgress,
+    step::{KubernetesWrite, Step},
     volume_changes,
 };
-use crate::logic::observed::{Observed, PodState};
+use crate::logic::observed::{KubernetesState, Observed, PodState};
 
 /// How long a surge pod waits for the nodes to load their settings. A node that refuses the newest settings needs the
 /// rolling restart.
@@ -37,6 +38,16 @@ pub fn with_announced_surge(observed: &Observed, replicas: u32) -> u32 {
 /// keeps its size, and would otherwise keep the surge pod.
 pub fn surged_from(observed: &Observed, replicas: u32) -> Option<u32> {
     (is_needed(observed) || observed.kubernetes.surged_from() == Some(replicas)).then_some(replicas)
+}
+
+/// Labels the surge pod, and removes the label from a former surge pod that a scale-up has made permanent.
+pub fn labels(kubernetes: &KubernetesState) -> impl Iterator<Item = Step> {
+    kubernetes.pods.iter().filter_map(|(ordinal, pod)| {
+        let is_surge_pod = kubernetes.surged_from() == Some(*ordinal);
+        (pod.surge != is_surge_pod && !pod.terminating && *ordinal < kubernetes.current_replicas()).then(|| {
+            KubernetesWrite::LabelSurgePod { pod: pod.name.clone(), uid: pod.uid.clone(), is_surge_pod }.into()
+        })
+    })
 }
 
 /// Whether a surge pod must be added before the next pod is replaced.
@@ -110,8 +121,8 @@ fn replaces_the_only_pod(observed: &Observed) -> bool {
     is_replaced && !is_empty && !keeps_its_volume
 }
 
-/// Whether this pod is the surge pod, which holds the keys while the first pod is replaced.
-pub fn is_surge_pod(observed: &Observed, ordinal: u32) -> bool {
+/// Whether this pod holds the keys while the only pod of the spec is replaced.
+pub fn stands_in_for_the_only_pod(observed: &Observed, ordinal: u32) -> bool {
     let kubernetes = &observed.kubernetes;
     let is_outdated = kubernetes.outdated_pods().is_some_and(|outdated| outdated.contains(&0));
     ordinal == 1 && kubernetes.current_replicas() == 2 && kubernetes.desired_replicas() == 1 && is_outdated

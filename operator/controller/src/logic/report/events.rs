@@ -9,7 +9,7 @@ use crate::{
         names::{Child, Identity},
         observed::Observed,
         plan::{
-            quota,
+            pending_pods,
             step::{KubernetesWrite, NodeCall, SecretChange, Step},
         },
         validation,
@@ -50,7 +50,7 @@ pub(super) fn of_steps(reconciled: &Reconciled<'_>) -> Vec<Event> {
 fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite) -> Option<Event> {
     let current = reconciled.observed.kubernetes.current_replicas();
     let replicas = reconciled.plan.replicas;
-    let is_limited = || quota::size_limit(reconciled.observed).is_some();
+    let is_limited = || pending_pods::size_limit(reconciled.observed).is_some();
     match write {
         // The `StatefulSet` is only recreated; its pods keep running.
         KubernetesWrite::ApplyChild { child: Child::StatefulSet, changed_field: None, .. } if current > 0 => None,
@@ -80,7 +80,7 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
         KubernetesWrite::AdoptChild { child: Child::StatefulSet, .. } => {
             Some(Event::normal("Adopted", "adopted the pods of a deleted CacheCluster of this name, with their keys"))
         }
-        KubernetesWrite::LowerReplicas { to: to @ 1.., .. } if current > replicas || !is_limited() => {
+        KubernetesWrite::LowerReplicas { to: to @ 1.., .. } if current > replicas => {
             let text = format!("{} was removed; {} left", id.pod(*to), counted(*to, "node"));
             Some(Event::normal("NodeRemoved", text))
         }

@@ -45,6 +45,60 @@ fn a_restart_adds_a_pod_only_if_writes_need_copies_that_do_not_fit() {
     }
 }
 
+/// Returns a cache whose rolling restart has begun, and needs a fourth pod.
+fn surging(places: usize) -> World {
+    let mut world = World::filled(3, "256Mi", 80);
+    world.kubernetes.places = Some(places);
+    world.edit(|spec| spec.replication.write_quorum = 2);
+    world.run_until_rest(60);
+    world.kubernetes.restart();
+    world
+}
+
+#[test]
+fn a_surge_pod_has_its_label_before_a_pod_restarts_and_until_a_scale_up_keeps_it() {
+    let mut world = surging(4);
+    while world.steps(&["evict"]).is_empty() {
+        world.run(1);
+    }
+    assert_eq!(world.kubernetes.pods.values().map(|pod| pod.surge).collect::<Vec<_>>(), [false, false, false, true]);
+    world.edit(|spec| spec.replicas = 4);
+    world.run_until_rest(900);
+    world.assert_healthy();
+    assert!(world.kubernetes.pods.values().all(|pod| !pod.surge));
+}
+
+#[test]
+fn a_surge_pod_without_room_is_explained_and_takes_the_place_of_no_member() {
+    let mut world = surging(3);
+    world.run(120);
+    let waiting = message(&world.decide().1.progress).to_owned();
+    assert!(waiting.contains("the rolling restart has added this pod"), "{waiting}");
+    assert!(waiting.contains("scaleDown.allowEviction") && !waiting.contains("lower replicas"), "{waiting}");
+    assert_eq!(world.steps(&["drain", "evict"]), [""; 0]);
+    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.run_until_rest(900);
+    world.assert_healthy();
+}
+
+#[test]
+fn a_pending_pod_of_a_scale_up_takes_the_place_of_no_member() {
+    let mut world = World::settled(3);
+    world.kubernetes.places = Some(3);
+    world.edit(|spec| spec.replicas = 4);
+    world.run(30);
+    world.kubernetes.terminate(1);
+    world.run(60);
+    world.kubernetes.restart();
+    world.run(300);
+    let pods = world.observe().kubernetes.pods;
+    assert_eq!(pods.values().map(|pod| pod.ready).collect::<Vec<_>>(), [true, true, true, false]);
+    assert_eq!(world.observe().kubernetes.outdated_pods().map(|pods| pods.len()), Some(0));
+    world.kubernetes.places = None;
+    world.run_until_rest(120);
+    world.assert_healthy();
+}
+
 #[test]
 fn a_surge_pod_waits_up_to_two_minutes_for_the_nodes_to_learn_its_name() {
     for loads_settings in [true, false] {

@@ -111,6 +111,9 @@ larger:
       value: cache
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: larger
@@ -120,6 +123,9 @@ larger:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: larger
@@ -268,6 +274,9 @@ loads:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: shop
@@ -277,6 +286,9 @@ loads:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: shop
@@ -427,6 +439,9 @@ majority:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: majority
@@ -436,6 +451,9 @@ majority:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: majority
@@ -581,6 +599,9 @@ persistent:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: persistent
@@ -590,6 +611,9 @@ persistent:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: persistent
@@ -746,6 +770,9 @@ production:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: production
@@ -755,6 +782,9 @@ production:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: production
@@ -905,6 +935,9 @@ quickstart:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: quickstart
@@ -914,6 +947,9 @@ quickstart:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: quickstart
@@ -1056,6 +1092,9 @@ two-nodes:
       tolerationSeconds: 30
     topologySpreadConstraints:
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: two-nodes
@@ -1065,6 +1104,9 @@ two-nodes:
       topologyKey: topology.kubernetes.io/zone
       whenUnsatisfiable: ScheduleAnyway
     - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
         matchLabels:
           app.kubernetes.io/component: node
           app.kubernetes.io/instance: two-nodes

@@ -84,6 +84,7 @@ pub struct Pod {
     pub was_ready: bool,
     /// The pod has been ready at least once.
     pub has_served: bool,
+    pub surge: bool,
     pub zone: Option<String>,
     pub refreshed: Option<String>,
     /// When the pod's Kubernetes node was lost. From then on the pod is frozen.
@@ -117,6 +118,8 @@ pub struct Kubernetes {
     pub without_room: BTreeSet<u32>,
     /// The number of pods that a `ResourceQuota` allows. Of several missing pods, the highest is then created first.
     pub quota: Option<usize>,
+    /// The number of pods that the Kubernetes nodes have room for.
+    pub places: Option<usize>,
     pub secrets: Secrets,
     /// By the ordinal of their pod.
     pub claims: BTreeMap<u32, Claim>,
@@ -256,7 +259,9 @@ impl Kubernetes {
 
     fn has_room(&self, ordinal: u32, resources: &Value) -> bool {
         let is_held = self.without_room.contains(&ordinal) || self.lost_volumes.contains(&ordinal);
-        !is_held && self.room.is_none_or(|room| memory_limit(resources) <= room)
+        let scheduled = self.pods.values().filter(|pod| pod.phase != Phase::Pending).count();
+        let is_full = self.places.is_some_and(|places| scheduled >= places);
+        !is_held && !is_full && self.room.is_none_or(|room| memory_limit(resources) <= room)
     }
 
     /// A value in the nodes' settings file.
@@ -286,6 +291,7 @@ impl Kubernetes {
                 ever_ran: running,
                 finished: false,
                 handed_over: false,
+                surge: pod.surge,
                 revision: pod.revision.clone(),
                 memory_limit: Some(memory_limit(&pod.accepted_resources)),
                 resize: self.resize_of(pod),
@@ -512,6 +518,7 @@ impl Kubernetes {
                     since: now,
                     was_ready: false,
                     has_served: false,
+                    surge: false,
                     zone: None,
                     refreshed: None,
                     lost: None,

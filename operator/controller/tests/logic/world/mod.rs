@@ -387,6 +387,10 @@ impl World {
                 self.kubernetes.finish_resize(pod, uid, revision)?
             }
             KubernetesWrite::RemoveHandedOverLabel { pod, .. } => format!("return {pod} to the budget"),
+            KubernetesWrite::LabelSurgePod { pod, is_surge_pod, .. } => {
+                self.kubernetes.pods.get_mut(&Kubernetes::ordinal(pod))?.surge = *is_surge_pod;
+                format!("label {pod} as surge pod: {is_surge_pod}")
+            }
             KubernetesWrite::OutdateForZone { pod, .. } => {
                 self.kubernetes.pods.get_mut(&Kubernetes::ordinal(pod))?.revision = LATE_ZONE_REVISION.into();
                 format!("outdate {pod}")
