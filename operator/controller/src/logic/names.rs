@@ -53,6 +53,8 @@ pub const RESIZING_ANNOTATION: &str = "cache.mizuya.dev/resizing";
 pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
 /// Annotation of the `StatefulSet` while it has a surge pod: how many pods it had before (rule O35, surge).
 pub const SURGED_FROM_ANNOTATION: &str = "cache.mizuya.dev/surged-from";
+/// Annotation of the `StatefulSet` while it omits pods that wait for room (rule O41, pending pods).
+pub const LOWERED_FOR_ROOM_ANNOTATION: &str = "cache.mizuya.dev/lowered-for-room";
 /// Annotation on the invalidation pod while `loads.maxAge` is set. Its only purpose is to restart the pod.
 pub const MARKS_ANNOTATION: &str = "cache.mizuya.dev/marks";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.

@@ -42,6 +42,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         template_version,
         stopped_replicas: None,
         surged_from: None,
+        is_lowered_for_room: false,
         budget: None,
         environments: Environments::new(cluster.spec.environment.into(), None),
         hash_seed: 1,

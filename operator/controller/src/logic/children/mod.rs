@@ -40,6 +40,8 @@ pub struct DesiredState<'a> {
     pub stopped_replicas: Option<u32>,
     /// Number of pods without the surge pod, which is also that pod's ordinal. Set before the pod is added.
     pub surged_from: Option<u32>,
+    /// Whether `replicas` omits pods that wait for room, until the pod of a member has been replaced.
+    pub is_lowered_for_room: bool,
     /// Number of members that the settings file lists as peers. Pods that are still stopping count too.
     pub peers: u32,
     /// Number of pods before a scale-up, until the added pods have joined.

@@ -23,7 +23,8 @@ use super::{
 use crate::{
     crd::Storage,
     logic::names::{
-        Child, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
+        Child, LOWERED_FOR_ROOM_ANNOTATION, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION,
+        TEMPLATE_VERSION_ANNOTATION,
     },
 };
 
@@ -37,9 +38,10 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
     let mode = (MODE_ANNOTATION.to_owned(), format!("{:?}", desired.cluster.spec.mode));
     let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
     let surged = desired.surged_from.map(|count| (SURGED_FROM_ANNOTATION.to_owned(), count.to_string()));
+    let lowered = desired.is_lowered_for_room.then(|| (LOWERED_FOR_ROOM_ANNOTATION.to_owned(), "true".to_owned()));
     Ok(StatefulSet {
         metadata: ObjectMeta {
-            annotations: Some([version, mode].into_iter().chain(stopped).chain(surged).collect()),
+            annotations: Some([version, mode].into_iter().chain(stopped).chain(surged).chain(lowered).collect()),
             ..desired.id.metadata(Child::StatefulSet)
         },
         spec: Some(StatefulSetSpec {

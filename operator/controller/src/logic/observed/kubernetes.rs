@@ -49,8 +49,8 @@ use crate::{
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{
-            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, RESOURCES_ANNOTATION, STOPPED_REPLICAS_ANNOTATION,
-            SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION, controller_uid,
+            CONTAINER, Child, Identity, LOWERED_FOR_ROOM_ANNOTATION, MANAGER, MODE_ANNOTATION, RESOURCES_ANNOTATION,
+            STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION, controller_uid,
         },
         quantity,
         volumes::{self, Claim},
@@ -303,6 +303,11 @@ impl KubernetesState {
             self.workload_annotation(SURGED_FROM_ANNOTATION)?.parse().ok()?
         };
         (self.current_replicas().checked_sub(1) == Some(before)).then_some(before)
+    }
+
+    /// Whether the `StatefulSet` omits pods that wait for room (rule O41, pending pods).
+    pub fn is_lowered_for_room(&self) -> bool {
+        self.workload_annotation(LOWERED_FOR_ROOM_ANNOTATION).is_some()
     }
 
     /// Returns the size that `spec.autoscaling` asks for: the last recommendation, clamped to the limits (rule Z8, who

@@ -309,9 +309,10 @@ impl Plan {
         }
         if !template_changes {
             steps.extend(operation_steps);
-            let lowered =
-                operation.lowers_replicas_to().or_else(|| pending_pods::lowers_replicas_to(observed, operation));
-            steps.extend(lowered.and_then(|to| lower_replicas(kubernetes, &desired, to)).map(Step::from));
+            let for_room = pending_pods::lowers_replicas_to(observed, operation);
+            let lowered = DesiredState { is_lowered_for_room: for_room.is_some(), ..desired.clone() };
+            let to = operation.lowers_replicas_to().or(for_room);
+            steps.extend(to.and_then(|to| lower_replicas(kubernetes, &lowered, to)).map(Step::from));
         }
         self.progress = match (planned.progress, pod_problem(observed)) {
             (ClusterProgress::Complete, _) => remaining_work(observed, self.replicas, template_changes),
@@ -379,8 +380,8 @@ impl Plan {
         let kubernetes = &observed.kubernetes;
         let restoring = stop::restoring_replicas(observed);
         let wanted = restoring.unwrap_or_else(|| surge::with_announced_surge(observed, self.replicas));
-        let replicas =
-            kubernetes.current_replicas().max(wanted.min(pending_pods::size_limit(observed).unwrap_or(wanted)));
+        let size_limit = pending_pods::size_limit(observed);
+        let replicas = kubernetes.current_replicas().max(wanted.min(size_limit.unwrap_or(wanted)));
         // Kubernetes decides on the number of pods in a `DaemonSet`.
         let replicas = if cluster.spec.placement.per_node { self.replicas } else { replicas };
         let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };
@@ -396,6 +397,7 @@ impl Plan {
             replicas: replicas as i32,
             stopped_replicas,
             surged_from: surge::surged_from(observed, self.replicas),
+            is_lowered_for_room: kubernetes.is_lowered_for_room() && size_limit.is_some(),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
             former_size: observed.size_before_scale_up(replicas),
             image: self.image.clone(),

@@ -6,17 +6,21 @@
 use super::{operation::Operation, pod_problems::is_stuck_terminating, refused_pods::QUOTA_EXCEEDED};
 use crate::logic::observed::{Observed, PodState, diagnosis::Subject};
 
-/// Returns the size that the `StatefulSet` must not exceed now. `None` unless Kubernetes is about to recreate the pod
-/// of a member.
+/// Returns the size that the `StatefulSet` must not exceed now. `None` unless room is scarce, and Kubernetes is about
+/// to recreate the pod of a member.
 pub fn size_limit(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
+    let current = kubernetes.current_replicas();
     let is_ending =
         |pod: &PodState| pod.terminating && !observed.is_on_lost_node(pod) && !is_stuck_terminating(observed, pod);
     let is_recreated = |ordinal: u32| {
-        ordinal < kubernetes.current_replicas()
-            && kubernetes.pods.get(&ordinal).map_or_else(|| exceeds_quota(observed), is_ending)
+        ordinal < current && kubernetes.pods.get(&ordinal).map_or_else(|| exceeds_quota(observed), is_ending)
     };
-    size_without_pending_pods(observed).filter(|_| members(observed).any(is_recreated))
+    let size = size_without_pending_pods(observed).filter(|_| members(observed).any(is_recreated))?;
+    if kubernetes.is_lowered_for_room() {
+        return Some(size.min(current));
+    }
+    (size < current || exceeds_quota(observed)).then_some(size)
 }
 
 /// Returns the number of pods to which the `StatefulSet` is lowered now. An eviction by `operation` counts already,
@@ -26,7 +30,8 @@ pub fn lowers_replicas_to(observed: &Observed, operation: &Operation) -> Option<
     limit.filter(|limit| *limit < observed.kubernetes.current_replicas())
 }
 
-/// Returns the size of the `StatefulSet` up to its last pod that is a member or doesn't wait for room.
+/// Returns the size of the `StatefulSet` up to its last pod that is a member or doesn't wait for room. A surge pod
+/// without a process or a volume doesn't count as a member.
 fn size_without_pending_pods(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
     // The members of a cache that starts from its volumes are not all known yet.
@@ -37,7 +42,11 @@ fn size_without_pending_pods(observed: &Observed) -> Option<u32> {
         kubernetes.pods.get(ordinal).map_or_else(|| exceeds_quota(observed), PodState::is_unschedulable)
     };
     let placed = (0..kubernetes.current_replicas()).filter(|ordinal| !is_pending(ordinal));
-    members(observed).chain(placed).max().map(|last| last + 1)
+    let is_empty_surge_pod = |ordinal: u32| {
+        let pod = kubernetes.pods.get(&ordinal).filter(|_| kubernetes.surged_from() == Some(ordinal));
+        pod.is_some_and(|pod| pod.is_unschedulable() && pod.claim.is_none())
+    };
+    members(observed).filter(|ordinal| !is_empty_surge_pod(*ordinal)).chain(placed).max().map(|last| last + 1)
 }
 
 fn members(observed: &Observed) -> impl Iterator<Item = u32> {

@@ -156,7 +156,7 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         "Unschedulable" => {
             let remedy = format!(
                 "add Kubernetes nodes or free capacity, or change spec.placement or spec.resources{}",
-                removal_hint(observed, ordinal)
+                displacement_hint(observed, ordinal).unwrap_or_else(|| removal_hint(observed, ordinal))
             );
             (message.clone(), remedy)
         }
@@ -218,6 +218,18 @@ fn removal_hint(observed: &Observed, ordinal: u32) -> String {
     } else {
         String::new()
     }
+}
+
+/// Returns a clause that suggests taking the place of the last pod, if that one is to be removed. Its removal waits for
+/// the pod without a place.
+fn displacement_hint(observed: &Observed, ordinal: u32) -> Option<String> {
+    let kubernetes = &observed.kubernetes;
+    let last = kubernetes.current_replicas().checked_sub(1)?;
+    let pod = kubernetes.pods.get(&last).filter(|pod| pod.kubernetes_node.is_some())?;
+    let desired = kubernetes.desired_replicas();
+    (ordinal < desired && desired <= last).then(|| {
+        format!("; or free a place, and lose the keys that have no other copy: kubectl delete pod {}", pod.name)
+    })
 }
 
 /// Explains a pod that is stuck terminating, probably on a lost Kubernetes node that the operator can't read (rule O11,

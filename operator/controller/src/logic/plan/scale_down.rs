@@ -174,13 +174,14 @@ impl Removal<'_> {
         let away = (0..self.ordinal).find(|ordinal| !pods.get(ordinal).is_some_and(PodState::is_serving));
         let away = away.filter(|_| self.ordinal - 1 < self.replication_factor_after_removal());
         let Some(away) = away.map(|ordinal| self.observed.id().pod(ordinal)) else { return String::new() };
+        let cause =
+            format!(". Kubernetes can only remove the pod with the highest ordinal, so {away} has to come back first");
+        if self.observed.kubernetes.surged_from().is_some() {
+            return cause;
+        }
         let is_autoscaled = self.observed.kubernetes.autoscaled_replicas().is_some();
         let field = if is_autoscaled { "autoscaling.minReplicas" } else { "replicas" };
-        format!(
-            ". Kubernetes can only remove the pod with the highest ordinal, so {away} has to come back first. To keep \
-             the running nodes, set {field} to {} again",
-            self.ordinal + 1
-        )
+        format!("{cause}. To keep the running nodes, set {field} to {} again", self.ordinal + 1)
     }
 
     /// Returns this pod's member, as the other nodes see it.

@@ -82,6 +82,47 @@ fn a_surge_pod_without_room_is_explained_and_takes_the_place_of_no_member() {
 }
 
 #[test]
+fn a_surge_pod_that_has_lost_its_place_takes_the_place_of_no_other_member() {
+    let mut world = surging(4);
+    while !world.nodes.members.contains_key(&3) {
+        world.run(1);
+    }
+    world.kubernetes.places = Some(3);
+    world.nodes.crash(3);
+    world.kubernetes.pods.remove(&3);
+    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.run_until_rest(900);
+    assert_eq!(world.steps(&["evict"]), ["evict 2", "evict 1", "evict 0"]);
+    assert_eq!(world.kubernetes.pods.len(), 3);
+}
+
+#[test]
+fn a_pod_whose_place_the_last_pod_has_taken_names_the_command_that_frees_it() {
+    let mut world = World::settled(3);
+    world.kubernetes.places = Some(2);
+    world.kubernetes.terminate(0);
+    world.run(60);
+    let hint = "kubectl delete pod quickstart-2";
+    assert!(!message(&world.decide().1.progress).contains(hint));
+    world.edit(|spec| spec.replicas = 2);
+    world.run(60);
+    assert!(message(&world.decide().1.progress).contains(hint), "{:?}", world.decide().1.progress);
+    world.kubernetes.terminate(2);
+    world.run_until_rest(300);
+    assert_eq!(world.kubernetes.pods.len(), 2);
+}
+
+#[test]
+fn a_scale_up_with_room_does_not_wait_for_a_terminating_pod() {
+    let mut world = World::settled(3);
+    world.kubernetes.terminate(1);
+    world.edit(|spec| spec.replicas = 4);
+    world.run(1);
+    assert!(world.observe().kubernetes.pods[&1].terminating);
+    assert_eq!(world.kubernetes.replicas(), 4);
+}
+
+#[test]
 fn a_pending_pod_of_a_scale_up_takes_the_place_of_no_member() {
     let mut world = World::settled(3);
     world.kubernetes.places = Some(3);
