@@ -124,20 +124,23 @@ fn image(reference: &str, scratch: &Path) -> Result<PathBuf> {
         "pause" => (PAUSE, PAUSE.build()?.join(name)),
         "etcd" => (KIND, KIND.programs()?.join(name)),
         "kube-proxy" => (KIND, kube_proxy_files(scratch)?),
-        _ => (KIND, KUBERNETES.programs()?.join(name)),
+        _ => (KIND, control_plane_files(name, scratch)?),
     };
     let recipe = module.sources().join(if module == KIND { "programs.Containerfile" } else { "Containerfile" });
     images::build(&recipe, &content, reference)
 }
 
+/// An archive with a program of the control plane and the C library. conda-forge's builds need its dynamic loader.
+fn control_plane_files(name: &str, scratch: &Path) -> Result<PathBuf> {
+    let archive = scratch.join(format!("{name}.tar"));
+    install_debian(&mut debian_with_program("libc6", name)?, &archive)?;
+    Ok(archive)
+}
+
 /// An archive with kube-proxy and the programs that it calls.
 fn kube_proxy_files(scratch: &Path) -> Result<PathBuf> {
     let archive = scratch.join("kube-proxy.tar");
-    let mut debian = debian("extract", PROXY_PACKAGES);
-    debian.arg(format!(
-        "--extract-hook=install -D '{}' \"$1/usr/local/bin/kube-proxy\"",
-        KUBERNETES.programs()?.join("kube-proxy").display()
-    ));
+    let mut debian = debian_with_program(PROXY_PACKAGES, "kube-proxy")?;
     // Debian creates these links when it configures the packages. Here they are only unpacked.
     debian.arg(
         "--extract-hook=for name in iptables ip6tables; do for verb in '' -save -restore; do \
@@ -145,6 +148,14 @@ fn kube_proxy_files(scratch: &Path) -> Result<PathBuf> {
     );
     install_debian(&mut debian, &archive)?;
     Ok(archive)
+}
+
+/// A command that unpacks `packages`, and adds one of Kubernetes' programs.
+fn debian_with_program(packages: &str, name: &str) -> Result<Command> {
+    let program = KUBERNETES.programs()?.join(name);
+    let mut debian = debian("extract", packages);
+    debian.arg(format!("--extract-hook=install -D '{}' \"$1/usr/local/bin/{name}\"", program.display()));
+    Ok(debian)
 }
 
 fn debian(variant: &str, packages: &str) -> Command {
