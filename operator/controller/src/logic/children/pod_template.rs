@@ -293,8 +293,8 @@ fn tolerations(desired: &DesiredState<'_>) -> Vec<Toleration> {
     own.into_iter().chain(desired.cluster.spec.placement.tolerations.iter().cloned()).collect()
 }
 
-/// Returns the spec's constraints, or the default ones. None counts the surge pod: a restarting pod would avoid that
-/// pod's Kubernetes node, which would then be left without a pod (rule O35, surge).
+/// Returns the spec's constraints, or the default ones. They ignore the surge pod. Otherwise a restarting pod would
+/// avoid the surge pod's Kubernetes node, which the roll would leave empty (rule O35, surge).
 fn spread(desired: &DesiredState<'_>) -> Vec<TopologySpreadConstraint> {
     let given = &desired.cluster.spec.placement.topology_spread_constraints;
     let over = |key: &str| TopologySpreadConstraint {
