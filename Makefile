@@ -98,8 +98,12 @@ install: images ## Build and install the operator of this source tree.
 ##@ More demos
 .PHONY: demo-db demo-autoscale
 
-demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg.
+demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg, PROFILE=ci (skips the release build of the node).
 	@.ci/tools initdb=postgresql
+ifneq ($(CLUSTER), current)
+	@$(BUILD_MEASURED_NODE)
+	@$(LOAD_MEASURED_NODE)
+endif
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
 demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
@@ -220,6 +224,8 @@ bench bench-zones bench-instructions: BUILD += --config profile.ci.package.mizuy
 BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
 MEASURED_NODE = $(RELEASE)/mizuya-node
 endif
+LOAD_MEASURED_NODE = mkdir -p $(STATIC_BUILDS)/measured && cp $(MEASURED_NODE) $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured && \
+	$(BIN)/local-kubernetes build-images --load --binaries $(STATIC_BUILDS)/measured
 SCHEDULE = $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(MILLIS),--millis $(MILLIS))
 BENCH_OPTIONS = --node $(MEASURED_NODE) $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
@@ -253,9 +259,8 @@ bench-isolation: build ## Measure how much slower each level of isolation is tha
 
 bench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
 	@.ci/tools redis-benchmark=redis-tools
-	@scripts/cargo build --release --package mizuya-node --bin mizuya-node
-	@mkdir -p $(STATIC_BUILDS)/measured && cp $(RELEASE)/mizuya-node $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured
-	@$(BIN)/local-kubernetes build-images --load --tag measured --binaries $(STATIC_BUILDS)/measured
+	@$(BUILD_MEASURED_NODE)
+	@$(LOAD_MEASURED_NODE) --tag measured
 	@$(BIN)/bench-size --image localhost/mizuya/node:measured --memory $(or $(MEMORY),3Gi) $(if $(ONLY),--only "$(ONLY)")
 
 scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
