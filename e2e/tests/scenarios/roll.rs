@@ -74,13 +74,8 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
 fn roll_of_a_cache_without_free_memory_evicts_nothing_for_its_write_quorum() {
     scenario("roll-full", LIMIT, async |scenario| {
         let cache = scenario.cache("full");
-        let spread = json!({
-            "maxSkew": 1,
-            "topologyKey": "kubernetes.io/hostname",
-            "whenUnsatisfiable": "DoNotSchedule",
-            "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
-        });
-        create_full_with_write_quorum(&cache, json!({ "topologySpreadConstraints": [spread] })).await?;
+        let spread = cache.even_spread("kubernetes.io/hostname");
+        create_full_with_write_quorum(&cache, json!({ "topologySpreadConstraints": spread })).await?;
         let count = async || Connection::open(cache.service_address().await?).await?.call(&["DBSIZE"]).await;
         let placement = async || {
             try_join_all((0..3).map(async |ordinal| cache.kubernetes_node_of(&cache.pod(ordinal)).await)).await

@@ -9,7 +9,7 @@ use kube::{Api, ResourceExt};
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Wait, scenario};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const LABEL: &str = "topology.kubernetes.io/zone";
 fn zones_keep_the_copies_of_each_key_apart() {
     scenario("zones", LIMIT, async |scenario| {
         let cache = scenario.cache("zoned");
-        let spread = even_spread(&cache);
+        let spread = cache.even_spread(LABEL);
         // One zone gets two pods. If placement ignored zones, a sixth of the partitions would have both copies there.
         cache.apply(&json!({ "replicas": 4, "placement": { "topologySpreadConstraints": spread } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
@@ -61,7 +61,7 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
         let required =
             json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [two_zones] } });
         let placement =
-            json!({ "affinity": { "nodeAffinity": required }, "topologySpreadConstraints": even_spread(&cache) });
+            json!({ "affinity": { "nodeAffinity": required }, "topologySpreadConstraints": cache.even_spread(LABEL) });
         cache.apply(&json!({ "replicas": 3, "placement": placement })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let by_zone = cache.wait_for_condition("ZoneResilient", "False", READY_LIMIT).await?;
@@ -96,7 +96,7 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
 fn zones_keep_new_connections_for_as_long_as_the_service_has_a_traffic_distribution() {
     scenario("same-zone", LIMIT, async |scenario| {
         let cache = scenario.cache("near");
-        let placement = json!({ "topologySpreadConstraints": even_spread(&cache) });
+        let placement = json!({ "topologySpreadConstraints": cache.even_spread(LABEL) });
         cache.apply(&json!({ "replicas": 3, "placement": placement })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let incarnations = cache.incarnations().await?;
@@ -144,15 +144,6 @@ async fn nodes_behind_service(cache: &Cache) -> Result<usize> {
         addresses.insert(address.to_owned());
     }
     Ok(addresses.len())
-}
-
-fn even_spread(cache: &Cache) -> Value {
-    json!([{
-        "maxSkew": 1,
-        "topologyKey": LABEL,
-        "whenUnsatisfiable": "DoNotSchedule",
-        "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
-    }])
 }
 
 /// The zone of the Kubernetes node of each pod.

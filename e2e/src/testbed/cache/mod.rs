@@ -302,6 +302,16 @@ impl Cache {
         json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } })
     }
 
+    /// `topologySpreadConstraints` that require an even spread of its pods over a label of Kubernetes nodes.
+    pub fn even_spread(&self, label: &str) -> Value {
+        json!([{
+            "maxSkew": 1,
+            "topologyKey": label,
+            "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": self.name } },
+        }])
+    }
+
     /// The uids of its pods, in the order of their ordinals.
     pub async fn pod_uids(&self) -> Result<Vec<String>> {
         let mut uids = Vec::new();
