@@ -161,9 +161,11 @@ fn signs_in_status(cache: &DynamicObject) -> Vec<Sign> {
 }
 
 impl Cache {
-    /// Scrapes a pod, as Prometheus does.
-    pub async fn metrics(&self, pod: &str) -> Result<String> {
-        metrics(&self.kubernetes, &self.namespace, &self.api::<Pod>().get(pod).await?).await
+    /// Scrapes a pod, and returns the integer value of one series. `series` includes the labels.
+    pub async fn metric(&self, pod: &str, series: &str) -> Result<i64> {
+        let metrics = metrics(&self.kubernetes, &self.namespace, &self.api::<Pod>().get(pod).await?).await?;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("{pod} has no metric {series}"))?.parse()?)
     }
 }
 

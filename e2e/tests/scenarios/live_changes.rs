@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::load::Retries;
-use mizuya_e2e::load::connection::{Connection, Reply};
+use mizuya_e2e::load::connection::{Connection, Reply, args};
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::{CLIENT_PORT, READY_LIMIT};
 use mizuya_e2e::testbed::{Cache, Wait, scenario};
@@ -54,6 +54,7 @@ fn replicas_answer_hits_without_a_restart_and_through_a_roll() {
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         cache.restart_all_pods().await?;
+        wait_for_replica_hits(&cache).await?;
         let outcome = load.finish(&cache).await?;
         scenario.log(&outcome);
         outcome.require_no_errors()?;
@@ -133,11 +134,25 @@ async fn wait_for_settings(cache: &Cache, factor: u32, write: u32, members: u32)
     Wait::new("the settings to be committed", CHANGE_LIMIT).by_polling(look).await
 }
 
+/// Reads through each pod until its replicas answer. The load alone would not do: the Service sends its one reader to a
+/// random pod.
 async fn wait_for_replica_hits(cache: &Cache) -> Result<()> {
-    let look = async || {
-        let metrics = cache.metrics(&cache.pod(0)).await?;
-        let hits = metrics.lines().find_map(|line| line.strip_prefix("mizuya_replica_hits_total "));
-        Ok(hits.is_some_and(|hits| hits != "0").then_some(()))
-    };
-    Wait::new("a replica to answer hits", CHANGE_LIMIT).by_polling(look).await
+    const HITS: &str = "mizuya_replica_hits_total";
+    let keys = || (0..50).map(|number| format!("near:{number}"));
+    let writes: Vec<_> = keys().map(|key| args(["SET", &key, &key])).collect();
+    Connection::open(cache.service_address().await?).await?.execute_all(&writes).await?;
+    for pod in cache.pod_names().await? {
+        let address = cache.reachable_address(&pod, CLIENT_PORT).await?;
+        let before = cache.metric(&pod, HITS).await?;
+        let look = async || {
+            let mut connection = Connection::open(address).await?;
+            for key in keys() {
+                let value = connection.get(&key).await?;
+                ensure!(value.as_ref() == Some(&key), "{pod} has returned {value:?} for {key}");
+            }
+            Ok((cache.metric(&pod, HITS).await? > before).then_some(()))
+        };
+        Wait::new(&format!("the replicas of {pod} to answer hits"), CHANGE_LIMIT).by_polling(look).await?;
+    }
+    Ok(())
 }

@@ -257,9 +257,7 @@ async fn start_cold(service: SocketAddr, lease: &'static str) -> Result<(u64, u3
 async fn metric(cache: &Cache, name: &str) -> Result<usize> {
     let mut sum = 0;
     for pod in cache.pod_names().await? {
-        let text = cache.metrics(&pod).await?;
-        let count = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        sum += count.with_context(|| format!("{name} is missing"))?.parse::<usize>()?;
+        sum += usize::try_from(cache.metric(&pod, name).await?)?;
     }
     Ok(sum)
 }

@@ -53,9 +53,7 @@ impl Cache {
 
     /// Returns the expiry of `ca`, `peer` or `client` in a pod's metrics, in seconds since 1970.
     pub async fn expiry_metric(&self, pod: &str, certificate: &str) -> Result<i64> {
-        let series = format!("mizuya_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}} ");
-        let metrics = self.metrics(pod).await?;
-        let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
-        Ok(value.with_context(|| format!("{pod} has no metric {series}"))?.parse()?)
+        let series = format!("mizuya_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}}");
+        self.metric(pod, &series).await
     }
 }
