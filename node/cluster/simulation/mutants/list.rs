@@ -690,6 +690,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::late_pods::a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones",
     ),
     mutant(
+        "member_without_a_quorum_forwards_to_paused_peers",
+        "scenarios::late_pods::a_node_whose_peers_are_all_paused_refuses_commands_and_executes_none_later",
+    ),
+    mutant(
         "handover_gives_up_on_a_paused_member",
         "scenarios::late_pods::leaving_nodes_wait_for_a_paused_node_that_can_take_their_keys",
     ),

@@ -23,6 +23,11 @@ use crate::{
 const SESSIONS: Layout = Layout { sessions: 76, pages: 0, ..Layout::HALF_FULL };
 const VOLUMES: Layout = Layout { has_volumes: true, ..Layout::HALF_FULL };
 
+/// Returns 20 commands, each with its number in place of `#`.
+fn commands(text: &str) -> Vec<Vec<Bytes>> {
+    (0..20).map(|number| words(&text.replace('#', &number.to_string()))).collect()
+}
+
 impl Cache {
     fn under_replicated(&self) -> usize {
         let topology = self.cluster.nodes.topology().expect("a topology");
@@ -156,8 +161,6 @@ fn the_outdated_entries_of_a_paused_node_displace_no_live_ones() {
 #[test]
 fn a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones() {
     let mut cache = Cache::new(Layout::HALF_FULL, 0);
-    let commands =
-        |text: &str| (0..20).map(|number| words(&text.replace('#', &number.to_string()))).collect::<Vec<_>>();
     cache.cluster.pause(0, 10_000);
     let began = cache.cluster.world.now;
     assert!(cache.send_to(1, &commands("SET key:# old")).iter().any(Reply::is_error));
@@ -165,6 +168,26 @@ fn a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_lat
     assert!(cache.cluster.world.now < began + 4000);
     cache.assert_nothing_lost();
     assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
+}
+
+#[test]
+fn a_node_whose_peers_are_all_paused_refuses_commands_and_executes_none_later() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    let is_refused = |reply: &Reply| reply.error_text().is_some_and(|text| text.starts_with("CLUSTERQUORUM "));
+    cache.cluster.pause(0, 15_000);
+    cache.cluster.pause(2, 15_000);
+    // These reads are forwarded while the lease lasts.
+    let replies = cache.send_to(1, &commands("GET key:#"));
+    assert!(replies.iter().any(is_refused), "{replies:?}");
+    assert!(replies.iter().all(|reply| is_refused(reply) || *reply == Reply::Nil), "{replies:?}");
+    for command in ["SET key:# late", "MSETNX key:# late other:# late", "GET key:#"] {
+        let began = cache.cluster.world.now;
+        let replies = cache.send_to(1, &commands(command));
+        assert!(replies.iter().all(is_refused), "{command}: {replies:?}");
+        assert!(cache.cluster.world.now < began + 2500, "{command}");
+    }
+    cache.assert_nothing_lost();
+    assert_eq!(cache.send_to(1, &commands("GET key:#")), vec![Reply::Nil; 20]);
 }
 
 #[test]

@@ -490,6 +490,18 @@ impl Control {
         }
     }
 
+    /// Stops forwarding to silent peers while this member has no lease (rule Q2, without a quorum). A paused peer keeps
+    /// its streams, and only a quorum can declare it down.
+    fn withhold_commands(&self, cx: &CallContext<'_>) {
+        let is_live = |topology: &Topology| topology.named(cx.own_name()).is_some_and(|own| own.state.is_live());
+        let lacks_quorum = self.reachability.without_lease.is_some()
+            && self.voter.committed().is_some_and(|topology| is_live(topology))
+            && !mutant!("member_without_a_quorum_forwards_to_paused_peers");
+        for name in cx.shared.outboxes.names() {
+            cx.shared.outboxes.outbox(&name).set_withholds_commands(lacks_quorum && self.is_silent(&name, cx.now()));
+        }
+    }
+
     fn watch_quorum(&mut self, cx: &CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
         self.reachability.watch_quorum(topology, &cx.shared.view, cx.now());
@@ -689,6 +701,7 @@ impl Control {
         self.renew_lease(cx.shared);
         self.cluster_merge.note_service(cx);
         self.watch_quorum(cx);
+        self.withhold_commands(cx);
         self.watch_handover(cx);
         if self.volume.is_stuck(cx.now()) {
             self.volume_failed("a write timed out after 3 s", cx);

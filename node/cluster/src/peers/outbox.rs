@@ -49,6 +49,8 @@ struct Inner {
     path: Option<Path>,
     /// The peer's stream to this member works: a message has arrived on it since either stream last broke.
     has_return_stream: bool,
+    /// New commands wait on this member, although the streams are open (rule Q2, without a quorum).
+    withholds_commands: bool,
     messages: VecDeque<Message>,
     /// The bytes of the [`Relayed`] messages in `messages`.
     relayed_bytes: usize,
@@ -67,6 +69,10 @@ struct Inner {
 impl Inner {
     fn is_open(&self) -> bool {
         self.path == Some(Path::Direct)
+    }
+
+    fn accepts_commands(&self) -> bool {
+        self.is_open() && self.has_return_stream && !self.withholds_commands
     }
 
     fn queue_of(&mut self, lane: Lane) -> &mut VecDeque<Message> {
@@ -146,10 +152,19 @@ impl Outbox {
         self.inner.lock().has_return_stream = false;
     }
 
-    /// Whether a command can be sent and its answer can come back.
+    /// Whether a message can be sent and its answer can come back.
     pub(crate) fn is_connected(&self) -> bool {
         let inner = self.inner.lock();
         inner.is_open() && inner.has_return_stream
+    }
+
+    /// Whether the peer is connected, and commands for it are not withheld.
+    pub(crate) fn accepts_commands(&self) -> bool {
+        self.inner.lock().accepts_commands()
+    }
+
+    pub(crate) fn set_withholds_commands(&self, withholds: bool) {
+        self.inner.lock().withholds_commands = withholds;
     }
 
     /// Whether a stream to the peer is open.
@@ -169,11 +184,11 @@ impl Outbox {
         fits
     }
 
-    /// Queues a request like `push`, but also returns false if the reply could not come back. Streams are one-way, so
-    /// the reply needs the return stream: the peer's own data stream to this member.
+    /// Queues a request like `push`, but only if the outbox [accepts commands](Self::accepts_commands). Streams are
+    /// one-way, so the reply needs the return stream: the peer's own data stream to this member.
     pub(crate) fn push_request(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
-        let fits = inner.is_open() && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
+        let fits = inner.accepts_commands() && inner.messages.len() < MAX_WAITING;
         if fits {
             inner.messages.push_back(message);
         }

@@ -44,7 +44,7 @@ use mizuya_store::{
     commands::{
         self, Access, Args,
         command_table::{Command, Cost},
-        request::{Call, KeySet, Request},
+        request::{Call, CallAction, KeySet, Request},
     },
     entries::{Key, LookupHint},
     partition::Partition,
@@ -164,6 +164,10 @@ impl Envelope {
     /// plain `SET`. Calls wait in no queue, and keep no order with other requests (rule X5, no waiting with locks).
     fn call(&self) -> Option<&Call> {
         if let Request::Call(call) = &self.body { Some(call) } else { None }
+    }
+
+    fn ends_attempt(&self) -> bool {
+        self.call().is_some_and(|call| matches!(call.action, CallAction::Commit { .. } | CallAction::Release))
     }
 
     /// Whether the request is ordered with the other requests of its partition.

@@ -2,7 +2,7 @@
 //! [queue](super::queue). Queued requests are tried again in order (rule F2, order of commands).
 
 use mizuya_store::{
-    commands::request::{CallAction, KeySet, Request},
+    commands::request::{KeySet, Request},
     partition::Partition,
     resp::{Declined, OutputBuffer, Reply},
 };
@@ -52,9 +52,8 @@ impl Requests {
     pub(super) fn serve_behind_queue(&self, request: Envelope, cx: &mut CallContext<'_>) {
         let is_full = self.queues.is_full();
         self.queues.change(request.partition, |lanes| {
-            let last_call =
-                request.call().filter(|call| matches!(call.action, CallAction::Commit { .. } | CallAction::Release));
-            let ends = last_call.is_some();
+            let ends = request.ends_attempt();
+            let last_call = request.call().filter(|_| ends);
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
                 cx.reply(lock.origin, Reply::Declined(Declined::Aborted));
             }

@@ -79,7 +79,7 @@ impl Forwarder<'_> {
         let Some((via, outbox)) = self.next_hop(&request, &primary, hops, cx) else {
             drop(forwards);
             // The sender may be able to reach the primary directly, if this member can't.
-            let is_unreachable = !cx.shared.outboxes.outbox(&primary).is_connected();
+            let is_unreachable = !cx.shared.outboxes.outbox(&primary).accepts_commands();
             // This member's forwards to a former primary may in turn wait there for this request.
             let may_deadlock = request.epoch < epoch && !mutant!("former_primaries_wait_for_each_other");
             if hops == MAX_HOPS && (is_unreachable || may_deadlock) {
@@ -141,8 +141,9 @@ impl Forwarder<'_> {
         hops: u8,
         cx: &CallContext<'_>,
     ) -> Option<(MemberName, Arc<Outbox>)> {
-        let answering =
-            |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
+        // A commit is already decided, so a paused primary should find it when it resumes.
+        let is_usable = if request.ends_attempt() { Outbox::is_connected } else { Outbox::accepts_commands };
+        let answering = |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| is_usable(outbox));
         let follows_others = request.keeps_order() && self.queues.has_forwards(request.partition);
         if follows_others && !self.queues.forwards_go_to(request.partition, primary) {
             return None;

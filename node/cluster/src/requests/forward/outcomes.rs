@@ -22,7 +22,7 @@ use crate::{
         origin::{Origin, RequestId},
     },
     replica::errors::{not_begun, outcome_unknown, stream_broke},
-    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues},
+    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, serve::quorum_error},
 };
 
 /// Removes forwards that have ended, and answers their requests or queues them again.
@@ -153,7 +153,7 @@ impl OutcomeHandler<'_> {
                 self.queues.forward_ended(request.partition);
             }
             let reply = match request.access() {
-                Access::Read => not_begun(request.partition),
+                Access::Read => quorum_error(cx).unwrap_or_else(|| not_begun(request.partition)),
                 Access::Write => outcome_unknown(request.partition),
             };
             cx.reply(request.origin, reply);
