@@ -198,6 +198,8 @@ pub enum Reason {
     PeerUnresolved,
     /// A node's own name differs from the name that its peers use for it.
     PeerNameDiffers,
+    /// Another node accepts connections, but its process doesn't respond.
+    PeerUnresponsive,
     /// The peer port of another node is blocked.
     PeerPortUnreachable,
     /// The client port of another node is blocked.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 
 use futures::{StreamExt, stream};
 use mizuya_cluster::membership::member::{MemberName, MemberState};
-use mizuya_settings::Settings;
+use mizuya_settings::{Settings, Timing};
 use mizuya_store::clock::Millis;
 use mizuya_wire::{Reason, admin::Problem};
 use tokio::{
@@ -106,7 +106,13 @@ impl PeerCheck<'_> {
                 return result;
             }
         };
-        result.problems.extend(self.silent_over_udp());
+        let silent_over_udp = self.silent_over_udp();
+        if (is_down || silent_over_udp.is_some()) && is_unresponsive(&addresses, &self.engine.timing()).await {
+            result.client_port = Some(ClientPort { checked: self.now, problem: None });
+            result.problems.push(unresponsive(&self.name, self.port));
+            return result;
+        }
+        result.problems.extend(silent_over_udp);
         if is_down {
             result.problems.push(self.check_peer_port(&addresses, &state).await);
         }
@@ -185,6 +191,14 @@ fn unresolved(settings: &Settings, name: &MemberName, port: u16, error: &str) ->
     Problem::new(Reason::PeerUnresolved, format!("{name}:{port}"), message)
 }
 
+fn unresponsive(name: &MemberName, port: u16) -> Problem {
+    let message = format!(
+        "{name}:{port} accepts connections, but does not respond; check whether its process is paused, or short of CPU \
+         or memory"
+    );
+    Problem::new(Reason::PeerUnresponsive, format!("{name}:{port}"), message)
+}
+
 /// Explains why the last attempt to open a stream failed, although the peer's port accepts connections now.
 fn failed_stream(settings: &Settings, name: &MemberName, port: u16, error: Option<&LinkError>) -> Problem {
     let error = match error {
@@ -225,6 +239,14 @@ async fn connect(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStr
         Ok(connected) => connected,
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
     }
+}
+
+/// Whether only the peer's kernel responds. The kernel accepts connections for a paused process, but it takes the process
+/// to close one that has ended.
+async fn is_unresponsive(addresses: &[SocketAddr], timing: &Timing) -> bool {
+    let limit = connect_timeout(timing);
+    let Ok(mut stream) = connect(addresses, limit).await else { return false };
+    stream.shutdown().await.is_ok() && timeout(limit, stream.read(&mut [0])).await.is_err()
 }
 
 /// Whether the other end is a Redis server or a client port. A peer port answers `PING` differently or not at all.

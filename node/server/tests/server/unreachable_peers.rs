@@ -32,6 +32,19 @@ fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_onc
 }
 
 #[test]
+fn a_paused_peer_is_reported_as_unresponsive_and_no_port_is_blamed() {
+    let cluster = Cluster::new(3).started();
+    cluster.pause(3);
+    let message = cluster.until_problem(1, "PeerUnresponsive", &cluster.name(3));
+    assert!(message.contains("paused"), "{message}");
+    let mut problems = cluster.status(1).problems;
+    problems.retain(|problem| problem.subject.contains(&cluster.name(3)));
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    cluster.resume(3);
+    cluster.until(1, "no problem", |status| status.problems.is_empty());
+}
+
+#[test]
 fn a_peer_with_the_client_port_is_reported_with_the_right_port() {
     let network = Network::default();
     let mut settings = network.settings(1, 1);

@@ -139,6 +139,9 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
                  For host firewall rules, run: kubectl mizuya firewall {name} {scope}"
             )
         }
+        Reason::PeerUnresponsive => {
+            format!("look at the pod's limits and events, and at its Kubernetes node: kubectl {scope} describe pod POD")
+        }
         Reason::PeerUnresolved => format!(
             "check that this pod exists, that DNS runs (kubectl get pods -A -l k8s-app=kube-dns), and that no policy \
              blocks port 53 (kubectl {scope} get networkpolicies)"

@@ -56,6 +56,7 @@ fn each_problem_of_the_nodes_is_named_once_with_a_next_step() {
         ("ClientPortUnreachable", "get networkpolicies"),
         ("GossipUnreachable", "get networkpolicies"),
         ("PeerUnresolved", "kube-dns"),
+        ("PeerUnresponsive", "describe pod"),
         ("TooFewMembers", r#"{"spec":{"logging":{"level":"debug"}}}"#),
         ("PartitionsLost", r#"{"spec":{"replication":{"factor":2}}}"#),
         ("OfANewerVersion", "its message"),
