@@ -102,12 +102,20 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     let id = observed.id();
     let warning = observed.diagnosis.warnings.get(&Subject::stateful_set(&id.name))?;
     let since = observed.kubernetes.not_ready_since()?;
-    let is_current = warning.at.as_second() + EVENT_TOLERANCE_SECONDS >= since.as_second()
-        || observed.now.as_second() - since.as_second() > MISSING_SECONDS;
-    is_current.then(|| PodProblem {
+    let cause = if warning.at.as_second() + EVENT_TOLERANCE_SECONDS >= since.as_second() {
+        format!("Kubernetes can't create the pod: {}", warning.message)
+    } else if observed.now.as_second() - since.as_second() > MISSING_SECONDS {
+        format!(
+            "Kubernetes has not created the pod, perhaps for the reason it gave at {}: {}",
+            warning.at, warning.message
+        )
+    } else {
+        return None;
+    };
+    Some(PodProblem {
         pod: id.pod(ordinal),
         reason: Reason::PodNotCreated,
-        cause: format!("Kubernetes can't create the pod: {}", warning.message),
+        cause,
         remedy: format!("{}{}", refused_pods::remedy(&warning.message), removal_hint(observed, ordinal)),
         since: Some(since),
     })

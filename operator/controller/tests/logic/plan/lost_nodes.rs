@@ -193,6 +193,10 @@ fn a_pod_that_a_quota_forbids_is_explained_by_the_event() {
     warn(&mut observed, START - 1000);
     assert_eq!(reason(&plan(&observed).progress), "WaitingForNodes", "the event is about an earlier pod");
     let now = observed.now.as_second();
+    observed.now = Timestamp::from_second(now + 60).unwrap();
+    let progress = plan(&observed).progress;
+    let earlier = Timestamp::from_second(START - 1000).unwrap();
+    assert!(message(&progress).contains(&format!("the reason it gave at {earlier}: pods is")), "{progress:?}");
     warn(&mut observed, now);
     let progress = plan(&observed).progress;
     assert_eq!(reason(&progress), "PodNotCreated");
