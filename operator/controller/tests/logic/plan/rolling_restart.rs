@@ -58,9 +58,7 @@ fn surging(places: usize) -> World {
 #[test]
 fn a_surge_pod_has_its_label_before_a_pod_restarts_and_until_a_scale_up_keeps_it() {
     let mut world = surging(4);
-    while world.steps(&["evict"]).is_empty() {
-        world.run(1);
-    }
+    world.run_until_state("an eviction", |world| !world.steps(&["evict"]).is_empty());
     assert_eq!(world.kubernetes.pods.values().map(|pod| pod.surge).collect::<Vec<_>>(), [false, false, false, true]);
     world.edit(|spec| spec.replicas = 4);
     world.run_until_rest(900);
@@ -84,9 +82,7 @@ fn a_surge_pod_without_room_is_explained_and_takes_the_place_of_no_member() {
 #[test]
 fn a_surge_pod_that_has_lost_its_place_takes_the_place_of_no_other_member() {
     let mut world = surging(4);
-    while !world.nodes.members.contains_key(&3) {
-        world.run(1);
-    }
+    world.run_until_state("the surge pod to join", |world| world.nodes.members.contains_key(&3));
     world.kubernetes.places = Some(3);
     world.nodes.crash(3);
     world.kubernetes.pods.remove(&3);

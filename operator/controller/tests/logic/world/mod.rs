@@ -449,9 +449,13 @@ impl World {
 
     /// Runs until the operator has executed this step.
     pub fn run_until(&mut self, step: &str) {
+        self.run_until_state(&format!("the step '{step}'"), |world| world.story.iter().any(|done| done == step));
+    }
+
+    pub fn run_until_state(&mut self, what: &str, is_reached: impl Fn(&Self) -> bool) {
         let deadline = self.now + STEP_TIMEOUT_SECONDS;
-        while !self.story.iter().any(|done| done == step) {
-            assert!(self.now < deadline, "no step '{step}': {:?}", self.story);
+        while !is_reached(self) {
+            assert!(self.now < deadline, "waited in vain for {what}: {:?}", self.story);
             self.run(1);
         }
     }
