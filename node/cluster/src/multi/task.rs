@@ -36,7 +36,7 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     protocol::origin::{RequestId, RequestOptions},
-    requests::{Requests, serve::quorum_error},
+    requests::{Requests, quorum_error},
     task_resources::TaskResources,
 };
 

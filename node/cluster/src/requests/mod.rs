@@ -75,7 +75,8 @@ use crate::{
     config::Config,
     effects::Effects,
     protocol::origin::{Origin, RequestId, RequestOptions},
-    replica::MAX_QUEUE_WAIT,
+    replica::{MAX_QUEUE_WAIT, errors::not_a_member},
+    reports::problems,
     topology::Routing,
 };
 
@@ -523,4 +524,16 @@ const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
 
 fn overloaded() -> Reply {
     Reply::Error("OVERLOADED not executed: too many pending requests; try again later".to_owned())
+}
+
+/// Returns the error for a command that has timed out, if this member can't serve any partition now.
+pub(crate) fn quorum_error(cx: &CallContext<'_>) -> Option<Reply> {
+    let routing = cx.shared.view.routing();
+    let Some(topology) = &routing.topology else {
+        return Some(not_a_member());
+    };
+    (!cx.shared.view.has_lease(cx.now())).then(|| {
+        let needed = problems::needed(topology);
+        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+    })
 }

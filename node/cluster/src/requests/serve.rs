@@ -13,12 +13,12 @@ use super::{
     forward::Owner,
     overloaded,
     queue::{Lanes, Waiters},
+    quorum_error,
 };
 use crate::{
     call::CallContext,
     protocol::origin::Origin,
-    replica::errors::{awaits_holder, copies_behind, not_a_member, not_begun, still_locked},
-    reports::problems,
+    replica::errors::{awaits_holder, copies_behind, not_begun, still_locked},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -227,16 +227,4 @@ fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
     }
     let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));
     if is_behind { copies_behind(partition) } else { not_begun(partition) }
-}
-
-/// Returns the error for a command that has timed out, if this member can't serve any partition now.
-pub(crate) fn quorum_error(cx: &CallContext<'_>) -> Option<Reply> {
-    let routing = cx.shared.view.routing();
-    let Some(topology) = &routing.topology else {
-        return Some(not_a_member());
-    };
-    (!cx.shared.view.has_lease(cx.now())).then(|| {
-        let needed = problems::needed(topology);
-        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
-    })
 }

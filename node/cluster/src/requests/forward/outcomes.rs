@@ -22,7 +22,7 @@ use crate::{
         origin::{Origin, RequestId},
     },
     replica::errors::{not_begun, outcome_unknown, stream_broke},
-    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, serve::quorum_error},
+    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, quorum_error},
 };
 
 /// Removes forwards that have ended, and answers their requests or queues them again.
