@@ -53,8 +53,13 @@ struct PeerCheckResult {
 pub(crate) async fn run(engine: Arc<Engine>) {
     let mut client_ports: BTreeMap<MemberName, ClientPort> = BTreeMap::new();
     loop {
+        let late = engine.clock().now + CHECK_EVERY * 2;
         time::sleep(CHECK_EVERY).await;
         let clock = engine.clock();
+        // After a pause of this process, all peers seem silent until their messages are read.
+        if clock.now >= late {
+            continue;
+        }
         let mut peers = engine.node().peers().peers_to_connect(clock);
         peers.retain(|(name, _)| !engine.node().peers().is_removed(name));
         client_ports.retain(|name, _| peers.iter().any(|(peer, _)| peer == name));
@@ -90,7 +95,8 @@ impl PeerCheck<'_> {
         let Some(link) = self.engine.links().get(&self.name) else { return result };
         let state = link.state();
         let is_down = state.down_since.is_some_and(|since| since + GRACE <= self.now);
-        if self.is_restarting() || (state.address.is_none() && !is_down) {
+        let member_state = self.member_state();
+        if member_state == Some(MemberState::Away) || (state.address.is_none() && !is_down) {
             result.client_port = Some(ClientPort { checked: self.now, problem: None });
             return result;
         }
@@ -118,18 +124,18 @@ impl PeerCheck<'_> {
         }
         let is_due =
             last.is_none_or(|last| last.problem.is_some() || last.checked + CHECK_CLIENT_PORT_EVERY <= self.now);
-        if is_due || is_down {
+        if matches!(member_state, Some(MemberState::Leaving(_))) {
+            // A stopping node closes its client port minutes before it exits, if its last commands take that long.
+            result.client_port = Some(ClientPort { checked: self.now, problem: None });
+        } else if is_due || is_down {
             let problem = self.check_client_port(&addresses).await;
             result.client_port = Some(ClientPort { checked: self.now, problem });
         }
         result
     }
 
-    /// Whether the peer has left for a planned restart, and so is expected to be unreachable.
-    fn is_restarting(&self) -> bool {
-        let routing = self.engine.node().routing();
-        let member = routing.topology.as_ref().and_then(|topology| topology.named(&self.name));
-        member.is_some_and(|member| member.state == MemberState::Away)
+    fn member_state(&self) -> Option<MemberState> {
+        Some(self.engine.node().routing().topology.as_ref()?.named(&self.name)?.state)
     }
 
     fn other_name(&self, state: &LinkState) -> Option<Problem> {
@@ -241,8 +247,8 @@ async fn connect(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStr
     }
 }
 
-/// Whether only the peer's kernel responds. The kernel accepts connections for a paused process, but it takes the process
-/// to close one that has ended.
+/// Whether only the peer's kernel responds. The kernel accepts a connection for a paused process, but only the process
+/// closes it after EOF.
 async fn is_unresponsive(addresses: &[SocketAddr], timing: &Timing) -> bool {
     let limit = connect_timeout(timing);
     let Ok(mut stream) = connect(addresses, limit).await else { return false };

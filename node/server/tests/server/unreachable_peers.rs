@@ -1,5 +1,7 @@
 //! When members cannot reach each other, the node reports which port or setting is wrong and how to fix it.
 
+use std::io::Read;
+
 use mizuya_settings::{Environment, Mode, Settings};
 use mizuya_testkit::{Client, Cluster, Network, Process, wait_until};
 use serde_json::Value;
@@ -42,6 +44,40 @@ fn a_paused_peer_is_reported_as_unresponsive_and_no_port_is_blamed() {
     assert_eq!(problems.len(), 1, "{problems:?}");
     cluster.resume(3);
     cluster.until(1, "no problem", |status| status.problems.is_empty());
+    cluster.settled();
+    let log = cluster.process(3).log();
+    assert!(!log.contains("GossipUnreachable"), "the resumed node blames its peers: {log}");
+}
+
+#[test]
+fn the_closed_client_port_of_a_stopping_peer_is_not_reported() {
+    let mut cluster = Cluster::new(3).started();
+    // This client delays the exit as long as it reads.
+    let mut reader = cluster.client(3);
+    let address = reader.socket().peer_addr().unwrap();
+    reader.ask_bytes(&[&b"SET"[..], b"large", &vec![b'x'; 500_000]]);
+    reader.write(&b"GET large\r\n".repeat(200));
+    let read_a_little = || drop(reader.socket().read(&mut vec![0; 32 << 10]));
+    read_a_little();
+    cluster.terminate(3);
+    let is_closed = || {
+        read_a_little();
+        Client::try_connect(address).is_err()
+    };
+    wait_until("the client port is closed", is_closed, |is_closed| *is_closed);
+    // A new node checks each client port at once, and reports the unknown name only after several checks.
+    cluster.configure(|mut settings| {
+        settings.peers.push("no-such-host.invalid:3322".to_owned());
+        settings
+    });
+    cluster.start(4);
+    let log = || {
+        read_a_little();
+        cluster.process(4).log()
+    };
+    wait_until("node 4 has checked its peers", log, |log| log.contains("PeerUnresolved"));
+    let problems = cluster.status(4).problems;
+    assert!(!problems.iter().any(|problem| problem.code == "ClientPortUnreachable"), "{problems:?}");
 }
 
 #[test]
