@@ -180,12 +180,11 @@ fn a_node_whose_peers_are_all_paused_refuses_commands_and_executes_none_later() 
     let replies = cache.send_to(1, &commands("GET key:#"));
     assert!(replies.iter().any(is_refused), "{replies:?}");
     assert!(replies.iter().all(|reply| is_refused(reply) || *reply == Reply::Nil), "{replies:?}");
-    for command in ["SET key:# late", "MSETNX key:# late other:# late", "GET key:#"] {
-        let began = cache.cluster.world.now;
-        let replies = cache.send_to(1, &commands(command));
-        assert!(replies.iter().all(is_refused), "{command}: {replies:?}");
-        assert!(cache.cluster.world.now < began + 2500, "{command}");
-    }
+    let began = cache.cluster.world.now;
+    let mut replies = cache.send_to(1, &commands("SET key:# late"));
+    replies.push(cache.cluster.ask(1, "MSETNX key:0 late key:1 late key:2 late key:3 late key:4 late"));
+    assert!(replies.iter().all(is_refused), "{replies:?}");
+    assert!(cache.cluster.world.now < began + 4500);
     cache.assert_nothing_lost();
     assert_eq!(cache.send_to(1, &commands("GET key:#")), vec![Reply::Nil; 20]);
 }

@@ -12,7 +12,11 @@ pub(super) mod table;
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_store::{commands::Access, partition::Partition, version::PartitionEpoch};
+use mizuya_store::{
+    commands::{Access, request::CallAction},
+    partition::Partition,
+    version::PartitionEpoch,
+};
 use parking_lot::Mutex;
 
 use self::table::{Commands, Forwards, OpenForward};
@@ -141,15 +145,16 @@ impl Forwarder<'_> {
         hops: u8,
         cx: &CallContext<'_>,
     ) -> Option<(MemberName, Arc<Outbox>)> {
-        // A commit is already decided, so a paused primary should find it when it resumes.
-        let is_usable = if request.ends_attempt() { Outbox::is_connected } else { Outbox::accepts_commands };
-        let answering = |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| is_usable(outbox));
+        let answering =
+            |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
         let follows_others = request.keeps_order() && self.queues.has_forwards(request.partition);
         if follows_others && !self.queues.forwards_go_to(request.partition, primary) {
             return None;
         }
         if let Some(outbox) = answering(primary) {
-            return Some((primary.clone(), outbox));
+            // A commit is already decided, so a paused primary should find it when it resumes.
+            let is_commit = || request.call().is_some_and(|call| matches!(call.action, CallAction::Commit { .. }));
+            return (outbox.accepts_commands() || is_commit()).then(|| (primary.clone(), outbox));
         }
         if follows_others || request.relayed || hops >= MAX_HOPS {
             return None;
