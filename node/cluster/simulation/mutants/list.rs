@@ -308,6 +308,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::isolation::a_script_sees_its_own_deletions_and_sends_them_together",
     ),
     mutant("calls_wait_in_queues", "scenarios::commits::a_commit_whose_stream_breaks_is_applied_once"),
+    mutant(
+        "call_overtakes_a_late_forward_of_its_connection",
+        "scenarios::commits::a_write_that_has_timed_out_does_not_overwrite_the_next_command_of_its_connection",
+    ),
     mutant("reads_ignore_locks", "scenarios::isolation::a_client_that_has_seen_one_write_of_a_script_sees_the_other"),
     mutant(
         "script_of_one_partition_ignores_locks",

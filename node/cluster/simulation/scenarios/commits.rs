@@ -84,6 +84,22 @@ fn a_commit_whose_stream_breaks_is_applied_once() {
     }
 }
 
+/// The primary resumes with the write in its socket, and queues it until it has a lease again.
+#[test]
+fn a_write_that_has_timed_out_does_not_overwrite_the_next_command_of_its_connection() {
+    for moment in MOMENTS {
+        let (mut cluster, [a, b, _]) = cluster_with_keys(1350 + moment);
+        cluster.ask(0, &format!("SET {a} 2"));
+        cluster.pause(1, 6500 + moment);
+        cluster.pause(2, 6500);
+        let late = cluster.ask(0, &format!("SET {b} 1"));
+        assert!(late.error_text().is_some_and(|text| text.starts_with("OUTCOMEUNKNOWN ")), "{late:?}");
+        assert_eq!(cluster.ask(0, &format!("RENAME {a} {b}")), Reply::OK, "after {moment} ms");
+        cluster.run_for(500);
+        assert_eq!(cluster.counts(0, [&b]), [2], "after {moment} ms");
+    }
+}
+
 #[test]
 fn a_move_ends_although_its_client_has_left() {
     for moment in MOMENTS {

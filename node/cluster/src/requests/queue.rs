@@ -125,6 +125,17 @@ impl Lanes {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(request))
     }
 
+    /// Whether the request is a call that may bypass the queued requests (rule X5, lock holders). It must not
+    /// overtake a forward of its own connection, which may have timed out at its sender (rule F2, order of commands).
+    pub(super) fn lets_call_pass(&self, request: &Envelope, cx: &CallContext<'_>) -> bool {
+        let connection = |request: &Envelope| request.origin.connection(cx.shared.config.identity.generation);
+        let follows_forward = || {
+            self.from_peers.iter().any(|queued| connection(queued) == connection(request))
+                && !mutant!("call_overtakes_a_late_forward_of_its_connection")
+        };
+        !request.keeps_order() && (request.ends_attempt() || !follows_forward())
+    }
+
     /// Inserts a request by its order, so that a request which another member has returned regains its position.
     fn insert(&mut self, request: Envelope) {
         let lane = if is_from_peer(&request) { &mut self.from_peers } else { &mut self.from_clients };

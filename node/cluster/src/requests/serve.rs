@@ -58,7 +58,7 @@ impl Requests {
                 cx.reply(lock.origin, Reply::Declined(Declined::Aborted));
             }
             // The earlier requests may have been served meanwhile.
-            let is_next = lanes.is_next(&request) || !request.keeps_order();
+            let is_next = lanes.is_next(&request) || lanes.lets_call_pass(&request, cx);
             let result =
                 if is_next { self.serve(request, &lanes.for_locks, cx) } else { Err(NotServed::Later(request)) };
             match result {
