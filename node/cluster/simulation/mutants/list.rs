@@ -797,6 +797,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::forwards::a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back",
     ),
     mutant(
+        "fencing_tokens_are_ignored",
+        "tests::forwards::a_relayed_write_that_was_given_up_does_not_overwrite_a_later_one",
+    ),
+    mutant(
         "later_request_overtakes_a_relayed_one",
         "tests::forwards::a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary",
     ),

@@ -160,14 +160,17 @@ fn the_outdated_entries_of_a_paused_node_displace_no_live_ones() {
 
 #[test]
 fn a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones() {
-    let mut cache = Cache::new(Layout::HALF_FULL, 0);
-    cache.cluster.pause(0, 10_000);
-    let began = cache.cluster.world.now;
-    assert!(cache.send_to(1, &commands("SET key:# old")).iter().any(Reply::is_error));
-    assert!(!cache.send_to(1, &commands("SET key:# new")).iter().any(Reply::is_error));
-    assert!(cache.cluster.world.now < began + 4000);
-    cache.assert_nothing_lost();
-    assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
+    // Only later writes through the same node fence off the earlier ones (rule F5, fencing tokens).
+    for later_host in [1, 2] {
+        let mut cache = Cache::new(Layout::HALF_FULL, 0);
+        cache.cluster.pause(0, 10_000);
+        let began = cache.cluster.world.now;
+        assert!(cache.send_to(1, &commands("SET key:# old")).iter().any(Reply::is_error));
+        assert!(!cache.send_to(later_host, &commands("SET key:# new")).iter().any(Reply::is_error));
+        assert!(cache.cluster.world.now < began + 4000);
+        cache.assert_nothing_lost();
+        assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@
 //! reply   = id:u64  length:u16  reply in RESP3
 //! ```
 
-use super::origin::RequestOptions;
+use super::origin::{FencingToken, RequestOptions};
 use bytes::{Buf, Bytes};
 use mizuya_store::{
     commands::Args,
@@ -41,6 +41,7 @@ pub struct ForwardBatch {
     pub reply_credit: u32,
     /// Identifies the client's connection in the whole cluster.
     pub connection: u64,
+    pub token: FencingToken,
     /// The encoded commands. Decode them with [`BatchedCommand::read`].
     pub commands: Bytes,
 }

@@ -32,7 +32,7 @@ use mizuya_wire::admin::Totals;
 use super::{
     event::{EventBatch, InterestUpdate},
     forward_batch::{ForwardBatch, ReplyBatch},
-    origin::RequestOptions,
+    origin::{FencingToken, RequestOptions},
     replication::{Appends, Confirms},
 };
 use crate::{
@@ -185,6 +185,7 @@ pub struct Forward {
     pub request: u64,
     /// The cluster-wide id of the client's connection, whose requests keep their order (rule X6, waiters).
     pub connection: u64,
+    pub token: FencingToken,
 }
 
 /// Outcome of a [`Forward`].

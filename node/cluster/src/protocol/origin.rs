@@ -33,6 +33,15 @@ impl RequestOptions {
     }
 }
 
+/// Marks the forwards that a client's node has sent between two writes with an unknown outcome (rule F5, fencing
+/// tokens).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FencingToken {
+    /// The process to which the client is connected.
+    pub owner: Generation,
+    pub number: u64,
+}
+
 /// The reply credit of a request whose reply must be sent whole, never in pieces. No memory is reserved for it.
 pub(crate) const WHOLE_REPLY: u32 = u32::MAX;
 

@@ -1,10 +1,18 @@
 //! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
 
 use bytes::Bytes;
-use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
+use mizuya_store::{
+    commands::{Access, request::Request},
+    partition::Partition,
+    resp::Reply,
+};
 use smallvec::SmallVec;
 
-use super::{Envelope, Requests, execute::batch::BatchRun, forward::outcomes::unreadable_reply};
+use super::{
+    Envelope, Requests,
+    execute::batch::BatchRun,
+    forward::{MAX_HOPS, outcomes::unreadable_reply},
+};
 use crate::{
     call::CallContext,
     membership::member::MemberName,
@@ -13,19 +21,26 @@ use crate::{
         message::{Forward, Forwarded, Message},
         origin::{Origin, RequestId},
     },
+    replica::errors::not_begun,
 };
 
 impl Requests {
     /// Handles a command that another member has forwarded.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward { id, epoch, hops, partition, options, body, wants_near_cache, reply_credit, request, connection } =
-            forward;
+        let Forward { id, epoch, hops, partition, wants_near_cache, reply_credit, request, connection, .. } = forward;
+        let Forward { options, body, token, .. } = forward;
         let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection };
         let own_epoch = cx.shared.view.routing().epoch;
         if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
-        let request = Envelope { options, ..self.envelope(origin, partition, body, cx.clock) };
+        let request = Envelope { options, token: Some(token), ..self.envelope(origin, partition, body, cx.clock) };
+        let admitted = self.fences.admit(token);
+        if admitted.is_none() && request.keeps_order() && request.access() == Access::Write {
+            return cx.reply(request.origin, not_begun(partition));
+        }
+        // The sender's later commands arrive on another stream, perhaps now, and must wait until this one is served.
+        let _admitted = admitted.filter(|_| hops == MAX_HOPS);
         // Earlier requests are being returned to the sender, and this request must not overtake them.
         if let Some(needed) = self.queues.needed_by(partition, from, epoch)
             && request.keeps_order()
@@ -58,6 +73,7 @@ impl Requests {
         let batch = run.batch;
         // With equal topologies, no earlier command of the sender is being returned to it (rule F2, order of commands).
         let mut stays_batched = run.context.epoch() == batch.epoch;
+        stays_batched &= self.fences.admit(batch.token).is_some();
         let mut input = &batch.commands[..];
         let mut id = batch.first_id;
         let mut group = SmallVec::new();

@@ -63,6 +63,7 @@ use self::{
     forward::{
         Forwarder,
         batch::{AddResult, UnsentBatch, UnsentBatches},
+        fences::Fences,
         outcomes::OutcomeHandler,
         table::Forwards,
     },
@@ -74,7 +75,7 @@ use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
-    protocol::origin::{Origin, RequestId, RequestOptions},
+    protocol::origin::{FencingToken, Origin, RequestId, RequestOptions},
     replica::{MAX_QUEUE_WAIT, errors::not_a_member},
     reports::problems,
     topology::Routing,
@@ -94,6 +95,7 @@ pub(crate) struct Requests {
     queues: Queues,
     pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
+    fences: Fences,
     pub(crate) near_cache: NearCache,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
@@ -117,6 +119,8 @@ struct Envelope {
     epoch: u64,
     /// The request was sent to a relay (rule F3, relayed commands).
     relayed: bool,
+    /// The token with which another member has forwarded the request.
+    token: Option<FencingToken>,
     /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
     hot: bool,
     fetch_deadline: FetchDeadline,
@@ -142,6 +146,7 @@ impl Envelope {
             deadline: now + MAX_QUEUE_WAIT,
             epoch: 0,
             relayed: false,
+            token: None,
             hot: false,
             fetch_deadline: FetchDeadline::default(),
         }
@@ -305,6 +310,7 @@ impl Requests {
             queues: Queues::new(config.partitions),
             delayed: Delayed::default(),
             forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.total_reply_credit)),
+            fences: Fences::new(config.identity.generation),
             near_cache: NearCache::new(config.near_cache, config.partitions),
             next: AtomicU64::new(0),
         }
@@ -509,13 +515,13 @@ impl Requests {
     }
 
     fn forwarder(&self) -> Forwarder<'_> {
-        let Self { forwards, queues, near_cache, .. } = self;
-        Forwarder { forwards, queues, near_cache }
+        let Self { forwards, fences, queues, near_cache, .. } = self;
+        Forwarder { forwards, fences, queues, near_cache }
     }
 
     fn outcomes(&self) -> OutcomeHandler<'_> {
-        let Self { forwards, queues, near_cache, delayed, .. } = self;
-        OutcomeHandler { forwards, queues, near_cache, delayed }
+        let Self { forwards, fences, queues, near_cache, delayed, .. } = self;
+        OutcomeHandler { forwards, fences, queues, near_cache, delayed }
     }
 }
 

@@ -125,7 +125,7 @@ impl Lanes {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(request))
     }
 
-    /// Whether the request is a call that may bypass the queued requests (rule X5, lock holders). It must not
+    /// Whether the request is a call that may bypass the queued requests (rule X5, lock holders). A call must not
     /// overtake a forward of its own connection, which may have timed out at its sender (rule F2, order of commands).
     pub(super) fn lets_call_pass(&self, request: &Envelope, cx: &CallContext<'_>) -> bool {
         let connection = |request: &Envelope| request.origin.connection(cx.shared.config.identity.generation);

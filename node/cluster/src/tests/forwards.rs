@@ -12,7 +12,7 @@ use crate::{
     membership::member::Intent,
     protocol::{
         message::{Forward, Forwarded, Message},
-        origin::{RequestId, RequestOptions},
+        origin::{FencingToken, RequestId, RequestOptions},
         replication::{Append, Appends, AppendsWriter, Confirms, write_record},
     },
     requests::MIN_PREFETCH_BATCH,
@@ -165,6 +165,30 @@ fn no_request_overtakes_another_of_its_connection_when_the_way_to_the_primary_ch
     }
 }
 
+/// The write is held up behind the relay, until it times out or the stream of either hop breaks.
+#[test]
+fn a_relayed_write_that_was_given_up_does_not_overwrite_a_later_one() {
+    for broken in [None, Some((0, 1)), Some((1, 2))] {
+        let mut net = Net::new(3, MemberQuorum::Auto);
+        let partition = net.held_by(2, 1);
+        let mut effects = net.cut_one_way(0, 2);
+        net.submit(0, partition, 0, &["SET", "key", "old"], &mut effects);
+        net.carry_from(0, 1, &mut effects);
+        let mut messages = take_all(&net.nodes[1].0, &net.nodes[2].1, 1 << 20, net.clock).into_iter();
+        let late = messages.find(|message| matches!(message, Message::Forward(_))).expect("the relayed write");
+        if let Some((from, to)) = broken {
+            effects.replies.extend(net.cut_one_way(from, to).replies);
+            net.mend(from, to);
+        }
+        net.mend(0, 2);
+        let replies = net.answers(effects.replies, 1, Duration::from_secs(7));
+        assert!(replies[0].starts_with("OUTCOMEUNKNOWN "), "{broken:?}: {replies:?}");
+        assert_eq!(net.set(0, partition), Reply::OK, "{broken:?}");
+        net.inject(1, 2, late);
+        assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"value")), "{broken:?}");
+    }
+}
+
 /// `a` has an older topology, and forwards commands to `b`, which can't relay them at first.
 #[test]
 fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
@@ -184,6 +208,7 @@ fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
             options: RequestOptions::default(),
             body: Request::Command(args),
             connection: 1,
+            token: FencingToken { owner: net.nodes[0].2, number: 0 },
             wants_near_cache: false,
             reply_credit: 1024,
             request: id,
@@ -376,6 +401,7 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         options: RequestOptions::default(),
         body: Request::Command(args),
         connection: 1,
+        token: FencingToken { owner: Generation(1), number: 0 },
         wants_near_cache: false,
         reply_credit: u32::MAX,
         request: 1,

@@ -9,10 +9,17 @@ use mizuya_store::version::PartitionEpoch;
 use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 
 use super::{Malformed, need, partition_in};
-use crate::protocol::{forward_batch::ForwardBatch, message::Forward, origin::RequestOptions};
+use crate::{
+    membership::member::Generation,
+    protocol::{
+        forward_batch::ForwardBatch,
+        message::Forward,
+        origin::{FencingToken, RequestOptions},
+    },
+};
 
 pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
-    let ForwardBatch { first_id, epoch, options, reply_credit, connection, commands } = batch;
+    let ForwardBatch { first_id, epoch, options, reply_credit, connection, token, commands } = batch;
     wire::ForwardBatch {
         first_id,
         epoch,
@@ -21,13 +28,26 @@ pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
         connection,
         no_touch: options.no_touch,
         commands,
+        token_owner: token.owner.0,
+        token: token.number,
     }
 }
 
 pub(super) fn batch_in(batch: wire::ForwardBatch) -> Result<ForwardBatch, Malformed> {
-    let wire::ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;
+    let wire::ForwardBatch {
+        first_id,
+        epoch,
+        database,
+        reply_credit,
+        connection,
+        no_touch,
+        commands,
+        token_owner,
+        token,
+    } = batch;
     let options = RequestOptions { database: database_in(database)?, no_touch };
-    Ok(ForwardBatch { first_id, epoch, options, reply_credit, connection, commands })
+    let token = FencingToken { owner: Generation(token_owner), number: token };
+    Ok(ForwardBatch { first_id, epoch, options, reply_credit, connection, token, commands })
 }
 
 pub(super) fn forward_out(forward: Forward) -> wire::Forward {
@@ -55,6 +75,8 @@ pub(super) fn forward_out(forward: Forward) -> wire::Forward {
         request: forward.request,
         connection: forward.connection,
         no_touch: forward.options.no_touch,
+        token_owner: forward.token.owner.0,
+        token: forward.token.number,
     }
 }
 
@@ -78,6 +100,7 @@ pub(super) fn forward_in(forward: wire::Forward) -> Result<Forward, Malformed> {
         reply_credit: forward.reply_credit,
         request: forward.request,
         connection: forward.connection,
+        token: FencingToken { owner: Generation(forward.token_owner), number: forward.token },
     })
 }
 

@@ -20,7 +20,7 @@ use crate::{
         event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
         forward_batch::ForwardBatch,
         message::{Chunk, Digests, Forward, Forwarded, Relayed, TopologyChange},
-        origin::RequestOptions,
+        origin::{FencingToken, RequestOptions},
     },
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
@@ -333,6 +333,7 @@ fn data() -> impl Strategy<Value = Message> {
                 reply_credit,
                 request: id | 1,
                 connection: !id,
+                token: FencingToken { owner: Generation(!epoch), number: id / 2 },
             })
         }),
         (any::<(u64, u64, u32, bool)>(), bytes()).prop_map(|((first_id, epoch, reply_credit, no_touch), commands)| {
@@ -344,6 +345,7 @@ fn data() -> impl Strategy<Value = Message> {
                 options: RequestOptions { database, no_touch },
                 reply_credit,
                 connection,
+                token: FencingToken { owner: Generation(!epoch), number: first_id / 2 },
                 commands,
             })
         }),
@@ -492,6 +494,7 @@ fn values_are_shared_not_copied() {
         partition: Partition(0),
         body: Request::Command(vec![value]),
         connection: 1,
+        token: FencingToken { owner: Generation(1), number: 0 },
         wants_near_cache: false,
         reply_credit: 0,
         request: 1,

@@ -149,7 +149,7 @@ impl<'a> BatchRun<'a> {
     /// time and must not keep the whole frame in memory.
     pub(crate) fn unbatch(&self, id: u64, received: &Received<'_>) -> Forward {
         let BatchedCommand { partition, request, ref args } = received.batched;
-        let ForwardBatch { epoch, options, reply_credit, connection, .. } = *self.batch;
+        let ForwardBatch { epoch, options, reply_credit, connection, token, .. } = *self.batch;
         let reply_credit = received.command.map_or(reply_credit, |command| credit_for(command, reply_credit));
         let body = Request::Command(copy_args(args));
         Forward {
@@ -163,6 +163,7 @@ impl<'a> BatchRun<'a> {
             reply_credit,
             request,
             connection,
+            token,
         }
     }
 

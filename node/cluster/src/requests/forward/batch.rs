@@ -153,6 +153,7 @@ impl UnsentBatch {
             options: session.options,
             reply_credit,
             connection: Origin::Client(entries[0].request_id).connection(shared.config.identity.generation),
+            token: forwarder.fences.own_token(),
             commands: encoded.clone(),
         });
         let open = OpenBatch {

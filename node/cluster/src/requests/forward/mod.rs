@@ -5,6 +5,7 @@
 //! at a time, because the relay might reject one and pass on the next.
 
 pub(super) mod batch;
+pub(super) mod fences;
 mod later_commands;
 mod long_replies;
 pub(super) mod outcomes;
@@ -19,7 +20,10 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use self::table::{Commands, Forwards, OpenForward};
+use self::{
+    fences::Fences,
+    table::{Commands, Forwards, OpenForward},
+};
 use super::{Envelope, NOT_NOW, near_cache::NearCache, overloaded, queue::Queues};
 use crate::{
     call::CallContext,
@@ -32,7 +36,7 @@ use crate::{
 };
 
 /// A command takes at most two hops: to a member that isn't the primary, and from there to the primary.
-const MAX_HOPS: u8 = 2;
+pub(super) const MAX_HOPS: u8 = 2;
 /// Maximum number of forwards in flight.
 pub(super) const MAX_FORWARDS: usize = 65_536;
 /// How long a forward may stay without an answer.
@@ -50,6 +54,7 @@ pub(super) struct Owner {
 /// Sends requests to other members, and tracks them so that later requests stay in order.
 pub(super) struct Forwarder<'a> {
     pub(super) forwards: &'a Mutex<Forwards>,
+    pub(super) fences: &'a Fences,
     pub(super) queues: &'a Queues,
     pub(super) near_cache: &'a NearCache,
 }
@@ -111,6 +116,7 @@ impl Forwarder<'_> {
             reply_credit,
             request: mutant!("repeated_read_counts_as_another_reader", origin.request(generation), id),
             connection: origin.connection(generation),
+            token: request.token.unwrap_or_else(|| self.fences.own_token()),
         };
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push(Message::Forward(forward)) {

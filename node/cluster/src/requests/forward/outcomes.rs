@@ -10,6 +10,7 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{
+    fences::Fences,
     long_replies::RemoteReply,
     table::{Forwards, OpenForward},
 };
@@ -28,6 +29,7 @@ use crate::{
 /// Removes forwards that have ended, and answers their requests or queues them again.
 pub(crate) struct OutcomeHandler<'a> {
     pub(crate) forwards: &'a Mutex<Forwards>,
+    pub(crate) fences: &'a Fences,
     pub(crate) queues: &'a Queues,
     pub(crate) near_cache: &'a NearCache,
     pub(crate) delayed: &'a Delayed,
@@ -63,6 +65,10 @@ impl OutcomeHandler<'_> {
             return None;
         }
         let OpenForward { request, read, .. } = open?;
+        // The peer may have passed the write on, and then given it up.
+        if reply.starts_with("OUTCOMEUNKNOWN ") {
+            self.fences.advance();
+        }
         if let Some(read) = &read {
             self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
         }
@@ -123,6 +129,9 @@ impl OutcomeHandler<'_> {
             partitions.extend(open.request.keeps_order().then_some(open.request.partition));
             lost.push((later_commands.may_repeat(id, &open.request), open.request));
         }
+        if lost.iter().any(|(_, request)| request.access() == Access::Write) {
+            self.fences.advance();
+        }
         drop(forwards);
         for (may_repeat, request) in lost {
             if may_repeat {
@@ -148,6 +157,9 @@ impl OutcomeHandler<'_> {
 
     pub(crate) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
         let late = self.forwards.lock().remove_late(cx.now());
+        if late.iter().any(|open| open.request.access() == Access::Write) {
+            self.fences.advance();
+        }
         for OpenForward { request, .. } in late {
             if request.keeps_order() {
                 self.queues.forward_ended(request.partition);
