@@ -30,7 +30,7 @@ mod forward;
 mod from_peers;
 pub mod near_cache;
 mod queue;
-pub(crate) mod serve;
+mod serve;
 
 use std::sync::{
     Arc,
