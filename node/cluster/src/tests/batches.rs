@@ -14,7 +14,7 @@ use crate::{
 
 impl Net {
     /// Submits these commands to the first node as one socket read. Their requests are numbered from 0.
-    fn submit_together(&self, commands: &[(Partition, &str)], effects: &mut Effects) {
+    pub(super) fn submit_together(&self, commands: &[(Partition, &str)], effects: &mut Effects) {
         let node = &self.nodes[0].0;
         let mut batch = node.requests().begin_batch(self.clock, 1);
         for ((partition, text), request) in commands.iter().zip(0..) {

@@ -37,6 +37,22 @@ impl Net {
         self.nodes[from].0.peers().stream_up(&self.nodes[to].1, self.clock, &mut Effects::default());
     }
 
+    /// Takes the messages from `from` to `to`, and returns the first forward among them.
+    fn hold_up_forward(&self, from: usize, to: usize) -> Message {
+        let messages = take_all(&self.nodes[from].0, &self.nodes[to].1, 1 << 20, self.clock);
+        messages.into_iter().find(|message| matches!(message, Message::Forward(_))).expect("a forward")
+    }
+
+    /// The commit of a topology in which the partition's primary and replica have changed places.
+    fn swap_of_copies(&self, partition: Partition) -> Message {
+        let mut moved = Arc::unwrap_or_clone(self.topology(0));
+        moved.epoch.counter += 1;
+        let assignment = &mut moved.partitions[partition.index()];
+        assignment.epoch = PartitionEpoch(moved.epoch.counter);
+        assignment.copies.swap(0, 1);
+        Message::Committed { topology: Arc::new(moved), handed_over: Vec::new() }
+    }
+
     /// Submits a client's command to a node, without waiting for the reply.
     fn submit(&self, through: usize, partition: Partition, request: u64, args: &[&str], effects: &mut Effects) {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
@@ -174,8 +190,7 @@ fn a_relayed_write_that_was_given_up_does_not_overwrite_a_later_one() {
         let mut effects = net.cut_one_way(0, 2);
         net.submit(0, partition, 0, &["SET", "key", "old"], &mut effects);
         net.carry_from(0, 1, &mut effects);
-        let mut messages = take_all(&net.nodes[1].0, &net.nodes[2].1, 1 << 20, net.clock).into_iter();
-        let late = messages.find(|message| matches!(message, Message::Forward(_))).expect("the relayed write");
+        let late = net.hold_up_forward(1, 2);
         if let Some((from, to)) = broken {
             effects.replies.extend(net.cut_one_way(from, to).replies);
             net.mend(from, to);
@@ -187,6 +202,28 @@ fn a_relayed_write_that_was_given_up_does_not_overwrite_a_later_one() {
         net.inject(1, 2, late);
         assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"value")), "{broken:?}");
     }
+}
+
+/// The client's node has an older topology. Only the former primary sees the write fail, when its own stream breaks.
+#[test]
+fn a_batched_write_that_a_former_primary_gave_up_does_not_overwrite_a_later_one() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(1, 2);
+    let commit = net.swap_of_copies(partition);
+    net.inject(0, 1, commit.clone());
+    net.inject(0, 2, commit.clone());
+    let mut effects = Effects::default();
+    net.submit_together(&[(partition, "SET key old")], &mut effects);
+    net.carry_from(0, 1, &mut effects);
+    let late = net.hold_up_forward(1, 2);
+    net.inject(1, 0, commit);
+    net.cut_one_way(1, 2);
+    net.mend(1, 2);
+    let replies = net.answers(effects.replies, 1, Duration::from_secs(1));
+    assert!(replies[0].starts_with("OUTCOMEUNKNOWN "), "{replies:?}");
+    assert_eq!(net.set(0, partition), Reply::OK);
+    net.inject(1, 2, late);
+    assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"value")));
 }
 
 /// `a` has an older topology, and forwards commands to `b`, which can't relay them at first.
@@ -239,12 +276,7 @@ fn a_command_waits_for_a_relayed_one_although_the_relay_has_become_the_primary()
     net.carry_from(0, 1, &mut effects);
     net.mend(1, 2);
 
-    let mut moved = Arc::unwrap_or_clone(net.topology(0));
-    moved.epoch.counter += 1;
-    let assignment = &mut moved.partitions[partition.index()];
-    assignment.epoch = PartitionEpoch(moved.epoch.counter);
-    assignment.copies.swap(0, 1);
-    let commit = Message::Committed { topology: Arc::new(moved), handed_over: Vec::new() };
+    let commit = net.swap_of_copies(partition);
     for (from, to) in [(1, 0), (0, 1), (1, 2)] {
         effects.replies.extend(net.inject(from, to, commit.clone()).replies);
     }
