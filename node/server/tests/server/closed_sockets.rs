@@ -254,5 +254,9 @@ fn nodes_that_all_stop_finish_a_script_and_can_then_lose_a_volume() {
     fs::remove_dir_all(cluster.volume(1)).unwrap();
     (1..=3).for_each(|member| cluster.start(member));
     cluster.settled();
-    cluster.client(1).expect(&[("EXISTS begun done", ":2"), ("DBSIZE", ":102")]);
+    let mut client = cluster.client(1);
+    let keys: Vec<String> = (0..100).map(|key| key.to_string()).collect();
+    client.expect(&[(&format!("EXISTS begun done {}", keys.join(" ")), ":102"), ("EXISTS timer", ":0")]);
+    // `timer` expired just before the snapshots, and counts until it is removed.
+    until_keys(&mut client, 102);
 }
