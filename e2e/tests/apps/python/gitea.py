@@ -12,6 +12,8 @@ USER = ("alice", "password of alice")
 ENVIRONMENT = {"SSL_CERT_FILE": AUTHORITY}
 GITEA = ["gitea", "--work-path", FOLDER, "--config", FOLDER / "app.ini"]
 COOKIE = "i_like_gitea"
+# With TLS, go-redis spends one retry on each idle connection that a pod has closed.
+POOL = "pool_size=10&max_retries=10"
 # Gitea can't count this many commits, so a page that shows the number has it from the cache.
 PLANTED_COUNT = 987
 
@@ -106,16 +108,16 @@ def settings(port, server):
         DELIVER_TIMEOUT = 60
         [cache]
         ADAPTER = redis
-        HOST = {server.url(CACHE_DATABASE)}?prefix=cache:
+        HOST = {server.url(CACHE_DATABASE)}?{POOL}&prefix=cache:
         [session]
         PROVIDER = redis
-        PROVIDER_CONFIG = {server.url(CACHE_DATABASE)}?prefix=session:
+        PROVIDER_CONFIG = {server.url(CACHE_DATABASE)}?{POOL}&prefix=session:
         [queue]
         TYPE = redis
-        CONN_STR = {server.url(QUEUE_DATABASE)}
+        CONN_STR = {server.url(QUEUE_DATABASE)}?{POOL}
         [global_lock]
         SERVICE_TYPE = redis
-        SERVICE_CONN_STR = {server.url(QUEUE_DATABASE)}
+        SERVICE_CONN_STR = {server.url(QUEUE_DATABASE)}?{POOL}
     """
 
 
