@@ -641,10 +641,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("near_cache_survives_a_write_through_its_node", no_stale_read::NAME),
     mutant("near_cache_keeps_a_reply_from_before_a_write", no_stale_read::NAME),
     mutant("near_cache_ignores_its_ttl", no_stale_read::NAME),
-    mutant(
-        "old_entries_survive_an_empty_start",
-        "replica::tests::a_copy_that_has_missed_an_empty_start_is_emptied_when_it_is_promoted",
-    ),
+    mutant("old_entries_survive_an_empty_start", no_stale_read::NAME),
     mutant(
         "member_without_a_lease_is_kept_while_it_answers_datagrams",
         "scenarios::failures::a_member_that_answers_only_datagrams_is_replaced",
