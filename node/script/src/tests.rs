@@ -2,7 +2,10 @@ use std::time::Duration;
 
 use super::*;
 
-const LIMITS: Limits = Limits { time: Duration::from_millis(300), memory: 2 << 20 };
+/// Enough time for every script that ends, also under a sanitizer on a slow machine.
+const LIMITS: Limits = Limits { time: Duration::from_mins(1), memory: 2 << 20 };
+/// For scripts that may run until their time limit.
+const BRIEF: Limits = Limits { time: Duration::from_millis(300), ..LIMITS };
 
 #[expect(clippy::unnecessary_wraps, reason = "stands for the function that executes commands")]
 fn echo(words: &Args<'_>) -> Result<Reply, Reply> {
@@ -10,7 +13,11 @@ fn echo(words: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn run(text: &str) -> Reply {
-    let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits: LIMITS, random: 1 };
+    run_within(LIMITS, text)
+}
+
+fn run_within(limits: Limits, text: &str) -> Reply {
+    let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits, random: 1 };
     let ran = super::run(call, &Interrupt::default(), |args| {
         Ok(match args {
             [b"fail"] => Reply::error("WRONGTYPE it fails"),
@@ -23,7 +30,11 @@ fn run(text: &str) -> Reply {
 }
 
 fn text(text: &str) -> String {
-    match run(text) {
+    text_within(LIMITS, text)
+}
+
+fn text_within(limits: Limits, text: &str) -> String {
+    match run_within(limits, text) {
         Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Reply::Error(text) => text,
         other => format!("{other:?}"),
@@ -80,8 +91,7 @@ fn long_lists_of_arguments_are_read_from_the_stack_of_any_coroutine() {
             return #reply
         end
         return echo(9) + coroutine.wrap(echo)(2000) + coroutine.wrap(function() return coroutine.wrap(echo)(30) end)()";
-    let limits = Limits { time: Duration::from_mins(1), ..LIMITS };
-    let call = Call { text: script.as_bytes(), keys: &[], args: &[], limits, random: 1 };
+    let call = Call { text: script.as_bytes(), keys: &[], args: &[], limits: LIMITS, random: 1 };
     assert_eq!(super::run(call, &Interrupt::default(), echo).result, Ok(Reply::Integer(2039)));
 }
 
@@ -157,9 +167,13 @@ fn no_script_changes_what_later_ones_see() {
 
 #[test]
 fn a_script_ends_that_takes_too_long_or_too_much() {
-    assert!(text("while true do end").contains("took longer than 300 ms"));
-    assert!(text("while true do pcall(function() while true do end end) end").contains("took longer than"));
-    assert!(text("local s = string.rep('x', 100000) for i = 1, 1e6 do s:upper() end").contains("took longer than"));
+    for slow in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local s = string.rep('x', 100000) for i = 1, 1e6 do s:upper() end",
+    ] {
+        assert!(text_within(BRIEF, slow).contains("took longer than 300 ms"), "{slow}");
+    }
     assert!(text("return string.rep('x', 1e9)").contains("memory"));
     assert!(text("local t = {} for i = 1, 1e9 do t[i] = 'x' .. i end").contains("memory"));
 }
@@ -236,7 +250,8 @@ fn nothing_outlives_its_time_or_memory() {
         "while true do string.rep('', 2^31 - 1) end",
         "local s, t = ('x'):rep(3e5), {} for i = 1, 5e4 do t[i] = s end table.sort(t)",
     ] {
-        assert!(text(endless).contains("the script took"), "{endless}: {}", text(endless));
+        let error = text_within(BRIEF, endless);
+        assert!(error.contains("the script took"), "{endless}: {error}");
     }
     for large in [
         "local t = {} for i = 1, 25 do t = {t, t} end return t",
@@ -246,7 +261,7 @@ fn nothing_outlives_its_time_or_memory() {
         "local e, t = {ok = ('x'):rep(2e5)}, {} for i = 1, 1000 do t[i] = e end return t",
     ] {
         // On a slow machine the time limit is reached first.
-        let error = text(large);
+        let error = text_within(BRIEF, large);
         assert!(error.contains("the result is longer than") || error.contains("the script took"), "{large}: {error}");
     }
 }
@@ -281,7 +296,7 @@ fn a_first_line_may_say_how_a_script_is_meant() {
 #[test]
 fn hostile_scripts_end_with_an_error() {
     for script in include_str!("hostile.txt").lines().filter(|line| !line.starts_with('#')) {
-        assert!(run(script).is_error(), "{script}");
+        assert!(run_within(BRIEF, script).is_error(), "{script}");
     }
     assert_eq!(text("return table.concat({unpack({1, 2, 3}, 2)}) .. select('#', unpack({}, 2^40, 1))"), "230");
     assert_eq!(text("return coroutine.wrap(function(a) coroutine.yield(a .. 'b') end)('a')"), "ab");
@@ -328,9 +343,9 @@ fn an_interrupt_ends_a_descheduled_script_only_if_it_is_slow() {
     let _request = interrupt.request();
     let run = |rest: &str| {
         let text = format!("redis.call('sleep') {rest}");
-        let call = Call { text: text.as_bytes(), keys: &[], args: &[], limits: LIMITS, random: 1 };
+        let call = Call { text: text.as_bytes(), keys: &[], args: &[], limits: BRIEF, random: 1 };
         let sleep = |_: &Args<'_>| {
-            std::thread::sleep(LIMITS.time);
+            std::thread::sleep(BRIEF.time);
             Ok(Reply::OK)
         };
         super::run(call, &interrupt, sleep).result
@@ -339,11 +354,11 @@ fn an_interrupt_ends_a_descheduled_script_only_if_it_is_slow() {
     assert!(matches!(run("while true do end"), Err(Reply::Error(text)) if text.contains("on a busy CPU")));
 }
 
-fn suspendable(source: &'static str) -> Suspendable {
+fn suspendable(limits: Limits, source: &'static str) -> Suspendable {
     use mizuya_store::commands::{Access, request::Script};
     let script =
         Script { source: source.into(), keys: Vec::new(), args: Vec::new(), access: Access::Write, permissions: None };
-    Suspendable::new(script, LIMITS, 1).unwrap()
+    Suspendable::new(script, limits, 1).unwrap()
 }
 
 /// Resumes until the script does more than pause.
@@ -358,7 +373,7 @@ fn next(script: &mut Suspendable, input: Result<Reply, Reply>) -> ScriptProgress
 #[test]
 fn many_scripts_wait_on_one_thread_also_inside_pcall_and_continue_on_another() {
     let source = "local _, n = pcall(function() for n in function() return redis.call('next') end do return n end end) return n + 1";
-    let mut scripts: Vec<_> = (0..200).map(|_| suspendable(source)).collect();
+    let mut scripts: Vec<_> = (0..200).map(|_| suspendable(LIMITS, source)).collect();
     for script in &mut scripts {
         assert!(matches!(next(script, Ok(Reply::Nil)), ScriptProgress::Command(args, _) if args == ["next"]));
     }
@@ -385,7 +400,7 @@ fn a_script_outlives_each_thread_that_has_resumed_it() {
     let source = "local caught = {} for i = 1, 3 do
         caught[i] = select(2, pcall(function() error(redis.call('next') .. i, 0) end)) end return table.concat(caught)";
     let waiting_for_last_reply = || {
-        let mut script = on_new_thread(|| suspendable(source));
+        let mut script = on_new_thread(|| suspendable(LIMITS, source));
         for reply in [Reply::Nil, Reply::text("a"), Reply::text("b")] {
             let progress = on_new_thread(|| next(&mut script, Ok(reply)));
             assert!(matches!(&progress, ScriptProgress::Command(args, _) if args == &["next"]), "{progress:?}");
@@ -405,13 +420,15 @@ fn a_script_outlives_each_thread_that_has_resumed_it() {
 #[test]
 fn a_script_that_computes_pauses_and_can_be_stopped_there() {
     let endless = "local s = ('x'):rep(500000) while true do pcall(function() while true do end end) end";
-    let mut script = suspendable(endless);
+    let mut script = suspendable(LIMITS, endless);
     while script.memory() < 500_000 {
         assert!(matches!(script.resume(Ok(Reply::Nil)), ScriptProgress::Paused));
     }
     let ScriptProgress::Ended(ran) = script.resume(Err(Reply::error("ERR killed"))) else { panic!("it goes on") };
     assert_eq!(ran.result, Err(Reply::error("ERR killed")));
-    let ScriptProgress::Ended(ran) = next(&mut suspendable(endless), Ok(Reply::Nil)) else { panic!("it goes on") };
+    let ScriptProgress::Ended(ran) = next(&mut suspendable(BRIEF, endless), Ok(Reply::Nil)) else {
+        panic!("it goes on")
+    };
     assert!(matches!(ran.result, Err(Reply::Error(text)) if text.contains("took longer")));
 }
 
@@ -419,6 +436,8 @@ fn a_script_that_computes_pauses_and_can_be_stopped_there() {
 fn the_deepest_nesting_fits_the_stack_of_a_script_that_waits() {
     let source = "local function f(n) if n > 0 then return select(2, pcall(f, n - 1)) end
         return #cjson.encode(cjson.decode(('['):rep(999) .. '1' .. (']'):rep(999))) end return f(190)";
-    let ScriptProgress::Ended(ran) = next(&mut suspendable(source), Ok(Reply::Nil)) else { panic!("it goes on") };
+    let ScriptProgress::Ended(ran) = next(&mut suspendable(LIMITS, source), Ok(Reply::Nil)) else {
+        panic!("it goes on")
+    };
     assert_eq!(ran.result, Ok(Reply::Integer(1999)));
 }
