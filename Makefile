@@ -216,9 +216,9 @@ ifeq ($(PROFILE), ci)
 MEASURED_NODE = $(BIN)/mizuya-node
 else
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
-scale bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
+scale: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 # These measure the released node, so only their clients need optimizing.
-bench bench-zones bench-instructions: BUILD += --config profile.ci.package.mizuya-e2e.opt-level=2
+bench bench-zones bench-instructions bench-pods: BUILD += --config profile.ci.package.mizuya-e2e.opt-level=2
 # The node as it is released, because without link-time optimization its crates can't inline each other's functions.
 # Profiles need its symbols.
 BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
@@ -247,8 +247,12 @@ bench-instructions: ## Count the instructions of all nodes per command with call
 	@$(BUILD_MEASURED_NODE)
 	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)")
 
-bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7).
+bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7), PROFILE=ci.
 	@.ci/tools redis-server redis-cli=redis-tools
+ifneq ($(CLUSTER), current)
+	@$(BUILD_MEASURED_NODE)
+	@$(LOAD_MEASURED_NODE)
+endif
 	@scripts/with-servers $(BIN)/bench --pods $(SCHEDULE)
 
 bench-transfer: ## Measure how fast data moves between nodes, beside the full sync of a Valkey replica. FLAGS=--help lists the options.

@@ -3,6 +3,7 @@
 //! never sleeps.
 
 use super::clients::Clients;
+use super::ratio::median;
 use super::report::{Cell, format_number};
 use super::run::{Run, Schedule};
 use super::server_kind::ServerKind;
@@ -31,7 +32,9 @@ const BESIDE_PODS: [Setup; 3] = [
 ];
 const COLUMNS: [&str; 4] = ["GET p50", "GET p99", "SET p50", "SET p99"];
 /// Requests per second.
-const RATES: [u64; 2] = [2_000, 20_000];
+const RATES: [u64; 3] = [2_000, 10_000, 20_000];
+/// A setup that answers at less than this share of the rate is overloaded.
+const SUSTAINED_SHARE: f64 = 0.95;
 /// One in ten requests is a write.
 const WRITE_RATIO: (u32, u32) = (1, 10);
 /// Long enough to have the writes for a 99th percentile.
@@ -54,6 +57,8 @@ pub(super) enum Mix {
 pub(super) struct Latencies {
     /// All that were sent, including those of the warm-up, which have no samples.
     pub(super) requests: u32,
+    /// Replies per second, from the first request until the last reply.
+    throughput: f64,
     /// From the scheduled time of each read until its reply.
     pub(super) reads: Vec<f64>,
     /// From the scheduled time of each write until its reply.
@@ -78,14 +83,30 @@ impl Latencies {
 struct Series {
     setup: Setup,
     rate: u64,
-    rounds: Vec<[f64; 4]>,
+    rounds: Vec<Round>,
+}
+
+#[derive(Clone, Copy)]
+struct Round {
+    /// One for each of [`COLUMNS`].
+    percentiles: [f64; 4],
+    /// Replies per second.
+    throughput: f64,
 }
 
 impl Series {
+    /// An overloaded setup gets no latencies, because they grow for as long as a round lasts.
     fn row(&self) -> TableRow {
-        let cell =
-            |column: usize| Some(Cell::new(self.setup.kind, self.rounds.iter().map(|round| round[column]).collect()));
-        let label = format!("{}/s: {}", format_number(self.rate as f64), self.setup.label());
+        let mut label = format!("{}/s: {}", format_number(self.rate as f64), self.setup.label());
+        let mut throughputs: Vec<f64> = self.rounds.iter().map(|round| round.throughput).collect();
+        let overload = median(&mut throughputs).filter(|reached| *reached < self.rate as f64 * SUSTAINED_SHARE);
+        if let Some(reached) = overload {
+            label = format!("{label} (overloaded, answers {}/s)", format_number(reached));
+        }
+        let cell = |column: usize| {
+            let latencies = self.rounds.iter().map(|round| round.percentiles[column]).collect();
+            overload.is_none().then(|| Cell::new(self.setup.kind, latencies))
+        };
         TableRow { label, setup: self.setup, cells: (0..COLUMNS.len()).map(cell).collect() }
     }
 }
@@ -125,7 +146,7 @@ pub(super) async fn measure(run: &Run<'_>, pods: Option<&[SocketAddr]>) -> Resul
                 let mut latencies = clients.run(Mix::MostlyReads, series.rate, schedule.duration, round as u64)?;
                 let delay = format_number(percentile(&mut latencies.sending, 99));
                 eprintln!("  {kind}, {}/s: 99 % of requests were sent within {delay} µs", series.rate);
-                series.rounds.push(latencies.percentiles());
+                series.rounds.push(Round { percentiles: latencies.percentiles(), throughput: latencies.throughput });
             }
         }
     }
@@ -211,6 +232,7 @@ impl OpenLoopClients {
                 }
             }
         }
+        latencies.throughput = f64::from(total) / start.elapsed().as_secs_f64();
         Ok(latencies)
     }
 
@@ -243,5 +265,26 @@ impl Connection {
             }
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(throughputs: [f64; 3]) -> TableRow {
+        let rounds = throughputs.map(|throughput| Round { percentiles: [1.0; 4], throughput }).into();
+        Series { setup: Setup::plain(ServerKind::Mizuya, CLUSTER), rate: 20_000, rounds }.row()
+    }
+
+    #[test]
+    fn a_setup_that_falls_behind_in_most_rounds_has_a_throughput_instead_of_latencies() {
+        let overloaded = row([12_800.0, 19_990.0, 12_000.0]);
+        assert_eq!(overloaded.label, "20,000/s: Mizuya, 3 nodes, one address (overloaded, answers 12,800/s)");
+        assert!(overloaded.cells.iter().all(Option::is_none));
+
+        let one_slow_round = row([12_800.0, 19_990.0, 19_900.0]);
+        assert_eq!(one_slow_round.label, "20,000/s: Mizuya, 3 nodes, one address");
+        assert!(one_slow_round.cells.iter().all(Option::is_some));
     }
 }

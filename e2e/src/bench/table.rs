@@ -21,7 +21,7 @@ pub(super) struct Table {
 pub(super) struct TableRow {
     pub(super) label: String,
     pub(super) setup: Setup,
-    /// One for each column. `None` if the setup doesn't support the column's command.
+    /// One for each column. `None` if the setup doesn't support the column's command, or is overloaded.
     pub(super) cells: Vec<Option<Cell>>,
 }
 
