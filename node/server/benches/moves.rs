@@ -25,7 +25,6 @@ use mizuya_wire::admin::{DrainRequest, Intent, StatusReply};
 const PREFIX: &str = "key-";
 /// The length of a typical key.
 const KEY_BYTES: u64 = 10;
-const READERS: u64 = 16;
 const WRITERS: u64 = 16;
 const TLS_PORT: u16 = 6380;
 /// How long each step may take.
@@ -44,6 +43,10 @@ struct Arguments {
     /// Reads per second. A rate that the members can't reach saturates them
     #[arg(long, default_value_t = 500)]
     rate: u64,
+    /// Connections that read, each with one read at a time. If a read takes longer than connections ÷ rate, they fall
+    /// behind, and the p99 grows for as long as the step lasts
+    #[arg(long, default_value_t = 128)]
+    connections: u32,
     /// CPU limit of each member. Needs root
     #[arg(long)]
     millicores: Option<u64>,
@@ -62,7 +65,7 @@ fn main() {
     }
 }
 
-fn compare(keys: u64, value: u64, &Arguments { rate, millicores, .. }: &Arguments) {
+fn compare(keys: u64, value: u64, &Arguments { rate, connections, millicores, .. }: &Arguments) {
     let entries = Keys::new(PREFIX, value as usize);
     let mebibytes = (keys * (value + KEY_BYTES)) as f64 / f64::from(1 << 20);
     let seconds = full_sync(entries, keys / 2).as_secs_f64();
@@ -81,7 +84,7 @@ fn compare(keys: u64, value: u64, &Arguments { rate, millicores, .. }: &Argument
         }
     });
     let mut measure = |name: &str, share: f64, step: &dyn Fn(&mut Cluster)| {
-        let readers = Readers::start(&cluster, rate, keys);
+        let readers = Readers::start(&cluster, connections, rate, keys);
         let began = Instant::now();
         step(&mut cluster);
         let seconds = began.elapsed().as_secs_f64();
@@ -164,17 +167,17 @@ struct Readers {
 }
 
 impl Readers {
-    fn start(network: &Network, rate: u64, keys: u64) -> Self {
+    fn start(network: &Network, connections: u32, rate: u64, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let began = Instant::now();
-        let every = Duration::from_secs(1) * READERS as u32 / rate as u32;
-        let thread = |number: u64| {
+        let every = Duration::from_secs(1) * connections / rate as u32;
+        let thread = |number: u32| {
             let stop = stop.clone();
             let address = network.client_address((number % 2) as u8 + 1);
-            let first = began + every * number as u32 / READERS as u32;
+            let first = began + every * number / connections;
             thread::spawn(move || read_until(&stop, address, first, every, keys))
         };
-        let threads = (0..READERS).map(thread).collect();
+        let threads = (0..connections).map(thread).collect();
         Self { stop, threads }
     }
 
