@@ -8,10 +8,18 @@ use crate::folders::StateFolder;
 use crate::host::cgroup;
 use crate::host::daemon::Daemon;
 use crate::node::containerd::Containerd;
+use crate::progress::wait_for;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+
+/// Every kubelet replaces this socket when it starts, whatever its `--root-dir` is. If two do that at the same time,
+/// one of them exits.
+const SHARED_SOCKET: &str = "/var/lib/kubelet/device-plugins/kubelet.sock";
+/// How long a kubelet may take to create that socket.
+const START_LIMIT: Duration = Duration::from_mins(2);
 
 /// The kubelet of one node, running or not.
 pub(crate) struct Kubelet<'a> {
@@ -37,7 +45,12 @@ impl<'a> Kubelet<'a> {
         self.state.write_json(&self.settings_file(), &settings).map(drop)
     }
 
+    /// Starts the kubelet unless it is running, and waits until the next one can start.
     pub(crate) fn start(&self) -> Result<()> {
+        let daemon = self.daemon();
+        if daemon.pid().is_some() {
+            return Ok(());
+        }
         let Self { state, node } = *self;
         cgroup::prepare(node)?;
         let mut kubelet = Command::new(KUBERNETES.programs()?.join("kubelet"));
@@ -55,7 +68,13 @@ impl<'a> Kubelet<'a> {
                 format!("--node-ip={}", node.address()),
                 format!("--node-labels=topology.kubernetes.io/zone={}", node.zone),
             ]);
-        self.daemon().start(&kubelet)
+        // The socket is missing before the first kubelet starts.
+        let _ = std::fs::remove_file(SHARED_SOCKET);
+        daemon.start(&kubelet)?;
+        wait_for(&format!("{} to create {SHARED_SOCKET}", daemon.name()), START_LIMIT, || {
+            daemon.check()?;
+            Ok(Path::new(SHARED_SOCKET).exists().then_some(()))
+        })
     }
 
     fn name(&self) -> String {
