@@ -52,8 +52,8 @@ fn binding() -> serde_json::Value {
 }
 
 fn settings() -> serde_json::Value {
-    // The same caching as kubeadm configures, so that names of Services and pods are as stale here as in users'
-    // clusters. Forwarding is left out, because pods can't reach anything outside this machine.
+    // As with kubeadm, names of Services and pods have a TTL of 30 s and are not cached, so they are as stale here as
+    // in users' clusters. Forwarding is left out, because pods can't reach anything outside this machine.
     let corefile = format!(
         ".:53 {{
     errors
@@ -64,10 +64,6 @@ fn settings() -> serde_json::Value {
     kubernetes {CLUSTER_DOMAIN} in-addr.arpa ip6.arpa {{
         pods insecure
         ttl 30
-    }}
-    cache 30 {{
-        disable success {CLUSTER_DOMAIN}
-        disable denial {CLUSTER_DOMAIN}
     }}
 }}
 "

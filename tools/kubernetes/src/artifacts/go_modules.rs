@@ -1,5 +1,5 @@
 //! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where
-//! `micromamba` is installed, Kubernetes and Helm come prebuilt from conda-forge instead.
+//! `micromamba` is installed, Kubernetes, `CoreDNS` and Helm come prebuilt from conda-forge instead.
 
 use crate::command;
 use crate::folders::cache_folder;
@@ -44,8 +44,10 @@ pub(crate) const KUBERNETES: Module = Module {
     ],
     prebuilt: &["kubernetes-server=1.34.3", "kubernetes-node=1.34.3", "kubernetes-client=1.34.3"],
 };
-/// Cluster DNS. The version on conda-forge is too old for the cache settings that kubeadm uses.
-pub(crate) const COREDNS: Module = Module::plain("coredns", &[("coredns", ".")]);
+/// Cluster DNS.
+pub(crate) const COREDNS: Module = Module { prebuilt: &["coredns=1.8.4"], ..COREDNS_FOR_KUBEADM };
+/// The version on conda-forge is too old for the cache settings that kubeadm writes.
+pub(crate) const COREDNS_FOR_KUBEADM: Module = Module::plain("coredns", &[("coredns", ".")]);
 /// The process that keeps a pod's namespaces open.
 pub(crate) const PAUSE: Module = Module::plain("pause", &[("pause", ".")]);
 /// kind, and what its nodes need besides [`KUBERNETES`].
@@ -158,8 +160,10 @@ impl Module {
 
     fn compile(self, package: &str, program: &Path) -> Result<()> {
         let mut go = Command::new("go");
-        go.current_dir(self.sources()).env("CGO_ENABLED", "0");
-        command::run(go.args(["build", "-trimpath", "-ldflags", self.link_flags, "-o"]).arg(program).arg(package))
+        // The compiler is faster with more memory, and without the debug information that the linker drops anyway.
+        go.current_dir(self.sources()).env("CGO_ENABLED", "0").env("GOGC", "400");
+        go.args(["build", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags", self.link_flags]);
+        command::run(go.arg("-o").arg(program).arg(package))
     }
 
     fn cached(self) -> Result<PathBuf> {

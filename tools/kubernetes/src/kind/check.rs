@@ -2,7 +2,7 @@
 //! builds kind and the image of its nodes from packages and Go modules, and runs `CLUSTER=kind make demo` in its own
 //! Linux namespaces.
 
-use crate::artifacts::go_modules::{COREDNS, KIND, KUBERNETES, PAUSE};
+use crate::artifacts::go_modules::{COREDNS_FOR_KUBEADM, KIND, KUBERNETES, PAUSE};
 use crate::artifacts::images;
 use crate::command;
 use crate::folders::cache_folder;
@@ -120,7 +120,7 @@ fn prepare_context(context: &Path) -> Result<()> {
 fn image(reference: &str, scratch: &Path) -> Result<PathBuf> {
     let name = reference.rsplit('/').next().and_then(|last| last.split(':').next()).unwrap_or_default();
     let (module, content) = match name {
-        "coredns" => (COREDNS, COREDNS.build()?.join(name)),
+        "coredns" => (COREDNS_FOR_KUBEADM, COREDNS_FOR_KUBEADM.build()?.join(name)),
         "pause" => (PAUSE, PAUSE.build()?.join(name)),
         "etcd" => (KIND, KIND.programs()?.join(name)),
         "kube-proxy" => (KIND, kube_proxy_files(scratch)?),
