@@ -20,10 +20,13 @@
 //!
 //! Each module uses only those above it.
 //!
-//! **Replay.** A history that fails prints its seed. `make sim SEED=n` replays it with a trace. `KEY=k` adds the
-//! commands for one key to the trace; 100 and more are the keys of the second map.
+//! **Seeds.** `make test` always plays the same seeds, and `make sim` new ones: see `histories/suite.rs`.
 //!
-//! **Refactoring.** `make sim` prints a digest of all histories. As long as it stays the same, nodes behave the same.
+//! **Replay.** A history that fails prints the command that replays it with a trace, `make sim SEED=n`. `KEY=k` adds
+//! the commands for one key to the trace; 100 and more are the keys of the second map.
+//!
+//! **Refactoring.** `make sim FIRST=0` prints a digest of all histories. As long as it stays the same, nodes behave
+//! the same.
 //!
 //! **To add**
 //! - an invariant: a file in `invariants/`, and a call where it can be checked: `invariants/mod.rs` for each read,

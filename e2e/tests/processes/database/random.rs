@@ -1,6 +1,6 @@
 //! Random schema changes, writes and faults of the stream. After each step, a problem names exactly the tables whose
 //! changes can't be streamed, and the cached rows of all others equal the database. No statement of the application
-//! may fail. `SEED` and `STEPS` select other histories.
+//! may fail. `FIRST` and `STEPS` select other histories.
 
 use super::{Shop, loaded_rows};
 use anyhow::{Context, Result};
@@ -143,7 +143,9 @@ async fn inject(shop: &mut Shop, fault: Fault) -> Result<()> {
 #[ignore = "needs PostgreSQL"]
 async fn every_cached_row_equals_the_database_or_a_problem_names_its_table() -> Result<()> {
     let option = |name, default: u64| std::env::var(name).map_or(Ok(default), |value| value.parse());
-    let mut random = StdRng::seed_from_u64(option("SEED", 1)?);
+    let seed = option("FIRST", 1)?;
+    println!("FIRST={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
     let table = |number| Table {
         name: format!("table{number}"),
         is_loaded: number % 2 == 0,

@@ -38,8 +38,17 @@ pub(crate) fn play(seed: u64, trace: Trace) -> Played {
     play_with(seed, trace, |_| ())
 }
 
-/// Plays the history of a seed after `prepare` has changed the cluster, whose nodes have not started yet.
-pub(crate) fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Cluster)) -> Played {
+/// Plays the history of a seed after `prepare` has changed the cluster, whose nodes have not started yet. Panics with
+/// the trace if an invariant is violated.
+pub(crate) fn check_with(seed: u64, prepare: impl Fn(&mut Cluster)) {
+    let played = play_with(seed, Trace::default(), &prepare);
+    if let Some(Violation { invariant, text }) = played.violation {
+        let trace = play_with(seed, Trace::watching(played.watched), &prepare).trace.text();
+        panic!("{trace}\nSEED={seed} {invariant}: {text}");
+    }
+}
+
+fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Cluster)) -> Played {
     let mut rng = StdRng::seed_from_u64(seed);
     let (fault_model, mut spec) = FaultModel::draw(&mut rng);
     spec.vary(seed, fault_model);

@@ -2,56 +2,24 @@
 
 mod history;
 mod report;
+mod suite;
 
 use std::{
     collections::BTreeMap,
     ops::Range,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread,
+    sync::{Mutex, PoisonError},
 };
 
-pub(crate) use self::history::play_with;
+pub(crate) use self::{history::check_with, suite::play_suite};
 use self::{
     history::{MIN_COMMANDS, MIN_FAULTS, play},
     report::Run,
+    suite::{HISTORIES, number, on_all_cores, replay_command, seeds},
 };
 use crate::world::{EntryKey, ONLY_INVARIANT, Trace, Violation};
 
-/// Histories of a run, unless `HISTORIES` is set, as `make sim` and CI do.
-pub(crate) const HISTORIES: u64 = 1000;
 /// In a run of fewer histories, rare events may be missing.
 const ENOUGH_FOR_RARE_EVENTS: u64 = 1000;
-
-/// A number in an environment variable.
-pub(crate) fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text}")))
-}
-
-/// Calls `play` for each seed, on all cores, until it returns true.
-pub(crate) fn on_all_cores(seeds: Range<u64>, play: impl Fn(u64) -> bool + Sync) {
-    let next = AtomicU64::new(seeds.start);
-    let stop = AtomicBool::new(false);
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
-                        break;
-                    }
-                    if play(seed) {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                }
-            });
-        }
-    });
-}
 
 /// Plays the histories of these seeds, until there is a violation that `is_enough`.
 fn play_all(seeds: Range<u64>, is_enough: impl Fn(&Violation) -> bool + Sync) -> Run {
@@ -80,8 +48,8 @@ fn replay(seed: u64) -> (Option<Violation>, String) {
 }
 
 /// Plays until this invariant is violated, and prints the line that `make sim-mutants` reads.
-fn play_until_violated(invariant: &str, histories: u64) {
-    let run = play_all(0..histories, |violation| violation.invariant == invariant);
+fn play_until_violated(invariant: &str, seeds: Range<u64>) {
+    let run = play_all(seeds, |violation| violation.invariant == invariant);
     let is_caught = run.violations.values().any(|violation| violation.invariant == invariant);
     // With a single test thread, the harness has printed the test's name without ending its line.
     println!("\n{} {}", if is_caught { "CAUGHT" } else { "NOT CAUGHT" }, run.mutant_line());
@@ -100,18 +68,19 @@ fn no_history_violates_an_invariant() {
         }
         return;
     }
-    let histories = number("HISTORIES").unwrap_or(HISTORIES);
+    let seeds = seeds(HISTORIES);
     if let Ok(invariant) = std::env::var(ONLY_INVARIANT) {
-        return play_until_violated(&invariant, histories);
+        return play_until_violated(&invariant, seeds);
     }
-    let first = number("FIRST").unwrap_or(0);
-    let run = play_all(first..first + histories, |_| false);
+    let histories = seeds.end - seeds.start;
+    let run = play_all(seeds, |_| false);
     println!("{}", run.summary());
     if let Some((seed, _)) = run.violations.first_key_value() {
         println!("{}", replay(*seed).1);
         panic!(
-            "{} of {histories} histories failed; above is the trace of the first; `make sim SEED={seed}` replays it",
-            run.violations.len()
+            "{} of {histories} histories failed; above is the trace of the first; `{}` replays it",
+            run.violations.len(),
+            replay_command(*seed)
         );
     }
     let (commands, faults) = run.fewest.unwrap_or_default();

@@ -19,7 +19,7 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 
 pub(crate) const MUTANTS: &[Mutant] = &[
     // U1 to U9: late members
-    mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
     mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::writes_that_fit_wait_for_a_paused_replica"),
@@ -62,7 +62,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "returning_member_counts_as_empty",
         "scenarios::pinned::a_full_node_takes_no_writes_while_its_copies_are_rebuilt",
     ),
-    mutant("missing_member_loses_its_place", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("missing_member_loses_its_place", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("spare_copies_are_never_dropped", "scenarios::late_pods::writes_drop_spare_copies_before_they_evict"),
     mutant("unfinished_stand_in_is_kept", "scenarios::late_pods::stand_ins_whose_source_pauses_displace_no_sessions"),
     mutant(
@@ -106,8 +106,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "transfers_ignore_delays",
         "peers::pacing::tests::slow_chunks_bring_a_node_down_to_its_floor_and_it_recovers",
     ),
-    mutant("full_member_takes_chunks", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
-    mutant("loss_is_not_reported", "scenarios::late_pods::random::every_missing_key_has_a_reason"),
+    mutant("full_member_takes_chunks", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
+    mutant("loss_is_not_reported", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     // W10: changes of elements
     mutant(
         "elements_are_added_to_another_version",
@@ -242,7 +242,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::isolation::scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon",
     ),
     mutant("new_locks_pass_waiters", "scenarios::isolation::readers_do_not_starve_a_writer"),
-    mutant("run_writes_to_the_store", "scenarios::isolation::scripts_and_transactions_are_strictly_serializable"),
+    mutant("run_writes_to_the_store", "scenarios::isolation::no_history_violates_strict_serializability"),
     mutant(
         "retry_takes_no_locks_first",
         "scenarios::isolation::scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon",
@@ -313,10 +313,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::commits::a_write_that_has_timed_out_does_not_overwrite_the_next_command_of_its_connection",
     ),
     mutant("reads_ignore_locks", "scenarios::isolation::a_client_that_has_seen_one_write_of_a_script_sees_the_other"),
-    mutant(
-        "script_of_one_partition_ignores_locks",
-        "scenarios::isolation::scripts_and_transactions_are_strictly_serializable",
-    ),
+    mutant("script_of_one_partition_ignores_locks", "scenarios::isolation::no_history_violates_strict_serializability"),
     mutant("flush_ignores_locks", "scenarios::isolation::a_commit_does_not_bring_back_a_flushed_value"),
     mutant(
         "command_overtakes_a_waiter_of_its_connection",

@@ -69,7 +69,8 @@ fn catch(mutant: &Mutant) -> (bool, String) {
         TestKind::Unit => Command::new(env::var_os(UNIT_TESTS).expect("`make sim-mutants` sets UNIT_TESTS")),
         TestKind::Histories | TestKind::Scenario => Command::new(env::current_exe().expect("the path of this program")),
     };
-    program.env("MUTANT", mutant.name);
+    // Always the same seeds, because only one history in thousands catches some mutants.
+    program.env("MUTANT", mutant.name).env_remove("FIRST").env_remove("SEED");
     if kind != TestKind::Histories {
         let output = program.args(["--exact", mutant.caught_by]).output().expect("this program runs");
         let text = String::from_utf8_lossy(&output.stdout);
@@ -78,7 +79,6 @@ fn catch(mutant: &Mutant) -> (bool, String) {
     let output = program
         .args(["--exact", "histories::no_history_violates_an_invariant", "--nocapture"])
         .env(ONLY_INVARIANT, mutant.caught_by)
-        .env_remove("SEED")
         .output()
         .expect("this program runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -6,7 +6,7 @@ use mizuya_settings::Restore;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::volumes::spec_for;
-use crate::{cluster::Cluster, spec::FaultModel, world::Trace};
+use crate::{cluster::Cluster, histories::play_suite, spec::FaultModel, world::Trace};
 
 // The server's times, in ms.
 const POD_SETTLE: u64 = 5000;
@@ -110,8 +110,8 @@ impl Cluster {
 }
 
 #[test]
-fn sigterm_while_a_stopped_cluster_starts_loses_no_key() {
-    for seed in 0..360 {
+fn no_history_loses_a_key_to_sigterm_while_a_stopped_cluster_starts() {
+    play_suite(360, |seed| {
         let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec_for(seed), seed, Restore::Strict);
         cluster.write_keys(0..100, "1");
         cluster.shut_down_all();
@@ -120,17 +120,17 @@ fn sigterm_while_a_stopped_cluster_starts_loses_no_key() {
         let settle = if seed / 12 % 2 == 0 { 0 } else { POD_SETTLE };
         cluster.start_with(Interruptions::new(seed, settle));
         assert_eq!(cluster.keys(), 100, "{}", cluster.trace());
-    }
+    });
 }
 
 #[test]
-fn sigterm_while_pods_form_a_new_cluster_reports_no_lost_partitions() {
-    for seed in 0..240 {
+fn no_history_reports_lost_partitions_after_sigterm_while_pods_form_a_new_cluster() {
+    play_suite(240, |seed| {
         let rng = StdRng::seed_from_u64(seed);
         let mut cluster = Cluster::new(FaultModel::PlannedOnly, spec_for(seed), rng, Trace::recorded());
         cluster.add_volumes(Restore::Strict);
         cluster.faults.no_automatic_restarts = true;
         cluster.start_with(Interruptions::new(seed, if seed / 12 % 2 == 0 { 0 } else { POD_SETTLE }));
         assert_eq!(cluster.world.statistics.emptied_partitions, 0, "{}", cluster.trace());
-    }
+    });
 }

@@ -11,13 +11,11 @@ use rand::{SeedableRng, rngs::StdRng};
 use super::{failures::hosts_of, transactions::words};
 use crate::{
     cluster::Cluster,
-    histories::{number, play_with},
+    histories::{check_with, play_suite},
     spec::{ClusterSpec, FaultModel, Variation},
-    world::{PARTITIONS, Trace},
+    world::PARTITIONS,
 };
 
-/// The number of histories, unless `ISOLATION_HISTORIES` is set.
-const HISTORIES: u64 = 150;
 /// Adds 1 to each of its `ARGV`, in their order, by a read and a write.
 const INCREMENT_ALL: &str =
     "for\t_,k\tin\tipairs(ARGV)do\tredis.call('SET',k,(redis.call('GET',k)or\t0)+1)end\treturn\t1";
@@ -58,24 +56,17 @@ impl Cluster {
 /// Random histories of the fault models that lose no acknowledged write: rolls, scaling, crashes, pauses and network
 /// faults.
 #[test]
-fn scripts_and_transactions_are_strictly_serializable() {
-    let keeps_all = |seed: &u64| {
-        let (model, spec) = FaultModel::draw(&mut StdRng::seed_from_u64(*seed));
-        matches!(model, FaultModel::PlannedOnly | FaultModel::Linearizable) && !spec.evicts()
-    };
-    let seeds = (number("SEED").unwrap_or(0)..).filter(keeps_all);
-    for seed in seeds.take(number("ISOLATION_HISTORIES").unwrap_or(HISTORIES) as usize) {
-        let play = |trace| {
-            play_with(seed, trace, |cluster| {
+fn no_history_violates_strict_serializability() {
+    play_suite(500, |seed| {
+        let (model, spec) = FaultModel::draw(&mut StdRng::seed_from_u64(seed));
+        if matches!(model, FaultModel::PlannedOnly | FaultModel::Linearizable) && !spec.evicts() {
+            check_with(seed, |cluster| {
                 cluster.isolation = Isolation::Strict;
                 cluster.spec.variation = Variation::None;
                 cluster.clients.use_logs();
-            })
-        };
-        if let Some(violation) = play(Trace::default()).violation {
-            panic!("SEED={seed}: {violation:?}\n{}", play(Trace::recorded()).trace.text());
+            });
         }
-    }
+    });
 }
 
 #[test]

@@ -1,14 +1,12 @@
 //! The real failure detector, over lossy datagrams: a node that pauses for less than the suspicion time is not declared
 //! down (rule T10, failure detection).
 
-use std::sync::Mutex;
-
 use mizuya_settings::Environment;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     cluster::Cluster,
-    histories::{HISTORIES, number, on_all_cores},
+    histories::play_suite,
     spec::{ClusterSpec, FaultModel},
     world::Trace,
 };
@@ -47,18 +45,11 @@ fn pause_nodes(seed: u64, longest: u64, trace: Trace) -> Option<String> {
 }
 
 #[test]
-fn a_node_that_pauses_for_less_than_the_suspicion_time_is_not_declared_down() {
-    let failed = Mutex::new(None);
-    on_all_cores(0..number("HISTORIES").unwrap_or(HISTORIES), |seed| {
-        let has_failed = pause_nodes(seed, suspicion_time(), Trace::default()).is_some();
-        if has_failed {
-            *failed.lock().unwrap() = Some((seed, pause_nodes(seed, suspicion_time(), Trace::recorded())));
-        }
-        has_failed
+fn no_history_declares_a_node_down_that_pauses_for_less_than_the_suspicion_time() {
+    play_suite(250, |seed| {
+        let failure = |trace| pause_nodes(seed, suspicion_time(), trace);
+        assert!(failure(Trace::default()).is_none(), "seed {seed}: {}", failure(Trace::recorded()).unwrap_or_default());
     });
-    if let Some((seed, trace)) = failed.into_inner().unwrap() {
-        panic!("seed {seed}: {}", trace.unwrap_or_default());
-    }
 }
 
 #[test]

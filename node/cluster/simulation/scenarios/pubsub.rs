@@ -1,8 +1,6 @@
 //! Subscribers see one order, and lose their connection if they may have missed a message (rules E1 to E6, events; P1
 //! to P6, pub/sub).
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 use mizuya_cluster::{
     membership::member::{Intent, MemberState},
@@ -12,11 +10,11 @@ use mizuya_store::{partition::Partition, resp::Reply};
 
 use crate::{
     cluster::Cluster,
-    histories::{HISTORIES, number, on_all_cores, play_with},
+    histories::{check_with, play_suite},
     nodes::host_of,
     spec::{ClusterSpec, FaultModel},
     workload::pubsub::{PubSub, Subscriber},
-    world::{Cut, Trace},
+    world::Cut,
 };
 
 impl Cluster {
@@ -72,26 +70,14 @@ impl Cluster {
 
 #[test]
 fn no_history_lets_a_connected_subscriber_miss_a_message() {
-    let play = |seed, trace| {
-        play_with(seed, trace, |cluster| {
+    play_suite(100, |seed| {
+        check_with(seed, |cluster| {
             // The `Unlimited` and `SplitBrain` models allow two clusters to exist at the same time.
             if !matches!(cluster.fault_model, FaultModel::Unlimited | FaultModel::SplitBrain) {
                 cluster.start_pubsub();
             }
-        })
-    };
-    let failed = Mutex::new(None);
-    on_all_cores(0..number("HISTORIES").unwrap_or(HISTORIES).div_ceil(10), |seed| {
-        let has_failed = play(seed, Trace::default()).violation.is_some();
-        if has_failed {
-            *failed.lock().unwrap() = Some(seed);
-        }
-        has_failed
+        });
     });
-    if let Some(seed) = failed.into_inner().unwrap() {
-        let played = play(seed, Trace::recorded());
-        panic!("seed {seed}: {:?}\n{}", played.violation, played.trace.text());
-    }
 }
 
 #[test]

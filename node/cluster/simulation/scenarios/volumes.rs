@@ -13,14 +13,11 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use super::transactions::words;
 use crate::{
     cluster::Cluster,
-    histories::play_with,
+    histories::{check_with, play_suite},
     invariants::copies_are_equal,
     spec::{ClusterSpec, FaultModel},
     world::{Disk, Trace},
 };
-
-/// Random histories that are played with volumes.
-const HISTORIES: u64 = 300;
 
 impl Cluster {
     pub(super) fn with_volumes(fault_model: FaultModel, spec: ClusterSpec, seed: u64, restore: Restore) -> Self {
@@ -620,15 +617,10 @@ fn a_final_snapshot_is_not_restored_if_the_others_went_on_with_full_volumes() {
 /// With all faults, and volumes that are slow at times.
 #[test]
 fn no_history_with_volumes_violates_an_invariant() {
-    for seed in 0..HISTORIES {
-        let prepare = |cluster: &mut Cluster| {
+    play_suite(300, |seed| {
+        check_with(seed, |cluster| {
             cluster.add_volumes(Restore::Strict);
             cluster.world.disks.max_write_time = [5, 20, 300][seed as usize % 3];
-        };
-        let played = play_with(seed, Trace::default(), prepare);
-        if let Some(violation) = played.violation {
-            let played = play_with(seed, Trace::watching(played.watched), prepare);
-            panic!("with volumes, seed {seed}: {violation:?}\n{}", played.trace.text());
-        }
-    }
+        });
+    });
 }

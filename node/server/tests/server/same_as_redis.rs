@@ -1,4 +1,4 @@
-//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other
+//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `FIRST=n` sends other
 //! random ones, and `PIPELINES=n` more of them.
 
 use std::{
@@ -19,7 +19,7 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 fn compare_random(suite: Suite, pipelines: u64, cluster: &Cluster, redis: &Redis) {
-    let seed = number("SEED", 1);
+    let seed = number("FIRST", 1);
     let mut rng = StdRng::seed_from_u64(seed);
     let mut generator = Generator::new(suite, |below| rng.random_range(0..below));
     let mut different = Vec::new();
@@ -36,7 +36,7 @@ fn compare_random(suite: Suite, pipelines: u64, cluster: &Cluster, redis: &Redis
             compare(&parse("FLUSHALL"), &mut ours, &mut theirs).unwrap();
         }
     }
-    assert!(different.is_empty(), "SEED={seed}, {} differences:\n{}", different.len(), different.join("\n"));
+    assert!(different.is_empty(), "FIRST={seed}, {} differences:\n{}", different.len(), different.join("\n"));
 }
 
 /// Compares the replies to `lines`, sent as one pipeline through each node.

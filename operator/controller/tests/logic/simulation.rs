@@ -7,9 +7,11 @@ use mizuya_operator::crd::{Environment, Storage};
 
 use crate::world::{Dice, World, kubernetes::InPlace, memory};
 
-/// `make sim-operator` runs more histories than `make test`.
+/// `make sim-operator` runs more histories than `make test`, from a new first seed.
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("OPERATOR_HISTORIES").map_or(25, |count| count.parse().expect("OPERATOR_HISTORIES is a number"))
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
+    let first = number("FIRST", 0);
+    first..first + number("OPERATOR_HISTORIES", 25)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -116,7 +118,7 @@ fn run_history(seed: u64, disturbances: Disturbances) -> World {
 #[test]
 fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
     for seed in seeds() {
-        println!("seed {seed}");
+        println!("make sim-operator FIRST={seed} HISTORIES=1");
         let world = run_history(seed, Disturbances::Users);
         world.assert_healthy();
         assert!(world.nodes.lost.is_empty(), "seed {seed} lost {:?}:\n{}", world.nodes.lost, world.story.join("\n"));
@@ -126,7 +128,7 @@ fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
 #[test]
 fn after_crashes_the_cluster_still_becomes_healthy() {
     for seed in seeds() {
-        println!("seed {seed}");
+        println!("make sim-operator FIRST={seed} HISTORIES=1");
         let world = run_history(seed, Disturbances::UsersAndCrashes);
         world.assert_healthy();
     }

@@ -1,7 +1,5 @@
 //! Random layouts and events, one event at a time. A missing key needs a reason: see [`Excuse`].
 
-use std::{panic::catch_unwind, sync::Mutex};
-
 use rand::{
     RngExt, SeedableRng,
     rngs::StdRng,
@@ -9,13 +7,8 @@ use rand::{
 };
 
 use super::cache::{Cache, Layout, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
-use crate::{
-    histories::{HISTORIES, number, on_all_cores},
-    invariants::no_needless_loss::TOO_LATE,
-};
+use crate::{histories::play_suite, invariants::no_needless_loss::TOO_LATE};
 
-/// One of these histories costs about as much as this many ordinary ones.
-const COST: u64 = 40;
 /// Partitions differ in size, so eviction may begin at this percentage of the capacity.
 const FULL: usize = 80;
 
@@ -226,21 +219,12 @@ impl History {
     }
 }
 
-/// `LATE_SEED=n` replays one history.
+/// One of these histories costs about as much as 40 of the main suite.
 #[test]
-fn every_missing_key_has_a_reason() {
-    let all = 0..number("HISTORIES").unwrap_or(HISTORIES) / COST;
-    let failed = Mutex::new(Vec::new());
-    on_all_cores(number("LATE_SEED").map_or(all, |seed| seed..seed + 1), |seed| {
-        let played = catch_unwind(|| {
-            let mut history = History::new(seed);
-            history.play_event();
-            history.play_event();
-        });
-        let mut failed = failed.lock().unwrap();
-        failed.extend(played.is_err().then_some(seed));
-        failed.len() >= 10
+fn no_history_loses_a_key_without_a_reason() {
+    play_suite(25, |seed| {
+        let mut history = History::new(seed);
+        history.play_event();
+        history.play_event();
     });
-    let failed = failed.into_inner().unwrap();
-    assert!(failed.is_empty(), "replay with LATE_SEED: {failed:?}");
 }
