@@ -16,7 +16,11 @@ struct Arguments {
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum Command {
     /// Install the operator, create a cache, and scale it while clients use it.
-    Show,
+    Show {
+        /// The number of steps that the caller has printed already.
+        #[arg(long, default_value_t = 0)]
+        after: usize,
+    },
     /// Remove the cache of the demo, and the operator unless it manages other caches.
     Remove,
     /// Only install the operator of this tree.
@@ -26,7 +30,7 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     let done = match Arguments::parse().command {
-        Command::Show => demo::show().await,
+        Command::Show { after } => demo::show(after).await,
         Command::Remove => demo::remove().await,
         Command::Install => install().await,
     };

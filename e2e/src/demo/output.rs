@@ -6,14 +6,14 @@ use std::time::Instant;
 /// Numbers and times the steps.
 #[derive(Debug)]
 pub(super) struct Steps {
-    start: Instant,
     current: usize,
     total: usize,
 }
 
 impl Steps {
-    pub(super) fn new(total: usize) -> Self {
-        Self { start: Instant::now(), current: 0, total }
+    /// Continues the numbering after `done` steps, with `left` to go.
+    pub(super) fn after(done: usize, left: usize) -> Self {
+        Self { current: done, total: done + left }
     }
 
     /// Runs a step and prints its title and duration. If it fails, the error ends with `how_to_fix`.
@@ -29,11 +29,6 @@ impl Steps {
         let result = step.await.with_context(|| format!("step {} failed: {title}\n{how_to_fix}", self.current))?;
         println!("      {:.1} s", start.elapsed().as_secs_f64());
         Ok(result)
-    }
-
-    /// Seconds since the first step.
-    pub(super) fn seconds(&self) -> f64 {
-        self.start.elapsed().as_secs_f64()
     }
 }
 

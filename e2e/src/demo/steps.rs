@@ -27,11 +27,11 @@ const CHECK_CACHE: &str = "how to fix it: `kubectl describe cc quickstart` and `
 const REPORT_BUG: &str = "this is a bug: please report it with the output of `kubectl describe cc quickstart` and the logs of its \
                           pods";
 
-/// Runs all steps on the cluster that `$CLUSTER` selects.
-pub async fn show() -> Result<()> {
+/// Runs all steps on the cluster that `$CLUSTER` selects. Their numbers follow `earlier_steps`.
+pub async fn show(earlier_steps: usize) -> Result<()> {
     let kubernetes = Kubernetes::connect().await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, NAME);
-    let mut steps = Steps::new(6);
+    let mut steps = Steps::after(earlier_steps, 6);
     let install = "install the operator: kubectl apply --server-side -f manifests/install.yaml";
     steps.run(install, CHECK_OPERATOR, install_operator(&kubernetes)).await?;
     steps.run(&format!("create a cache: kubectl apply -f {SAMPLE}"), CHECK_CACHE, create(&cache)).await?;
@@ -40,7 +40,7 @@ pub async fn show() -> Result<()> {
     steps.run("scale from 3 to 2 while clients write, delete and read", REPORT_BUG, scale_down(&cache)).await?;
     steps.run(&format!("check the {KEYS} keys again"), REPORT_BUG, check_keys(&cache)).await?;
     steps.run("scale back to 3", CHECK_CACHE, scale_up(&cache)).await?;
-    print_next_steps(&kubernetes, &cache, steps.seconds()).await
+    print_next_steps(&kubernetes)
 }
 
 /// Removes the demo's cache, and the operator unless it manages other caches.
@@ -150,22 +150,31 @@ async fn scale_up(cache: &Cache) -> Result<()> {
     Ok(())
 }
 
-async fn print_next_steps(kubernetes: &Kubernetes, cache: &Cache, seconds: f64) -> Result<()> {
-    println!("\nAll steps passed in {seconds:.0} s. The cache keeps running. To use it:");
-    println!("  export KUBECONFIG={}", kubernetes.kubeconfig().display());
-    if let Some(folder) = kubernetes.kubectl_path().parent().filter(|folder| folder.is_absolute()) {
-        println!("  export PATH=$PATH:{}   # kubectl", folder.display());
-    }
-    if kubernetes.has_routes {
-        let address = cache.service_address().await?.ip();
-        println!("  redis-cli -h {address} -p {CLIENT_PORT} get {}", name(7));
-    } else {
-        println!("  kubectl port-forward service/{NAME} {CLIENT_PORT} &");
-        println!("  redis-cli -p {CLIENT_PORT} get {}", name(7));
-    }
-    println!("  in a pod: {NAME}.{NAMESPACE}.svc:{CLIENT_PORT}");
-    println!("  kubectl get cc {NAME} -w");
-    println!("  make demo-down   # removes everything");
+/// `make test-e2e` runs the indented lines.
+fn print_next_steps(kubernetes: &Kubernetes) -> Result<()> {
+    // The plugin is built into this program's folder. A kubectl without a folder is on the PATH already.
+    let programs = [kubernetes.kubectl_path().to_owned(), std::env::current_exe()?];
+    let folders = programs.iter().filter_map(|program| program.parent().filter(|folder| folder.is_absolute()));
+    println!(
+        "
+All steps passed. The cache keeps running, and pods reach it at {NAME}.{NAMESPACE}.svc:{CLIENT_PORT}.
+
+Set up your shell for kubectl and its plugin:
+    export KUBECONFIG=\"{kubeconfig}\"
+    export PATH=\"$PATH:{folders}\"
+Read a key, and see the cache on one screen:
+    kubectl mizuya cli {NAME} -n {NAMESPACE} -- get {key}
+    kubectl mizuya status {NAME} -n {NAMESPACE}
+Serve the status page at http://localhost:8080:
+    kubectl port-forward pod/{NAME}-0 -n {NAMESPACE} 8080 >/dev/null &
+Create a cache of your own:
+    more docs/quickstart.md
+Remove everything:
+    make demo-down",
+        kubeconfig = kubernetes.kubeconfig().display(),
+        folders = std::env::join_paths(folders)?.display(),
+        key = name(7),
+    );
     Ok(())
 }
 
