@@ -19,6 +19,7 @@ LANGUAGES := go python3-venv java=default-jdk-headless mvn=maven npm php=php-cli
 FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesupport=ruby-activesupport \
 	$(foreach part,cache redis session,/usr/share/doc/php-illuminate-$(part)=php-illuminate-$(part)) \
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
+MAIN_SUITE := no_history_violates_an_invariant
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
 ##@ Every day
@@ -27,13 +28,16 @@ CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 help: ## List all targets.
 	@awk -F ':.*## ' '/^##@/ { print "\n" substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  %-19s %s\n", $$1, $$2 }' Makefile
 
-demo: images ## Install Mizuya in a Kubernetes cluster, create a cache, and scale it under load.
-	@$(BIN)/demo show
+demo: cluster-tools ## Install Mizuya in a Kubernetes cluster, create a cache, and scale it under load.
+	@# For the quickstart. Only the local cluster runs as root, and installs packages anyway.
+	@.ci/tools $(if $(filter local,$(CLUSTER)),redis-cli=redis-tools)
+	@scripts/demo
 
-demo-down: build ## Delete the Kubernetes cluster of the demo. With CLUSTER=current, delete only what the demo created.
+demo-down: ## Delete the Kubernetes cluster of the demo. With CLUSTER=current, delete only what the demo created.
+	@scripts/cargo build --quiet $(CI_PROFILE) --workspace --bin demo --bin local-kubernetes
 	@if [ "$(CLUSTER)" = current ]; then $(BIN)/demo remove; else $(BIN)/local-kubernetes down; fi
 
-test: ## Run all tests that need neither root nor Kubernetes, and the lints. FILTER=part of a name, ONLY=stage.
+test: ## Run all tests that need neither root nor Kubernetes. FILTER=part of a name, ONLY=stage.
 	@.ci/test
 
 test-e2e: cluster-tools ## Run the tests that need root or Kubernetes. SLICE=n or all, FILTER=part of a name, ONLY=stage.
@@ -112,16 +116,19 @@ demo-autoscale: install ## Show a cache that sizes itself while its working set 
 ##@ Long suites without Kubernetes
 .PHONY: sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql oldest-kubernetes
 
-sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
-	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories:: $(if $(SEED),,late_pods::random)
+# Unlike `make test`, these targets play histories that no earlier run has played. Each suite prints its seeds.
+sim sim-operator sim-porcupine: export FIRST ?= $(shell date +%s)000
 
-sim-operator: ## Simulate random histories of the operator. HISTORIES=n (100).
-	@OPERATOR_HISTORIES=$(or $(HISTORIES),100) scripts/cargo test $(CI_PROFILE) --workspace --test logic simulation::
+sim: ## Simulate random cluster histories. HISTORIES=n (10000), FIRST=seed (a new one), ONLY=part of a suite's name; SEED=n replays one with a trace; KEY=k limits the trace to one key.
+	@HISTORIES=$(or $(HISTORIES),10000) scripts/cargo test $(CI_PROFILE) --workspace --test simulation -- --nocapture --test-threads=1 $(or $(ONLY),$(if $(SEED),$(MAIN_SUITE),no_history_))
 
-sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
+sim-operator: ## Simulate random histories of the operator. HISTORIES=n (100), FIRST=seed (a new one).
+	@echo "FIRST=$$FIRST"; OPERATOR_HISTORIES=$(or $(HISTORIES),100) scripts/cargo test $(CI_PROFILE) --workspace --test logic simulation::
+
+sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000), FIRST=seed (a new one).
 	@.ci/tools go
 	@rm -f target/histories.jsonl
-	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
+	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim ONLY=$(MAIN_SUITE)
 	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
 
 linearizability: build ## Check histories of real nodes and of Redis with Porcupine, at each level of isolation, under pauses, restarts and closed sockets. ONLY=part of a name.
@@ -278,7 +285,7 @@ docs: ## Build the documentation site into target/docs/site, and check its links
 	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
 
 picture: images ## Run the demo, and render its output to docs/demo.svg.
-	@$(BIN)/demo show | scripts/picture docs/demo.svg
+	@scripts/demo | scripts/picture docs/demo.svg
 
 picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
 	@.ci/tools tmux

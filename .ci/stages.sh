@@ -1,7 +1,8 @@
 # shellcheck shell=bash
-# Sourced by `test` and `test-e2e`: runs commands as named stages, and ends with their times and the number of tests.
+# Runs commands as named stages, and ends with their times and the number of tests. Sourced by `run`, `test` and
+# `test-e2e`.
 #
-# ONLY="lint tests" selects stages. If CI is set, a skipped test is a failure.
+# ONLY="root demo" selects stages. If CI is set, a skipped test is a failure.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 # shellcheck source=scripts/static-build.sh
@@ -64,13 +65,13 @@ run_tests() {
 # list_tests CARGO_ARGUMENT...: prints the names of the selected tests.
 list_tests() { cargo test --quiet "${workspace[@]}" "$@" -- --list | sed -n 's/: test$//p'; }
 
-# check_filter: refuses a word of FILTER that is in none of the names on the input. Other words would hide the typo.
+# check_filter SOURCE WORD...: refuses a word that no name on the input contains. Other words would hide the typo.
 check_filter() {
     local names word
     names=$(cat)
-    for word in "${filter_words[@]}"; do
+    for word in "${@:2}"; do
         [[ $word == --* || $names == *"$word"* ]] && continue
-        echo "error: FILTER contains '$word', which matches no test that FILTER can select here"
+        echo "error: $1 contains '$word', which matches no test that it can select here"
         return 1
     done
 }
@@ -85,6 +86,9 @@ plain_logs() { LC_ALL=C sed 's/\x1b\[[0-9;]*m//g; s/\x00//g' "$logs"/*.log; }
 count() {
     plain_logs | grep -E '^test result: |^ +Summary \[' | grep -oE "[0-9]+ ($1)" | awk '{ sum += $1 } END { print sum + 0 }'
 }
+
+# A stage that has stages of its own prints each of these lines twice.
+skipped_tests() { grep -ah '^SKIPPED ' "$logs"/*.log | sort -u; }
 
 # A script redefines this function to remove what it has started.
 clean_up() { :; }
@@ -105,8 +109,8 @@ finish() {
             grep -avE "^--$|RUST_BACKTRACE" | cut -c1-400 | head -n 40
     done
     passed=$(count passed)
-    skipped=$(($(cat "$logs"/*.log | grep -c '^SKIPPED ') + $(count ignored)))
-    grep -h '^SKIPPED ' "$logs"/*.log
+    skipped=$(($(skipped_tests | wc -l) + $(count ignored)))
+    skipped_tests
     if [ "$skipped" != 0 ] && [ -n "${CI:-}" ]; then
         echo "error: in CI, a skipped test is a failure"
         status=1

@@ -15,6 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          - lint
           - test
           - test-e2e
           - audit
@@ -50,6 +51,8 @@ jobs:
           SUITE: ${{ matrix.target }}
           VIEW: ${{ matrix.view }}
           SLICE: all
+          # Every night has new seeds, also in `make test`. The suites print them.
+          FIRST: ${{ github.run_id }}000
           PROPTEST_RNG_SEED: ${{ github.run_id }}
       - if: failure()
         uses: actions/upload-artifact@v6

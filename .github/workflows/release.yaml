@@ -1,6 +1,6 @@
 # Tests, builds, signs and publishes a release for each tag such as v1.2.3. The jobs that compile and run code from
-# dependencies have no secrets and can't write. docs/internals/releases.md lists the repository settings that this
-# needs.
+# dependencies have no secrets and can't write. They use no build caches, which other workflows could have poisoned.
+# docs/internals/releases.md lists the repository settings that this needs.
 name: release
 on:
   push:
@@ -18,8 +18,9 @@ jobs:
         # The upgrade test needs the tag of the last release.
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
+        with: { cache: false }
       - run: make audit
-      - run: make test sim-operator
+      - run: make lint test sim-operator
       - run: .ci/as-root make test-e2e SLICE=all
 
   macos-plugin:
@@ -41,6 +42,7 @@ jobs:
       - uses: actions/checkout@v6
         with: { persist-credentials: false }
       - uses: ./.github/actions/setup
+        with: { cache: false }
       - uses: actions/download-artifact@v7
         with: { name: macos-plugins, path: target/macos-plugins }
       - run: VERSION=${GITHUB_REF_NAME#v} .ci/as-root make release
