@@ -178,6 +178,10 @@ impl Coordinator {
         let now = cx.now();
         local.received_requests.drop_old(now);
         let down = local.reachability.down(topology, local.handshakes, now);
+        debug_assert!(
+            down.is_empty() || local.reachability.quorum_reachable_since.is_some(),
+            "rule T10: a member that hears no quorum declares {down:?} down"
+        );
         // The coordinator removes itself only if another voter can take over, or the cluster's state would be lost.
         let own_name = cx.own_name();
         let mut others = topology.voters().filter(|member| member.name != *own_name);
@@ -391,6 +395,7 @@ impl Coordinator {
             self.proposer = Proposer::Idle;
             return;
         };
+        debug_assert!(epoch.counter > base.epoch.counter, "rule T1: {epoch:?} is proposed after {:?}", base.epoch);
         topology.epoch = epoch;
         tracing::debug!(epoch = epoch.counter, base = base.epoch.counter, ?known, "proposing a topology");
         self.proposer = Proposer::propose(Some(base.clone()), Arc::new(topology), cx.now());

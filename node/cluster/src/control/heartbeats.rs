@@ -248,7 +248,10 @@ pub(super) fn quorum_confirmed(
     let voters = topology.voters().filter(|member| member.name != *me && member.state.is_live());
     let mut confirmed: Vec<Millis> = voters.filter_map(sent).collect();
     confirmed.sort_unstable_by(|a, b| b.cmp(a));
-    confirmed.get(others - 1).copied()
+    let newest = confirmed.get(others - 1).copied();
+    let votes = || confirmed.iter().filter(|sent| Some(**sent) >= newest).count() + usize::from(topology.has_vote(me));
+    debug_assert!(newest.is_none() || votes() >= topology.quorum as usize, "rule W7: {} votes make a lease", votes());
+    newest
 }
 
 #[cfg(test)]

@@ -186,6 +186,37 @@ impl Control {
             let identity = &cx.shared.config.identity;
             self.handle(Sender { name: &identity.name, generation: identity.generation }, message, Path::Direct, cx);
         }
+        self.check_invariants(cx.shared);
+    }
+
+    /// Asserts that what commands read without a lock agrees with what this member has promised.
+    fn check_invariants(&self, shared: &Shared) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Shared { view, config, .. } = shared;
+        let accepted = self.voter.accepted_epoch();
+        let committed = self.voter.committed().map(|topology| topology.epoch);
+        let published = view.routing().topology.as_ref().map(|topology| topology.epoch);
+        debug_assert!(published == committed, "rule T2: commands follow {published:?} instead of {committed:?}");
+        if view.has_lease(Millis(0)) {
+            let runs = [self.voter.committed(), self.voter.accepted()]
+                .map(|it| it.is_some_and(|it| config.identity.runs_in(it)));
+            debug_assert!(
+                runs == [true; 2],
+                "rule W7: a lease outlasts the exclusion by {committed:?} or {accepted:?}"
+            );
+            debug_assert!(!self.departure.has_said_goodbye(), "rule W7: a lease outlasts the announced exit");
+        }
+        if view.has_read_lease(Millis(0)) {
+            debug_assert!(
+                committed == Some(accepted),
+                "rule H1: the read lease of {committed:?} outlasts {accepted:?}"
+            );
+            let routing = view.routing();
+            let stays = routing.topology.as_ref().zip(routing.me).is_some_and(|(topology, me)| topology.stays(me));
+            debug_assert!(stays && routing.reads_from_replicas, "rule H1: {committed:?} allows no read lease");
+        }
     }
 
     fn handle(&mut self, from: Sender<'_>, message: Message, path: Path, cx: &mut CallContext<'_>) {
@@ -428,6 +459,10 @@ impl Control {
         }
         if self.voter.accepted().is_none_or(|topology| topology.hears_all(cx.own_name())) {
             let read_lease = confirms.then(|| self.grant_read_lease(from, theirs, cx)).flatten();
+            debug_assert!(
+                read_lease.is_none_or(|counter| counter == self.voter.accepted_epoch().counter),
+                "rule H1: a read lease is renewed for topology {read_lease:?}, after a later one was accepted"
+            );
             cx.send(from.name, Message::HeartbeatAck { sent, confirms, read_lease });
         }
         let ours = self.voter.committed().map(|topology| topology.epoch).unwrap_or_default();

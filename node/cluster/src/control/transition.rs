@@ -79,6 +79,15 @@ impl Transition<'_> {
                     || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
             };
             cx.shared.partitions.accounted(&mut copy, |copy| copy.change_role(&change, cx.now(), &mut due));
+            debug_assert!(
+                !copy.is_primary() || copy.last().epoch.0 >= assignment.empty_since || topology.fault().is_some(),
+                "rule U3: {partition:?} has started empty in {assignment:?}, and serves {:?}",
+                copy.last()
+            );
+            debug_assert!(
+                assignment.holds(me) || change.may_get_copy || copy.store.is_empty(),
+                "rule U1: {partition:?} keeps entries that the coordinator counts as free memory"
+            );
             let has_kept_entries = copy.is_primary() && assignment.empty_since < assignment.epoch.0;
             restored.count(recovered.filter(|_| has_kept_entries), former);
             copy.release_replies(&mut due);

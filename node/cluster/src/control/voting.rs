@@ -115,8 +115,22 @@ impl Control {
         let _interrupt = cx.shared.task_resources.interrupt.request();
         let Some(handed_over) = pending.freeze_partitions(cx) else { return };
         if let Some(PendingAccept { coordinator, epoch, .. }) = self.pending_accept.take() {
+            self.check_confirmation(epoch, cx);
             tracing::debug!(epoch = epoch.counter, %coordinator, ?handed_over, "confirmed a topology");
             self.loopback.deliver(&coordinator, Message::Accepted { epoch, promised: epoch, handed_over }, cx);
+        }
+    }
+
+    /// Asserts that no lease which this voter has granted contradicts the topology that it confirms.
+    fn check_confirmation(&self, epoch: Epoch, cx: &CallContext<'_>) {
+        debug_assert!(!self.read_leases.are_held_before(epoch, cx.now()), "rule H2: {epoch:?} overtakes a read lease");
+        if cfg!(debug_assertions)
+            && let Some(topology) = self.voter.accepted().filter(|it| it.epoch == epoch)
+        {
+            let before = self.voter.committed().map(AsRef::as_ref);
+            let until =
+                self.reachability.heartbeats.granted_until(topology, before, cx.shared.config.timing.longest_lease);
+            debug_assert!(until <= Some(cx.now()), "rule W7: {epoch:?} excludes a member with a lease until {until:?}");
         }
     }
 

@@ -94,6 +94,10 @@ impl Topology {
         let elected = electorate(&self.members, max_voters);
         self.members.iter_mut().for_each(|member| member.has_vote = elected.contains(&member.id));
         self.quorum = self.wanted_quorum(max_voters);
+        debug_assert!(
+            self.live.member_quorum != MemberQuorum::Auto || self.size() != 4 || elected.len() <= 3,
+            "rule U6: all four members vote"
+        );
     }
 
     /// Takes one step toward the ideal set of voters. A running voter is removed after its successor is added, so a

@@ -418,16 +418,21 @@ impl Topology {
     pub(crate) fn fault(&self) -> Option<String> {
         let names: BTreeSet<&MemberName> = self.members.iter().map(|member| &member.name).collect();
         if names.len() < self.members.len() {
-            return Some("a member is named twice".to_owned());
+            return Some("rule T6: a member is named twice".to_owned());
+        }
+        if !self.members.iter().map(|member| member.id.0).chain([self.next_member]).is_sorted_by(|a, b| a < b) {
+            return Some("rule T6: the members' numbers don't rise".to_owned());
         }
         self.partitions.iter().enumerate().find_map(|(number, assignment)| {
             let holders: BTreeSet<MemberId> = assignment.copies.iter().map(|copy| copy.member).collect();
             let has_running_copy = holders.iter().any(|id| self.is_live(*id));
             let is_led = assignment.copies.first().is_none_or(Copy::in_sync);
             if holders.len() < assignment.copies.len() {
-                Some(format!("a member has two copies of partition {number}"))
+                Some(format!("rule T9: a member has two copies of partition {number}"))
             } else if has_running_copy && !is_led {
-                Some(format!("the primary of partition {number} is not in sync"))
+                Some(format!("rule W2: the primary of partition {number} is not in sync"))
+            } else if assignment.epoch.0 < assignment.empty_since {
+                Some(format!("rule W1: partition {number} has started empty after its epoch"))
             } else {
                 None
             }

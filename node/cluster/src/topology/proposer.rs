@@ -69,6 +69,22 @@ fn have_all_answered(topology: &Topology, answers: &BTreeSet<MemberId>, replaced
     members.all(|member| answers.contains(&member.id) || replaced.contains(&member.id))
 }
 
+/// Asserts that `answers` suffice to commit a topology.
+fn check_commit(base: Option<&Topology>, topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) {
+    let epoch = topology.epoch.counter;
+    let votes = |of: &Topology| of.voters().filter(|voter| answers.contains(&voter.id)).count();
+    let needed = topology.voters().count().min(topology.quorum as usize);
+    debug_assert!(votes(topology) >= needed, "rule T2: {answers:?} are no quorum of topology {epoch}");
+    let is_settled = |id: MemberId| answers.contains(&id) || replaced.contains(&id);
+    if let Some(base) = base {
+        let has_decided = votes(base) >= base.quorum as usize || base.voters().all(|voter| is_settled(voter.id));
+        debug_assert!(has_decided, "rule T2: {answers:?} are no quorum of the topology before {epoch}");
+    }
+    for former in topology.partitions.iter().filter_map(|assignment| assignment.former_primary) {
+        debug_assert!(is_settled(former) || !topology.is_live(former), "rule T2: {former} may serve in {epoch}");
+    }
+}
+
 impl Proposer {
     /// Starts the first round.
     pub fn prepare(epoch: Epoch, own: Arc<Topology>, now: Millis) -> Self {
@@ -146,8 +162,11 @@ impl Proposer {
         let all_agree = !raises_from_one || known.is_none_or(|known| have_all_answered(known, &answers, replaced));
         let all_agree = all_agree || mutant!("quorum_of_one_is_raised_without_all_voters");
         let both_accepted = both_accepted || mutant!("former_primary_is_not_waited_for");
-        (quorums && both_accepted && all_stopped && all_agree)
-            .then(|| (topology.clone(), accepts.values().flatten().copied().collect()))
+        let is_committed = quorums && both_accepted && all_stopped && all_agree;
+        if cfg!(debug_assertions) && is_committed {
+            check_commit(base.as_deref(), topology, &answers, replaced);
+        }
+        is_committed.then(|| (topology.clone(), accepts.values().flatten().copied().collect()))
     }
 
     /// Returns when the current round began, or `None` if idle.

@@ -95,7 +95,7 @@ impl View {
         let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.epoch > topology.epoch;
         debug_assert!(
             !self.routing().topology.as_ref().is_some_and(is_newer),
-            "topology {:?} is outdated",
+            "rule T1: topology {:?} replaces a higher one",
             topology.epoch
         );
         let epoch = topology.epoch.counter;

@@ -60,6 +60,7 @@ impl Voter {
     pub fn promise(&mut self, asked: Epoch) -> Option<Epoch> {
         self.accepted.as_ref()?;
         self.promised = self.promised.max(asked);
+        self.check_invariants();
         Some(self.promised)
     }
 
@@ -77,13 +78,14 @@ impl Voter {
         }
         debug_assert!(
             first_of_cluster || topology.epoch >= self.accepted_epoch(),
-            "{:?} was accepted before {:?}",
+            "rule T1: {:?} was accepted before {:?}",
             self.accepted_epoch(),
             topology.epoch
         );
         self.promised = topology.epoch;
         self.accepted = Some(topology.clone());
         self.holds_to_first = self.holds_to_first.or(Some(now + proposal_timeout));
+        self.check_invariants();
         Acceptance::Accepted
     }
 
@@ -114,7 +116,16 @@ impl Voter {
         }
         self.promised = self.promised.max(topology.epoch);
         self.committed = Some(topology.clone());
+        self.check_invariants();
         true
+    }
+
+    fn check_invariants(&self) {
+        if cfg!(debug_assertions) {
+            let committed = self.committed.as_ref().map(|topology| topology.epoch).unwrap_or_default();
+            let epochs = [committed, self.accepted_epoch(), self.promised];
+            debug_assert!(epochs.is_sorted(), "rule T1: the committed, accepted and promised epochs are {epochs:?}");
+        }
     }
 }
 

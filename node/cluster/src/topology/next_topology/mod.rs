@@ -18,6 +18,7 @@
 
 mod capacity;
 mod fit;
+mod invariants;
 mod moves;
 mod restore;
 
@@ -200,7 +201,10 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
     let Topology { partitions, members, live, quorum, closed, .. } = &next.topology;
     let only_settled = partitions.iter().zip(&base.partitions).all(is_same)
         && (members, live, quorum, closed) == (&base.members, &base.live, &base.quorum, &base.closed);
-    debug_assert_eq!(next.topology.fault(), None, "after {base:?}");
+    // A peer may have sent any base.
+    if cfg!(debug_assertions) && !only_settled && base.fault().is_none() {
+        next.check_invariants(base, known);
+    }
     (!only_settled).then_some(next.topology)
 }
 

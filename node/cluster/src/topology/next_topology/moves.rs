@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Maximum number of handovers in one topology. Each briefly delays its partition's requests.
-const MAX_HANDOVERS: usize = 64;
+pub(super) const MAX_HANDOVERS: usize = 64;
 
 impl Next<'_> {
     /// Cancels builds, the largest first, whose pinned entries overfill their member (rule W15, pinned entries). A
