@@ -137,6 +137,14 @@ impl Partitions {
         if after != before {
             self.charge_pinned(copy, after as i64 - before as i64);
         }
+        if cfg!(debug_assertions) {
+            let at = copy.partition();
+            let kinds = [after, copy.store.accounting.protected_bytes(), copy.store.bytes()];
+            debug_assert!(kinds.is_sorted(), "rule W4: the pinned, protected and total bytes of {at:?} are {kinds:?}");
+            // Other threads change the sum, but none can take this partition's part out of it.
+            let sum = self.pinned_bytes() as i64;
+            debug_assert!(sum >= after as i64, "rule W15: {at:?} has {after} pinned bytes, and all partitions {sum}");
+        }
         result
     }
 

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    entries::{Cause, Change, Evicted, Policy, Record, Store},
+    entries::{Applied, Cause, Change, Evicted, Policy, Record, Store},
     resp::Reply,
     version::Version,
 };
@@ -151,9 +151,8 @@ impl PartitionCopy {
 
     /// Applies changes on the primary, and logs them for the replicas. Returns the sequence of the last change.
     pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
+        self.check_may_change();
         let Role::Primary(primary) = &self.role else { return self.last.sequence };
-        debug_assert!(primary.frozen_since.is_none(), "partition {} is handed over and changes", self.partition.0);
-        debug_assert!(primary.epoch >= self.last.epoch, "{:?} is followed by {:?}", self.last, primary.epoch);
         let epoch = primary.epoch;
         let has_replicas = !primary.copies.is_empty();
         for mut change in changes {
@@ -170,11 +169,13 @@ impl PartitionCopy {
             if has_replicas {
                 self.log.push(self.last, &mut change);
             }
-            self.store.change(&change, self.last);
+            let applied = self.store.change(&change, self.last);
+            debug_assert!(applied == Applied::Whole, "rule W10: the primary lacks the base of delta {:?}", self.last);
         }
         if !has_replicas {
             self.log.restart(self.last);
         }
+        self.check_invariants();
         self.last.sequence
     }
 
@@ -189,6 +190,9 @@ impl PartitionCopy {
     }
 
     fn log_evictions<T: Default>(&mut self, evict: impl FnOnce(&mut Store, &mut dyn FnMut(&Bytes, &[u8])) -> T) -> T {
+        self.check_may_change();
+        debug_assert!(!self.is_undoable(), "rule X2: {:?} evicts during changes that may be undone", self.partition);
+        let pinned = self.store.accounting.pinned_bytes();
         let Role::Primary(primary) = &self.role else { return T::default() };
         let epoch = primary.epoch;
         let has_replicas = !primary.copies.is_empty();
@@ -215,22 +219,24 @@ impl PartitionCopy {
         if !has_replicas {
             self.log.restart(last);
         }
+        debug_assert_eq!(self.store.accounting.pinned_bytes(), pinned, "rule W15: pinned bytes were evicted");
+        self.check_invariants();
         count
     }
 
     /// Returns the reply to a write whose last change is `sequence`, if enough copies have it. Otherwise queues the
     /// reply.
     pub fn answer_write(&mut self, origin: &Origin, reply: Reply, sequence: u64, now: Millis) -> Option<Reply> {
+        debug_assert!(self.is_primary(), "rule W2: a replica of {:?} acknowledges a write", self.partition);
         let Role::Primary(primary) = &mut self.role else { return Some(reply) };
         let is_replicated = primary.writes.is_empty() && primary.can_acknowledge(sequence);
         if is_replicated || mutant!("write_is_acknowledged_before_replication") {
-            primary.acknowledged = primary.acknowledged.max(sequence);
+            primary.acknowledge(sequence);
             return Some(reply);
         }
-        debug_assert!(sequence <= self.last.sequence, "{sequence} is not written yet");
         debug_assert!(
             primary.writes.back().is_none_or(|before| before.sequence <= sequence),
-            "writes lost their order"
+            "rule W2: the reply to change {sequence} waits behind that to a later change"
         );
         if primary.waits_for_builds() {
             primary.building_since.get_or_insert(now);
@@ -241,6 +247,7 @@ impl PartitionCopy {
             reply,
             deadline: now + WRITE_TIMEOUT,
         });
+        self.check_invariants();
         None
     }
 
@@ -252,9 +259,11 @@ impl PartitionCopy {
 
     /// Returns the reply to a read if it needs no other copy. Otherwise queues it until enough copies have confirmed.
     pub fn answer_read(&mut self, origin: &Origin, reply: Reply, now: Millis) -> Option<Reply> {
+        self.check_invariants();
         let Role::Primary(primary) = &mut self.role else { return Some(reply) };
         let needs_quorum = primary.read_quorum > 1 && !mutant!("read_quorum_is_ignored");
         if !needs_quorum && !primary.awaits_readers(self.last.sequence) {
+            primary.check_held_read(self.last.sequence);
             return Some(reply);
         }
         primary.read_barrier += u64::from(needs_quorum);
@@ -277,7 +286,7 @@ impl PartitionCopy {
             if !has_all && !primary.can_acknowledge(write.sequence) {
                 break;
             }
-            primary.acknowledged = primary.acknowledged.max(write.sequence);
+            primary.acknowledge(write.sequence);
             if let Some(PendingWrite { origin, reply, .. }) = primary.writes.pop_front() {
                 due.push((origin, reply));
             }
@@ -288,6 +297,7 @@ impl PartitionCopy {
             if lacks_quorum || primary.awaits_readers(read.sequence) {
                 break;
             }
+            primary.check_held_read(read.sequence);
             if let Some(read) = primary.reads.pop_front() {
                 due.push((read.origin, read.reply));
             }

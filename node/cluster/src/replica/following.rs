@@ -210,6 +210,7 @@ impl PartitionCopy {
         if !self.accepts(append.epoch) {
             return AppendOutcome::default();
         }
+        let had = self.last.sequence;
         let starts = append.previous;
         let ends = changes.last().map_or(starts, |change| change.version);
         if starts.sequence > self.last.sequence && mutant!("gap_in_the_log_is_ignored") {
@@ -224,7 +225,7 @@ impl PartitionCopy {
         if follows {
             self.log.trim_to(append.high_watermark);
             let before = self.last.sequence;
-            for VersionedChange { version, change } in changes {
+            for VersionedChange { version, change } in &mut *changes {
                 if version.sequence != self.last.sequence + 1 {
                     continue;
                 }
@@ -252,6 +253,12 @@ impl PartitionCopy {
                 self.log.restart(self.last);
             }
         }
+        debug_assert!(
+            (had..=had.saturating_add(changes.len() as u64)).contains(&self.last.sequence),
+            "rule W3: a replica went from {had} to {:?} with {append:?}",
+            self.last
+        );
+        self.check_invariants();
         let same = !lacks_base && append.digest.is_none_or(|digest| self.last != ends || self.store.digest() == digest);
         let Role::Follower(following) = &mut self.role else { return AppendOutcome::default() };
         let differs = !same && following.missing.is_none();
@@ -312,6 +319,11 @@ impl PartitionCopy {
                 following.confirmation.gap = true;
                 return true;
             }
+            debug_assert!(
+                matches!(following.state, FollowerState::Building { .. }) || self.store.is_empty(),
+                "rule W2: a full sync empties {:?}, which may be promoted",
+                self.partition
+            );
             tracing::debug!(
                 partition = self.partition.0,
                 epoch = following.epoch.0,
@@ -322,6 +334,7 @@ impl PartitionCopy {
             following.confirmation.gap = false;
             mutant!("entries_survive_the_start_of_a_sync", self.start_from(chunk.at), self.restart_log(chunk.at));
             self.store.restart_window(chunk.window_start, chunk.at);
+            debug_assert!(self.store.is_empty(), "rule W3: {:?} keeps entries into a full sync", self.partition);
         } else if following.needs_from() != Some(chunk.from) || chunk.at != last {
             following.confirmation.gap = true;
             return true;
@@ -340,6 +353,13 @@ impl PartitionCopy {
                 self.store.apply(&record.op, record.version);
             }
         }
+        debug_assert!(
+            !matches!(&self.role, Role::Follower(following) if following.has_entries)
+                || self.store.keys_between(chunk.from, chunk.next).len() <= chunk.entries.len(),
+            "rule W3: {:?} keeps entries from position {} that its primary lacks",
+            self.partition,
+            chunk.from
+        );
         self.built(chunk.next.map(|from| Missing { from, differs: false }));
         true
     }
@@ -392,6 +412,7 @@ impl PartitionCopy {
         if missing.is_none() {
             self.store.invalidated.forget_details(self.last);
         }
+        self.check_invariants();
     }
 
     /// Removes the local entries in the chunk's range that the primary doesn't have.

@@ -104,6 +104,16 @@ impl Locks {
         self.attempts.values().any(Attempt::needs_commit) && !mutant!("readers_resume_before_the_commit")
     }
 
+    /// Returns the attempts that have written. Their locks don't depend on the time, on which threads may disagree.
+    pub(super) fn written(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.values().filter(|attempt| attempt.needs_commit())
+    }
+
+    /// Whether an attempt is within its lease.
+    pub(super) fn have_leases(&self, now: Millis) -> bool {
+        self.attempts.values().any(|attempt| now < attempt.until && !attempt.is_given_up)
+    }
+
     pub(crate) fn pinned_growth(&self) -> u64 {
         self.attempts.values().map(|attempt| attempt.pinned_growth).sum()
     }
@@ -123,7 +133,8 @@ impl Locks {
     }
 
     pub(crate) fn insert(&mut self, id: AttemptId, attempt: Attempt) {
-        self.attempts.insert(id, attempt);
+        let former = self.attempts.insert(id, attempt);
+        debug_assert!(former.is_none_or(|former| !former.needs_commit()), "rule X8: {id:?} loses its changes");
     }
 
     /// Drops the attempts that have ended, because their lease has expired or their owner `has_left`. Returns the
@@ -131,8 +142,12 @@ impl Locks {
     pub(crate) fn remove_ended(&mut self, now: Millis, has_left: impl Fn(AttemptId) -> bool) -> usize {
         let has_just_expired = |attempt: &&Attempt| now >= attempt.until && attempt.inquiry.is_none();
         let expired = self.attempts.values().filter(has_just_expired).count();
-        self.attempts.retain(|id, attempt| attempt.is_live(now) && !has_left(*id));
+        self.attempts.retain(|id, attempt| {
+            debug_assert!(attempt.is_live(now) || !attempt.needs_commit(), "rule X8: {id:?} has written, and expires");
+            attempt.is_live(now) && !has_left(*id)
+        });
         for attempt in self.attempts.values_mut().filter(|attempt| now >= attempt.until) {
+            debug_assert!(attempt.needs_commit() || attempt.is_given_up, "rule X8: a read lock outlives its lease");
             attempt.inquiry.get_or_insert((Duration::ZERO, now));
         }
         expired

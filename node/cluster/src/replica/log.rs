@@ -71,6 +71,23 @@ impl Log {
         self.base
     }
 
+    /// The version of the last record, or the base of an empty log.
+    pub(super) fn last(&self) -> Version {
+        self.slots.back().map_or(self.base, |last| last.version)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let records = self.slots.len();
+        let span = self.base.sequence..=self.last().sequence;
+        debug_assert!(span.end() - span.start() == records as u64, "rule W3: the log {span:?} has {records} records");
+        let encoded = self.slots.front().map_or(0, |first| self.encoded_offset + self.encoded.len() - first.offset);
+        let least = encoded + records * RECORD_OVERHEAD;
+        debug_assert!(self.bytes >= least, "rule W12: a log of {least} bytes accounts for {}", self.bytes);
+        debug_assert!(records > 0 || self.bytes == 0, "rule W12: an empty log accounts for {} bytes", self.bytes);
+        let atomic = self.atomic_ranges.back().map_or(0, |(_, last)| *last);
+        debug_assert!(atomic <= *span.end(), "rule W11: an atomic range ends at {atomic}, beyond the log {span:?}");
+    }
+
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -98,8 +115,8 @@ impl Log {
 
     /// Encodes the next change. See [`write_record`] for what happens to a long value.
     pub(super) fn push(&mut self, version: Version, change: &mut Change<'_>) {
-        let previous = self.slots.back().map_or(self.base, |last| last.version);
-        debug_assert_eq!(version.sequence, previous.sequence + 1, "the log has a gap");
+        let previous = self.last();
+        debug_assert_eq!(version.sequence, previous.sequence + 1, "rule W3: the log has a gap");
         let names = change.entry().map_or(0, |(map, key)| map.len() + key.len());
         let tags = if let Change::Put { tags, .. } = change { tags.as_bytes().len() } else { 0 };
         let needed = MAX_FIXED_BYTES + names + tags + change.value_len().min(LONG_DATA);
@@ -155,7 +172,6 @@ impl Log {
             self.atomic_ranges.pop_front();
         }
         if self.slots.is_empty() {
-            debug_assert_eq!(self.bytes, 0, "an empty log has bytes");
             self.encoded.clear();
         }
     }
@@ -194,6 +210,14 @@ impl Log {
         {
             span.records += 1;
             span.bytes += slot.bytes();
+        }
+        if cfg!(debug_assertions) {
+            let end = previous.sequence + span.records as u64;
+            let next = self.atomic_ranges.get(self.atomic_ranges.partition_point(|(_, last)| *last <= end));
+            debug_assert!(
+                next.is_none_or(|(first, _)| *first > end),
+                "rule W11: an append up to {end} splits {next:?}"
+            );
         }
         span
     }

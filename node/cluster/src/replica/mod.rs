@@ -234,6 +234,11 @@ impl PartitionCopy {
         matches!(&self.role, Role::Primary(primary) if primary.locks.conflict_with(keys, now))
     }
 
+    /// Whether these keys conflict with an attempt that has written. For assertions.
+    pub(crate) fn awaits_commit_of(&self, keys: &KeySet) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.locks.written().any(|it| it.keys.conflicts_with(keys)))
+    }
+
     /// Returns `None` if this member is not the primary.
     pub(crate) fn primary_epoch(&self) -> Option<PartitionEpoch> {
         if let Role::Primary(primary) = &self.role { Some(primary.epoch) } else { None }
@@ -259,6 +264,32 @@ impl PartitionCopy {
             Role::Primary(primary) => (primary.writes.len() + primary.reads.len(), self.log.len()),
             _ => (0, 0),
         }
+    }
+
+    /// Asserts what must hold whenever the entries, the log or the role have changed.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let at = (self.partition, self.last);
+        let logged = self.log.last();
+        debug_assert!(logged == self.last, "rule W3: the log of {at:?} ends at {logged:?}");
+        self.log.check_invariants();
+        let has_role = !matches!(self.role, Role::None);
+        debug_assert!(!has_role || self.recovered.is_none(), "rule U2: {at:?} has a role, and counts as a snapshot");
+        if let Role::Primary(primary) = &self.role {
+            primary.check_invariants(self.log.base().sequence..=self.last.sequence, self.topology);
+        }
+    }
+
+    /// Asserts that this copy may make a change of its own.
+    fn check_may_change(&self) {
+        let at = (self.partition, self.last);
+        debug_assert!(self.is_primary(), "rule W4: {at:?} makes a change, and is not the primary");
+        let Role::Primary(primary) = &self.role else { return };
+        debug_assert!(primary.frozen_since.is_none(), "rule T2: {at:?} changes while it is handed over");
+        debug_assert!(primary.serve_from == ServeFrom::Now, "rule T2: {at:?} changes before {:?}", primary.serve_from);
+        debug_assert!(primary.epoch >= self.last.epoch, "rule W1: {at:?} is followed by {:?}", primary.epoch);
     }
 
     /// Whether this member is primary or follower in this epoch.

@@ -1,6 +1,6 @@
 //! The primary's state: its copies, and the requests that wait for them.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::RangeInclusive};
 
 use mizuya_store::{
     clock::Millis,
@@ -122,9 +122,62 @@ impl Primary {
     pub(super) fn high_watermark(&self, last: u64) -> u64 {
         let awaited = self.copies.iter().filter(|copy| copy.state.holds_high_watermark());
         let confirmed = awaited.map(|copy| copy.flow.confirmed().unwrap_or(0));
-        let high_watermark = confirmed.min().unwrap_or(last);
-        debug_assert!(high_watermark <= last, "copies have confirmed {high_watermark}, the last change is {last}");
-        high_watermark
+        confirmed.min().unwrap_or(last)
+    }
+
+    /// Asserts that the replicas' progress fits the log, which has the sequences `log`, including its base.
+    pub(super) fn check_invariants(&self, log: RangeInclusive<u64>, topology: u64) {
+        let last = *log.end();
+        let awaited = self.writes.back().map_or(0, |write| write.sequence).max(self.acknowledged);
+        debug_assert!(awaited <= last, "rule W2: a reply depends on change {awaited}, but the last one is {last}");
+        for copy in &self.copies {
+            let id = copy.copy_id;
+            if let Some(at) = copy.flow.position {
+                debug_assert!(at.sent <= last, "rule W3: {id:?} is at {at:?}, beyond the log {log:?}");
+                debug_assert!(log.contains(&at.confirmed), "rule W3: {id:?} is at {at:?}, outside the log {log:?}");
+            }
+            if copy.state.holds_high_watermark() && !copy.state.in_sync() {
+                let began = copy.sync_began_at;
+                debug_assert!(copy.flow.has_confirmed(began), "rule W2: {id:?} has caught up without change {began}");
+            }
+            if let Some(grant) = copy.read_grant() {
+                debug_assert!(copy.state.in_sync(), "rule H5: {id:?} has {grant:?}, and is not in sync");
+                debug_assert!(grant.topology == topology, "rule H5: {id:?} keeps {grant:?} in topology {topology}");
+                debug_assert!(self.has_readers, "rule H3: reads don't wait for {id:?}, which has {grant:?}");
+                debug_assert!(self.locks.written().next().is_none(), "rule H7: {id:?} may read before a commit");
+            }
+        }
+    }
+
+    /// Records that the write with this sequence is acknowledged.
+    #[inline]
+    pub(super) fn acknowledge(&mut self, sequence: u64) {
+        self.acknowledged = self.acknowledged.max(sequence);
+        if cfg!(debug_assertions) {
+            let in_sync = self.in_sync();
+            debug_assert!(in_sync >= self.write_quorum, "rule W2: only {in_sync} copies have acknowledged {sequence}");
+            for copy in self.copies.iter().filter(|copy| copy.state.may_be_promoted()) {
+                let id = copy.copy_id;
+                debug_assert!(copy.last_known() >= Some(sequence), "rule W2: {id:?} lacks acknowledged {sequence}");
+            }
+        }
+    }
+
+    /// Asserts that a read which has seen the changes up to `sequence` may be answered.
+    pub(super) fn check_read(&self, sequence: u64) {
+        if cfg!(debug_assertions) {
+            for copy in self.copies.iter().filter(|copy| copy.may_read()) {
+                let id = copy.copy_id;
+                debug_assert!(copy.flow.has_confirmed(sequence), "rule H3: reader {id:?} lacks returned {sequence}");
+            }
+        }
+    }
+
+    /// Like [`Primary::check_read`], for a read that also has to wait for revocations, as a `Run` does.
+    pub(super) fn check_held_read(&self, sequence: u64) {
+        self.check_read(sequence);
+        let revoked = || self.copies.iter().find(|it| it.may_read() && it.read_grant().is_none()).map(|it| it.copy_id);
+        debug_assert!(revoked().is_none(), "rule H7: a reply overtakes the revocation of {:?}", revoked());
     }
 }
 

@@ -71,6 +71,27 @@ impl PartitionCopy {
             && following.missing.is_none()
     }
 
+    /// Asserts that this copy may return a key without asking another copy.
+    pub(crate) fn check_clean(&self, map: &[u8], key: Key<'_>, time: ReadTime) {
+        let at = (self.partition, self.last);
+        let stored = || self.store.stored_version(map, &key).map(|version| version.sequence);
+        match &self.role {
+            Role::Primary(primary) if !primary.has_readers => {}
+            Role::Primary(primary) => primary.check_read(stored().unwrap_or(self.last_removal).min(self.last.sequence)),
+            Role::Follower(Following { state, missing, read_grant, high_watermark, .. }) => {
+                debug_assert!(*state == FollowerState::InSync, "rule H4: {at:?} answers a read as {state:?}");
+                debug_assert!(missing.is_none(), "rule H4: {at:?} answers a read without {missing:?}");
+                let is_granted = read_grant.is_some_and(|it| it.topology == self.topology && it.from <= at.1.sequence);
+                debug_assert!(is_granted, "rule H5: {at:?} reads in topology {} with {read_grant:?}", self.topology);
+                let seen = stored().unwrap_or(u64::MAX);
+                debug_assert!(seen <= *high_watermark, "rule H4: {at:?} returns {seen}, above {high_watermark}");
+                let lasts = self.store.peek(map, key, time.after_margin).is_some();
+                debug_assert!(lasts, "rule H9: {at:?} returns an entry that expires by {:?}", time.after_margin);
+            }
+            Role::None => panic!("rule H4: {at:?} answers a read without a role"),
+        }
+    }
+
     /// Whether all readers have the changes up to `sequence`. Always true on a replica.
     pub(crate) fn is_clean_up_to(&self, sequence: u64) -> bool {
         let Role::Primary(primary) = &self.role else { return true };

@@ -108,6 +108,7 @@ impl PartitionCopy {
         let last = if has_all || exact { self.last } else { Version::default() };
         self.restart_log(last);
         self.recovered = Some(Recovered { last, final_of: has_all.then_some(me), exact });
+        self.check_invariants();
     }
 
     /// Describes the entries that wait for a role, for the coordinator.

@@ -15,7 +15,7 @@ use mizuya_store::{
 };
 
 use super::{
-    FREEZE, MAX_LOG_BYTES, PartitionCopy, ReadyReply, Role,
+    FREEZE, MAX_LOG_BYTES, PartitionCopy, ReadyReply, Role, ServingState,
     copy_progress::{CopyProgress, Reader},
     following::{FollowerState, Following, Missing, NextConfirmation},
     hits::Hits,
@@ -95,6 +95,18 @@ impl PartitionCopy {
         } else {
             self.follow(assignment, mine, change);
         }
+        self.check_invariants();
+        debug_assert!(
+            self.is_primary() == leads,
+            "rule T2: {:?} has the wrong role for {assignment:?}",
+            self.partition
+        );
+        debug_assert!(
+            !change.hands_over || self.locks_mut().is_none_or(|locks| locks.is_closing),
+            "rule T2: topology {} ends the handover of {:?}",
+            change.counter,
+            self.partition
+        );
     }
 
     /// Gives up any role, and drops the entries.
@@ -291,6 +303,10 @@ impl PartitionCopy {
         let limit = if lacks_commit { SILENCE_LIMIT } else { FREEZE };
         let over = now >= since + mutant!("handover_gives_up_on_a_late_replica", limit, limit / 3);
         let calm = primary.can_acknowledge(last.sequence) && primary.writes.is_empty() && primary.reads.is_empty();
+        let at = (self.partition, last);
+        debug_assert!(primary.locks.is_closing, "rule X9: {at:?} admits attempts during a handover");
+        debug_assert!(!primary.locks.have_leases(now), "rule X9: {at:?} is frozen while attempts hold locks");
+        debug_assert!(self.serving_state(now) == ServingState::NotPrimary, "rule T2: {at:?} serves while it is frozen");
         (calm || over).then_some(last)
     }
 }

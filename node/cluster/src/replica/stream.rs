@@ -76,6 +76,8 @@ impl PartitionCopy {
 
     /// Adds the next messages for a peer to `outgoing`.
     pub fn messages_for(&mut self, to: &MemberName, limit: FrameLimit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
+        debug_assert!(!self.is_undoable(), "rule X2: {:?} sends changes that may be undone", self.partition);
+        self.check_invariants();
         match &mut self.role {
             Role::None => Unsent::default(),
             Role::Follower(_) => {
@@ -266,6 +268,14 @@ impl PartitionCopy {
         for copy in primary.copies.iter_mut().filter(|copy| !copy.state.holds_high_watermark()).filter(is_behind) {
             copy.rebuild(self.last.sequence);
         }
+        if cfg!(debug_assertions) && self.log.len() > 0 {
+            let at = (self.partition, base + 1);
+            let lacking = || primary.copies.iter().filter(|copy| !copy.flow.has_confirmed(base + 1));
+            debug_assert!(lacking().next().is_some(), "rule W5: the log keeps {at:?}, which all replicas have");
+            let may_wait = self.log.bytes() <= limit || lacking().any(|copy| copy.state.holds_high_watermark());
+            debug_assert!(may_wait, "rule W12: a build fills the log from {at:?} beyond {limit} bytes");
+        }
+        self.check_invariants();
     }
 
     /// Probes replicas that are late to confirm, and detects those whose state has changed. `quorum_reachable_since` is
@@ -307,6 +317,12 @@ impl PartitionCopy {
                 Some(None) if deserves_mark => reports.in_sync.push(copy.copy_id),
                 _ => {}
             }
+            debug_assert!(
+                reports.in_sync.last() != Some(&copy.copy_id) || copy.last_known() >= Some(primary.acknowledged),
+                "rule W2: {:?} is reported in sync without acknowledged {}",
+                copy.copy_id,
+                primary.acknowledged
+            );
             if waits {
                 reports.wake.push(copy.name.clone());
             }

@@ -38,6 +38,7 @@ impl Undo {
 impl PartitionCopy {
     /// Starts recording an undo log.
     pub fn begin_undoable(&mut self) {
+        debug_assert!(!self.is_undoable(), "rule X2: {:?} replaces its undo log", self.partition);
         let events = self.events.len();
         self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), private: None, events });
     }
@@ -86,6 +87,7 @@ impl PartitionCopy {
             self.events.split_off(undo.events).for_each(drop);
         }
         self.last = undo.last;
+        self.check_invariants();
     }
 
     /// Installs the attempt's private copies in the store, until [`PartitionCopy::end_private`].

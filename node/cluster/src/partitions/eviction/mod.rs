@@ -204,6 +204,7 @@ impl Partitions {
             return 0;
         }
         let evicted = self.accounted(copy, |copy| self.evict(copy, bytes, victims, random));
+        debug_assert!(victims == Victims::Any || evicted.protected == 0, "rule W4: {evicted:?} instead of {victims:?}");
         self.eviction.count_protected(evicted, cx.clock.now);
         if evicted.entries > 0 {
             cx.outboxes.schedule_replication(copy, cx.clock.now, cx.effects);

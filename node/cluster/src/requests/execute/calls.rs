@@ -122,6 +122,7 @@ impl RoutedCall<'_> {
         if let Some(refusal) = refusal(copy, &attempt, commands, cx) {
             return Execution::Answered { reply: refusal, near_cache_ms: 0 };
         }
+        debug_assert!(!copy.awaits_commit_of(&keys), "rule X1: {:?} takes a lock that is held", call.attempt);
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
         // Extend the lease on the first `Run`, and later if no request waits for these keys, so that slow attempts can
@@ -140,6 +141,7 @@ impl RoutedCall<'_> {
         }
         let present = cx.clock;
         cx.clock = *attempt.clock.get_or_insert(present);
+        let visible = (copy.last(), copy.store.digest());
         let committed = copy.store.accounting.pinned_bytes();
         partitions.set_uncommitted_pinned(&mut attempt, 0);
         partitions.accounted(copy, |copy| copy.begin_private(&attempt));
@@ -151,6 +153,7 @@ impl RoutedCall<'_> {
         }
         partitions.accounted(copy, |copy| copy.end_private(&mut attempt));
         cx.clock = present;
+        debug_assert_eq!((copy.last(), copy.store.digest()), visible, "rule X2: {:?} changed the store", call.attempt);
         let reply = match result {
             Ok(reply) if attempt.changed_bytes() <= MAX_PROCESSED_BYTES => reply,
             Err(Halt::Failed(reply)) => return Execution::Answered { reply, near_cache_ms: 0 },
@@ -180,6 +183,7 @@ fn commit(
     reply: Reply,
     cx: &mut CallContext<'_>,
 ) -> Execution {
+    debug_assert!(!attempt.is_given_up, "rule X8: {:?} commits an attempt that it gave up", copy.partition());
     let before = copy.last().sequence;
     cx.effects.work += attempt.changed_bytes() / 4;
     cx.shared.partitions.count_growth(attempt.changed_bytes());

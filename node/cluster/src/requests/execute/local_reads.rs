@@ -11,7 +11,10 @@ use mizuya_store::{
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-use super::admission::{can_serve, may_read_replica, read_time, reads_ignore_locks};
+use super::{
+    admission::{can_serve, may_read_replica, read_time, reads_ignore_locks},
+    check_clean,
+};
 use crate::{
     call::Shared,
     protocol::origin::RequestOptions,
@@ -48,6 +51,7 @@ pub(crate) fn try_local_get(
     if rules.hide_keys() || loaded.is_some_and(|template| template.usable_until() <= now) {
         return false;
     }
+    check_clean(&copy, map, [key], now, shared);
     let found = commands::write_value(&mut copy.store, map, key, now, writer);
     if found == Lookup::WrongKind || found == Lookup::Miss && loaded.is_some() {
         return false;
@@ -148,6 +152,7 @@ fn needs_no_other_copy(copy: &PartitionCopy, key: Key<'_>, now: Millis, shared: 
 
 /// Writes a key's value, or nil.
 fn write_value(copy: &mut PartitionCopy, key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>, shared: &Shared) {
+    check_clean(copy, &shared.partitions.default_map, [key], now, shared);
     let found = commands::write_value(&mut copy.store, &shared.partitions.default_map, key, now, writer);
     if found != Lookup::Hit {
         writer.nil();

@@ -24,9 +24,9 @@ use mizuya_store::{
         self, Access, CommandOutcome, Context, Lookup, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
-        request::KeySet,
+        request::{KeySet, LockMode},
     },
-    entries::Key,
+    entries::{Change, Key, is_hidden},
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
 };
 
@@ -132,6 +132,7 @@ pub(super) fn read_from_replica(
     {
         return None;
     }
+    check_clean(&copy, map, routed.keys(), now, cx.shared);
     copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
     routed.keys().for_each(|key| copy.record_hit(map, key));
     copy.store.no_touch = false;
@@ -178,7 +179,12 @@ fn execute_locked(
         Access::Write => copy.answer_write(origin, reply, copy.last().sequence, clock.now),
         // A `wait` reply reveals nothing about the value, so it needs no confirmation.
         Access::Read if command.id == CommandId::Fetch && commands::is_wait_reply(&reply) => Some(reply),
-        Access::Read if copy.can_read_locally() || are_keys_clean(copy, routed, clock.now, cx.shared) => Some(reply),
+        Access::Read if copy.can_read_locally() || are_keys_clean(copy, routed, clock.now, cx.shared) => {
+            if cfg!(debug_assertions) {
+                check_clean(copy, map_of(routed, cx.shared), routed.keys(), clock.now, cx.shared);
+            }
+            Some(reply)
+        }
         Access::Read => copy.answer_read(origin, reply, clock.now),
     };
     if reply.is_none() {
@@ -229,6 +235,9 @@ pub(super) fn execute_on_store(
     copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
     let reply = commands::execute(command, args, &mut copy.store, &context, writer, &mut outcome);
     copy.store.no_touch = false;
+    if cfg!(debug_assertions) && (copy.has_locks() || copy.is_private()) {
+        check_locks(copy, routed, &outcome);
+    }
     copy.counts.count(&outcome);
     protection.count(&rules, &outcome);
     cx.effects.work += outcome.work;
@@ -261,11 +270,43 @@ pub(super) fn execute_on_store(
 
 /// Whether a read has keys, and this copy may answer for each of them at once.
 fn are_keys_clean(copy: &PartitionCopy, routed: RoutedCommand<'_>, now: Millis, shared: &Shared) -> bool {
-    let RoutedCommand { command, options, args, .. } = routed;
-    let map = command.map_in(args).unwrap_or_else(|| options.database.map(&shared.partitions.default_map));
+    let map = map_of(routed, shared);
     let time = read_time(now, shared);
     let mut keys = routed.keys().peekable();
     keys.peek().is_some() && keys.all(|key| copy.is_key_clean(map, key, time))
+}
+
+#[inline]
+fn map_of<'a>(routed: RoutedCommand<'a>, shared: &'a Shared) -> &'a [u8] {
+    let RoutedCommand { command, options, args, .. } = routed;
+    command.map_in(args).unwrap_or_else(|| options.database.map(&shared.partitions.default_map))
+}
+
+/// Asserts that a copy may answer a read of these keys at once.
+#[inline]
+fn check_clean<'a>(
+    copy: &PartitionCopy,
+    map: &[u8],
+    keys: impl IntoIterator<Item = Key<'a>>,
+    now: Millis,
+    shared: &Shared,
+) {
+    if cfg!(debug_assertions) {
+        keys.into_iter().for_each(|key| copy.check_clean(map, key, read_time(now, shared)));
+    }
+}
+
+/// Asserts that a command respects the locks of isolated commands, or is covered by those of its own attempt.
+fn check_locks(copy: &PartitionCopy, routed: RoutedCommand<'_>, outcome: &CommandOutcome<'_>) {
+    let name = routed.command.name;
+    let keys = KeySet::of(routed.command, routed.args);
+    if copy.is_private() {
+        let mut changed = outcome.changes.iter().filter_map(Change::entry).filter(|(map, _)| !is_hidden(map));
+        let are_locked = changed.all(|(_, key)| keys.keys.get(key) == Some(&LockMode::Exclusive));
+        debug_assert!(are_locked, "rule X1: {name} changes a key without an exclusive lock");
+    } else {
+        debug_assert!(!copy.awaits_commit_of(&keys), "rule X6: {name} ignores a lock in {:?}", routed.partition);
+    }
 }
 
 /// Returns the command's keys if any of them is locked.
