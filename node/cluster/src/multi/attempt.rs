@@ -137,6 +137,18 @@ impl Attempt {
         self.participants.iter().filter_map(part).collect()
     }
 
+    /// Asserts that the attempt may commit. `locked` has the partitions that get a `Commit` or a `Release`.
+    pub(super) fn check_commit(&self, locked: &[(Partition, AttemptId)], now: Millis) {
+        let Self { id, bytes, .. } = *self;
+        let keys = self.keys.keys.len();
+        debug_assert!(keys <= self.max_keys, "rule X10: {id:?} commits with {keys} keys");
+        debug_assert!(bytes <= MAX_PROCESSED_BYTES, "rule X10: {id:?} commits with {bytes} bytes");
+        for (partition, participant) in &self.participants {
+            debug_assert!(now < participant.is_stale_at, "rule X8: {id:?} commits with a stale lease in {partition:?}");
+            debug_assert!(locked.contains(&(*partition, id)), "rule X4: {id:?} forgets its locks in {partition:?}");
+        }
+    }
+
     pub(super) fn round_trips(&self) -> usize {
         self.round_trips
     }

@@ -249,6 +249,10 @@ impl Router {
     /// Decides to commit the attempt, and waits for the outcome (rule X4, commits).
     pub(super) async fn commit(&mut self) -> CommitOutcome {
         let Some(attempt) = &self.attempt else { return CommitOutcome::NotApplied };
+        if cfg!(debug_assertions) {
+            let mailbox = self.mailbox.lock();
+            attempt.check_commit(&mailbox.locked, mailbox.clock.now);
+        }
         let parts = attempt.commit_parts();
         let writes = !parts.is_empty();
         let commit = Arc::new(Commit::new(attempt.id, RequestId { part: WAKE_UP, ..self.id }, parts, self.clock().now));
@@ -267,6 +271,11 @@ impl Router {
         self.mailbox.lock().commit = None;
         commit.failed_partitions().into_iter().for_each(|partition| self.may_lock(partition));
         let outcome = outcome.unwrap_or(CommitOutcome::Unknown);
+        debug_assert!(
+            outcome != CommitOutcome::NotApplied || commit.failed_partitions().len() == attempt.commit_parts().len(),
+            "rule X4: {:?} is retried, although a partition has applied it",
+            attempt.id
+        );
         self.has_written |= writes && outcome != CommitOutcome::NotApplied;
         outcome
     }
@@ -331,6 +340,10 @@ impl Router {
         if requests.is_empty() {
             return Vec::new();
         }
+        debug_assert!(
+            self.attempt.is_none() || requests.iter().all(|outgoing| matches!(outgoing.request, Request::Call(_))),
+            "rule X1: an attempt sends a request that takes no locks"
+        );
         let accesses: Vec<_> = requests.iter().map(|outgoing| outgoing.request.access()).collect();
         // Storing a script is no effect of the command that calls it.
         let has_effects = requests.iter().any(|outgoing| outgoing.database != Database::SCRIPTS);
@@ -413,6 +426,7 @@ impl Router {
     }
 
     pub(super) async fn sleep_until(&self, time: Millis) {
+        debug_assert!(self.mailbox.lock().locked.is_empty(), "rule X5: task {:?} sleeps with locks", self.id);
         self.until(time, std::future::pending::<()>()).await;
     }
 

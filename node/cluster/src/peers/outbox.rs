@@ -351,12 +351,19 @@ impl Outbox {
         let mut bytes = 0;
         while bytes < max_bytes {
             let Some(message) = inner.messages.pop_front() else { break };
+            debug_assert!(message.lane() == Lane::Data, "rule T13: a control message waits behind data: {message:?}");
+            debug_assert!(path == Path::Direct || message.may_be_relayed(), "rule F3: a relay passes on {message:?}");
             bytes += message.weight();
             if let Message::Relayed(relayed) = &message {
                 inner.relayed_bytes -= relayed.message.weight();
             }
             messages.push(message);
         }
+        let relayed = inner.relayed_bytes;
+        debug_assert!(
+            relayed == 0 || !inner.messages.is_empty(),
+            "rule T15: an empty queue has {relayed} relayed bytes"
+        );
         (messages, bytes)
     }
 }

@@ -61,6 +61,10 @@ impl AwaitedPartitions {
     /// Records a request that was sent under the topology of this epoch.
     pub fn sent(&mut self, partition: Partition, epoch: u64) {
         let entry = self.partitions.entry(partition).or_default();
+        debug_assert!(
+            entry.0 == 0 || entry.1 == epoch,
+            "rule F2: topology {epoch} overtakes {entry:?} in {partition:?}"
+        );
         *entry = (entry.0 + 1, epoch);
     }
 

@@ -47,6 +47,11 @@ impl Waiters {
     }
 
     pub(super) fn push(&mut self, request: Envelope, keys: KeySet, cx: &CallContext<'_>) {
+        debug_assert!(
+            request.call().is_none_or(|call| matches!(call.action, CallAction::Lock(_))),
+            "rule X3: a call other than Lock waits for locks in {:?}",
+            request.partition
+        );
         self.keys.extend(&keys);
         if request.call().is_none() {
             self.connections.insert(request.origin.connection(cx.shared.config.identity.generation));
@@ -138,6 +143,11 @@ impl Lanes {
 
     /// Inserts a request by its order, so that a request which another member has returned regains its position.
     fn insert(&mut self, request: Envelope) {
+        debug_assert!(
+            request.call().is_none_or(|call| call.action == CallAction::Release),
+            "rule X5: a call waits in the queue of {:?}",
+            request.partition
+        );
         let lane = if is_from_peer(&request) { &mut self.from_peers } else { &mut self.from_clients };
         let place = lane.partition_point(|other| other.order <= request.order);
         lane.insert(place, request);
@@ -205,6 +215,13 @@ impl Queues {
         let mut open = queue.open_forwards.lock();
         if queue.forwards.fetch_add(1, Ordering::AcqRel) == 0 {
             *open = primary.cloned().map_or(OpenForwards::Relay, OpenForwards::To);
+        } else {
+            debug_assert!(
+                !matches!(*open, OpenForwards::Relay),
+                "rule F3: a forward follows a relayed one in {partition:?}"
+            );
+            let is_same = || matches!(&*open, OpenForwards::To(member) if Some(member) == primary);
+            debug_assert!(is_same(), "rule F2: a forward for {partition:?} takes another route, to {primary:?}");
         }
     }
 
@@ -239,6 +256,10 @@ impl Queues {
         let mut lanes = queue.lanes.lock();
         let before = lanes.len();
         let result = change(&mut lanes);
+        debug_assert!(
+            lanes.from_clients.back().is_none_or(|last| !matches!(last.origin, Origin::Peer { .. })),
+            "rule F2: a peer's request waits behind those of clients in {partition:?}"
+        );
         self.total.fetch_add(lanes.len(), Ordering::Relaxed);
         self.total.fetch_sub(before, Ordering::Relaxed);
         queue.length.store(lanes.len(), Ordering::Release);

@@ -50,7 +50,8 @@ impl OpenAttempts {
         let mut open = self.0.lock();
         let is_open = open.contains_key(&commit.attempt) || mutant!("aborted_attempt_is_committed");
         if is_open {
-            open.insert(commit.attempt, Decision::Commit(commit.clone()));
+            let former = open.insert(commit.attempt, Decision::Commit(commit.clone()));
+            debug_assert!(matches!(former, Some(Decision::Pending)), "rule X8: {:?} is decided twice", commit.attempt);
         }
         is_open
     }
@@ -60,7 +61,8 @@ impl OpenAttempts {
         let mut open = self.0.lock();
         let may_end = !open.get(&attempt).is_some_and(Decision::is_committing) || mutant!("begun_commit_is_aborted");
         if may_end {
-            open.remove(&attempt);
+            let former = open.remove(&attempt);
+            debug_assert!(!former.is_some_and(|it| it.is_committing()), "rule X4: {attempt:?} ends during its commit");
         }
         may_end
     }
@@ -180,6 +182,13 @@ impl Commit {
                 part.progress = CommitProgress::Failed;
             }
         }
+        let has_begun = |part: &CommitPart| matches!(part.progress, CommitProgress::Sent(_) | CommitProgress::Applied);
+        debug_assert!(
+            !parts.iter().any(|part| part.stage == Stage::Last && has_begun(part))
+                || parts.iter().all(|part| part.stage == Stage::Last || part.is_applied()),
+            "rule X4: {:?} commits the source of a move before its target",
+            self.attempt
+        );
         calls
     }
 

@@ -133,6 +133,7 @@ impl UnsentBatch {
         let Self { primary, session, encoded, entries, .. } = self;
         let commands = Commands { primary, options: session.options, encoded: encoded.finish(), entries, first_order };
         let Commands { primary, entries, encoded, .. } = &commands;
+        debug_assert!((1..=MAX_COMMANDS).contains(&entries.len()), "rule F4: a batch has {} commands", entries.len());
         let outbox = shared.outboxes.outbox(primary);
         let mut forwards = forwarder.forwards.lock();
         let is_clear = |entry: &CommandEntry| {

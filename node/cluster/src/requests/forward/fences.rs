@@ -52,7 +52,14 @@ impl Fences {
             highest = RwLockWriteGuard::downgrade(raised);
         }
         let is_current = token.number >= self.highest_of(token.owner, &highest);
-        (is_current || mutant!("fencing_tokens_are_ignored")).then_some(highest)
+        let admitted = (is_current || mutant!("fencing_tokens_are_ignored")).then_some(highest);
+        // This member's own token rises without the lock.
+        debug_assert!(
+            token.owner == self.generation
+                || admitted.as_ref().is_none_or(|highest| self.highest_of(token.owner, highest) == token.number),
+            "rule F5: {token:?} is admitted, and is not the highest known token"
+        );
+        admitted
     }
 
     fn highest_of(&self, owner: Generation, highest: &HighestTokens) -> u64 {

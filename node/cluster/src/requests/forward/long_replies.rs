@@ -53,6 +53,10 @@ impl ReplyCredits {
         self.capacity.unsigned_abs()
     }
 
+    pub(super) fn reserved(&self) -> i64 {
+        self.reserved
+    }
+
     /// Changes the capacity, and keeps the reservations.
     pub(crate) fn set_capacity(&mut self, bytes: u64) {
         *self = Self { reserved: self.reserved, ..Self::new(bytes) };

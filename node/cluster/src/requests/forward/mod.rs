@@ -98,6 +98,7 @@ impl Forwarder<'_> {
             return Err(request);
         };
         request.relayed |= via != primary;
+        debug_assert!(via == primary || hops == 1, "rule F1: the relay {via} would add a third hop");
         let id = forwards.next_id();
         let number = forwards.sent() + 1;
         let read = self.near_cache.forwarded(&request, number, since, cx.now());
@@ -133,7 +134,9 @@ impl Forwarder<'_> {
             self.queues.forwarded(*partition, is_direct.then_some(&via));
         }
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        forwards.open.insert(id, OpenForward { request, via, since, deadline, read, reply_credit });
+        let former = forwards.open.insert(id, OpenForward { request, via, since, deadline, read, reply_credit });
+        debug_assert!(former.is_none(), "rule F1: two forwards have the id {id}");
+        forwards.check_invariants();
         Ok(())
     }
 

@@ -132,9 +132,15 @@ impl OutcomeHandler<'_> {
         if lost.iter().any(|(_, request)| request.access() == Access::Write) {
             self.fences.advance();
         }
+        forwards.check_invariants();
         drop(forwards);
         for (may_repeat, request) in lost {
             if may_repeat {
+                debug_assert!(
+                    request.access() == Access::Read,
+                    "rule F1: a write that {peer} may have executed is retried"
+                );
+                debug_assert!(!request.is_costly(), "rule F1: a request that may have crashed {peer} is retried");
                 self.queues.enqueue(request.renewed(cx.clock), cx);
             } else {
                 // An attempt writes nothing before its commit, so its earlier steps have certainly had no effect.

@@ -197,17 +197,37 @@ impl Forwards {
         self.unanswered() + self.remote.len()
     }
 
+    pub(super) fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Self { batched, last_id, .. } = *self;
+        let batches = self.batches.len();
+        debug_assert!(batched >= batches, "rule F4: {batches} batches have {batched} unanswered commands");
+        debug_assert!(batches > 0 || batched == 0, "rule F4: {batched} commands are in no batch");
+        for id in self.open.keys().next_back().into_iter().chain(self.batches.keys().next_back()) {
+            let is_used = id.wrapping_sub(self.id_base) <= self.sent();
+            debug_assert!(is_used, "rule F1: forward {id} is in flight, and the ids continue after {last_id}");
+        }
+        let reserved = self.credits.reserved();
+        debug_assert!(reserved >= 0, "rule M1: {reserved} bytes of reply credit are reserved");
+        debug_assert!(reserved == 0 || self.unanswered() > 0, "rule M1: {reserved} bytes of reply credit have leaked");
+    }
+
     /// Records a batch that was sent, and advances `last_id` to the id of its last command.
     pub(super) fn add_batch(&mut self, first_id: u64, batch: OpenBatch) {
         self.last_id = first_id.wrapping_add(batch.unanswered as u64 - 1);
         self.batched += batch.unanswered;
-        self.batches.insert(first_id, batch);
+        let former = self.batches.insert(first_id, batch);
+        debug_assert!(former.is_none(), "rule F1: two batches begin with the id {first_id}");
+        self.check_invariants();
     }
 
     /// Removes a forward, whether it is in a batch or not, and releases its reply credit.
     pub(crate) fn remove(&mut self, id: u64) -> Option<OpenForward> {
         let open = self.open.remove(&id).or_else(|| self.unbatch(id))?;
         self.credits.release(open.reply_credit);
+        self.check_invariants();
         Some(open)
     }
 
@@ -256,6 +276,7 @@ impl Forwards {
                 self.batches.remove(&first_id);
             }
         }
+        self.check_invariants();
     }
 
     /// Unbatches the unanswered commands that were sent to `peer`.
@@ -288,5 +309,6 @@ impl Forwards {
                 self.open.insert(first_id.wrapping_add(index as u64), open);
             }
         }
+        debug_assert!(batch.unanswered == 0, "rule F4: batch {first_id} loses {} commands", batch.unanswered);
     }
 }
