@@ -467,6 +467,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::losses::the_quorum_is_not_raised_without_a_voter_that_may_run",
     ),
     mutant(
+        "quorum_waits_for_the_volume_of_a_split",
+        "scenarios::volumes::a_third_node_joins_although_its_volume_has_the_other_side_of_a_split",
+    ),
+    mutant(
         "last_member_leaves_with_the_only_copies",
         "scenarios::planned_changes::a_member_that_departs_stays_while_the_other_one_restarts",
     ),

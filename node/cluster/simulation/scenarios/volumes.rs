@@ -614,6 +614,32 @@ fn a_final_snapshot_is_not_restored_if_the_others_went_on_with_full_volumes() {
     }
 }
 
+/// Nodes 0 and 1 have each continued without the other. Node 0's volume has a higher topology than the running cluster,
+/// which can't build on it.
+#[test]
+fn a_third_node_joins_although_its_volume_has_the_other_side_of_a_split() {
+    let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
+    let mut cluster = Cluster::with_volumes(FaultModel::SplitBrain, spec, 1, Restore::Strict);
+    cluster.pause(1, 20_000);
+    cluster.run_for(3000);
+    // Each drain and each cancellation is another topology.
+    cluster.start(2);
+    for _ in 0..8 {
+        cluster.run_for(700);
+        cluster.drain(2);
+        cluster.run_for(700);
+        cluster.cancel_drain(2);
+    }
+    cluster.crash(0);
+    cluster.crash(2);
+    cluster.run_for(10_000);
+    cluster.world.disks.hosts[2] = Disk::default();
+    cluster.start(2);
+    cluster.run_for(3000);
+    cluster.start(0);
+    cluster.wait_until_healthy();
+}
+
 /// With all faults, and volumes that are slow at times.
 #[test]
 fn no_history_with_volumes_violates_an_invariant() {

@@ -469,13 +469,18 @@ impl Coordinator {
         let listed =
             [topology].into_iter().chain(base).filter_map(|known| known.with_generation(from.name, from.generation));
         let ids: BTreeSet<MemberId> = listed.map(|member| member.id).collect();
-        let former = base.iter().chain(local.voter.committed());
-        let replaced = former.flat_map(|topology| local.liveness().replaced(topology, cx)).collect();
+        let replaced = base.as_ref().map(|base| local.liveness().replaced(base, cx)).unwrap_or_default();
         for id in ids {
             self.proposer.accepted(id, epoch, handed_over.clone());
         }
-        let known = local.voter.committed().map(AsRef::as_ref);
-        let (topology, handed_over) = self.proposer.committed(&replaced, known)?;
+        // A voter that has exited can't object to a higher quorum, whatever its volume has. The topology there may
+        // exclude this member, which would then never learn it.
+        let exited = |known| {
+            let liveness = local.liveness();
+            mutant!("quorum_waits_for_the_volume_of_a_split", liveness.exited(known, cx), liveness.replaced(known, cx))
+        };
+        let known = local.voter.committed().map(|known| (&**known, exited(known)));
+        let (topology, handed_over) = self.proposer.committed(&replaced, known.as_ref())?;
         let Proposer::Proposing { base, .. } = std::mem::take(&mut self.proposer) else { return None };
         tracing::debug!(epoch = epoch.counter, ?handed_over, "a quorum has accepted the proposed topology");
         let own_name = cx.own_name();

@@ -43,11 +43,15 @@ impl Liveness<'_> {
             let memory = received.hello.saved.topology.as_ref();
             memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.epoch > topology.epoch)
         };
-        self.exited(topology, knows_more, cx)
+        self.exited_except(topology, knows_more, cx)
     }
 
-    /// As [`Liveness::replaced`], with the caller's choice of hellos that don't count.
-    fn exited(
+    /// As [`Liveness::replaced`], but with the restarted nodes whose volumes have a higher topology.
+    pub(super) fn exited(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
+        self.exited_except(topology, |_| false, cx)
+    }
+
+    fn exited_except(
         &self,
         topology: &Topology,
         is_ignored: impl Fn(&ReceivedHello) -> bool,
@@ -96,7 +100,7 @@ impl Liveness<'_> {
         // Only a coordinator learns the higher topologies on the voters' volumes.
         let exited = mutant!(
             "nobody_stands_in_for_voters_that_know_more",
-            self.exited(topology, |_| false, cx),
+            self.exited(topology, cx),
             self.replaced(topology, cx)
         );
         first.is_some_and(|first| first.name == *cx.own_name())
@@ -142,7 +146,7 @@ impl Liveness<'_> {
         if own.is_none_or(|own| own.state != MemberState::Joining) || !topology.all_vote() {
             return false;
         }
-        let exited = self.exited(topology, |_| false, cx);
+        let exited = self.exited(topology, cx);
         let is_gone = |member| self.handshakes.is_in_other_cluster(topology, member, cx.now());
         topology.voters().all(|member| exited.contains(&member.id) || is_gone(member))
     }

@@ -137,8 +137,12 @@ impl Proposer {
     }
 
     /// Returns the topology and the handed-over versions once it is committed. `known` is the last topology known to be
-    /// committed.
-    pub fn committed(&self, replaced: &Replaced, known: Option<&Topology>) -> Option<(Arc<Topology>, HandedOver)> {
+    /// committed, with those of its members that have exited.
+    pub fn committed(
+        &self,
+        replaced: &Replaced,
+        known: Option<&(&Topology, Replaced)>,
+    ) -> Option<(Arc<Topology>, HandedOver)> {
         let Self::Proposing { base, topology, accepts, .. } = self else { return None };
         let answers: BTreeSet<MemberId> = accepts.keys().copied().collect();
         let quorums = match base {
@@ -158,8 +162,8 @@ impl Proposer {
         let all_stopped = !closes || topology.live().all(|member| accepted(member.id));
         // With a quorum of 1 each voter may have decided alone, so all of them must agree to a higher one (rule T3,
         // quorum changes).
-        let raises_from_one = known.is_some_and(|known| known.quorum == 1 && topology.quorum > 1);
-        let all_agree = !raises_from_one || known.is_none_or(|known| have_all_answered(known, &answers, replaced));
+        let raised = known.filter(|(known, _)| known.quorum == 1 && topology.quorum > 1);
+        let all_agree = raised.is_none_or(|(known, exited)| have_all_answered(known, &answers, exited));
         let all_agree = all_agree || mutant!("quorum_of_one_is_raised_without_all_voters");
         let both_accepted = both_accepted || mutant!("former_primary_is_not_waited_for");
         let is_committed = quorums && both_accepted && all_stopped && all_agree;
