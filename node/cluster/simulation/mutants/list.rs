@@ -784,6 +784,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "mark_is_claimed_before_the_earlier_writes_arrive",
         "replica::tests::a_replica_that_is_close_behind_delays_writes_and_gets_its_mark_when_it_has_all",
     ),
+    mutant("build_restarts_at_an_undone_change", "replica::tests::a_build_does_not_restart_at_a_change_that_is_undone"),
     mutant("eligible_copy_is_emptied", "replica::tests::a_copy_that_may_be_promoted_is_not_emptied_to_be_rebuilt"),
     mutant(
         "incomplete_copy_keeps_its_version_when_promoted",

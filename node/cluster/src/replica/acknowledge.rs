@@ -101,7 +101,8 @@ impl PartitionCopy {
     /// fill the log: trimming restarts their build. If a replica that writes wait for is behind, the next write waits
     /// until that replica has confirmed more.
     pub fn has_log_capacity(&mut self, limit: usize) -> bool {
-        if self.log.bytes() > limit {
+        // A build that restarted now would begin at a change that may be undone.
+        if self.log.bytes() > limit && (!self.is_undoable() || mutant!("build_restarts_at_an_undone_change")) {
             self.trim(limit);
         }
         self.log.bytes() <= limit

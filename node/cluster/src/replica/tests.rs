@@ -817,3 +817,31 @@ fn a_copy_is_reported_in_sync_only_when_it_has_every_entry() {
     assert!(is_reported);
     assert_eq!(copy.store.len(), 50);
 }
+
+/// A read in a script checks the log's capacity, after the script's writes have filled the log.
+#[test]
+fn a_build_does_not_restart_at_a_change_that_is_undone() {
+    let mut primary = primary();
+    let mut copy = PartitionCopy::new(Partition(0), 7);
+    commit(&mut primary, [put(0, b"value")]);
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(&mut primary, A, &assignment, 2);
+    change_role(&mut copy, B, &assignment, 2);
+    receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now);
+    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    receive(&mut copy, &messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now), CLOCK.now);
+
+    primary.begin_undoable();
+    commit(&mut primary, [put(1, b"undone")]);
+    primary.has_log_capacity(0);
+    primary.undo_changes();
+
+    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    let later = CLOCK.now + CONFIRM_TIMEOUT;
+    primary.tick(later, Duration::from_hours(1), None);
+    messages_for(&mut primary, B, None, later);
+    commit(&mut primary, [put(2, b"kept")]);
+    receive(&mut copy, &messages_for(&mut primary, B, None, later), later);
+    assert_eq!(copy.last(), primary.last());
+}
