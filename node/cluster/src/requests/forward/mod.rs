@@ -72,7 +72,7 @@ impl Forwarder<'_> {
         let Owner { primary, since, epoch } = owner;
         let hops = match &request.origin {
             Origin::Client(_) | Origin::Node(_) => 1,
-            Origin::Peer { hops, .. } => hops + 1,
+            Origin::Peer { hops, .. } => hops.saturating_add(1),
         };
         if hops > MAX_HOPS {
             self.not_executed(request, epoch, cx);
