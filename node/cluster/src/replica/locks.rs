@@ -87,9 +87,10 @@ impl Locks {
         !self.is_closing && self.attempts.len() < MAX_ATTEMPTS
     }
 
-    /// Whether an unexpired lock conflicts with these keys.
-    pub(crate) fn conflict_with(&self, keys: &KeySet, now: Millis) -> bool {
-        self.live(now).any(|attempt| attempt.keys.conflicts_with(keys))
+    /// Whether a lock conflicts with these keys. An expired lock counts until [`Locks::remove_ended`] drops it, because
+    /// a thread that has read the clock earlier may still renew it.
+    pub(crate) fn conflict_with(&self, keys: &KeySet) -> bool {
+        self.attempts.values().any(|attempt| attempt.keys.conflicts_with(keys))
     }
 
     /// Whether an attempt has a private copy of this entry that [`Attempt::into_changes`] could not store whole.
@@ -104,7 +105,7 @@ impl Locks {
         self.attempts.values().any(Attempt::needs_commit) && !mutant!("readers_resume_before_the_commit")
     }
 
-    /// Returns the attempts that have written. Their locks don't depend on the time, on which threads may disagree.
+    /// Returns the attempts that have written.
     pub(super) fn written(&self) -> impl Iterator<Item = &Attempt> {
         self.attempts.values().filter(|attempt| attempt.needs_commit())
     }
@@ -119,11 +120,7 @@ impl Locks {
     }
 
     pub(crate) fn are_held(&self, now: Millis) -> bool {
-        self.live(now).any(|attempt| !attempt.is_given_up)
-    }
-
-    fn live(&self, now: Millis) -> impl Iterator<Item = &Attempt> {
-        self.attempts.values().filter(move |attempt| attempt.is_live(now))
+        self.attempts.values().any(|attempt| attempt.is_live(now) && !attempt.is_given_up)
     }
 
     /// Removes an attempt from the table. Returns `None` if it is unknown or its lease has expired.

@@ -230,13 +230,8 @@ impl PartitionCopy {
     }
 
     /// Whether an isolated command holds a lock that conflicts with these keys.
-    pub(crate) fn is_locked(&self, keys: &KeySet, now: Millis) -> bool {
-        matches!(&self.role, Role::Primary(primary) if primary.locks.conflict_with(keys, now))
-    }
-
-    /// Whether these keys conflict with an attempt that has written. For assertions.
-    pub(crate) fn awaits_commit_of(&self, keys: &KeySet) -> bool {
-        matches!(&self.role, Role::Primary(primary) if primary.locks.written().any(|it| it.keys.conflicts_with(keys)))
+    pub(crate) fn is_locked(&self, keys: &KeySet) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.locks.conflict_with(keys))
     }
 
     /// Returns `None` if this member is not the primary.

@@ -142,7 +142,7 @@ impl Requests {
         for (request, keys) in former.by_ref() {
             // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
             // retried, so that it notices a handover.
-            let is_locked = || cx.shared.partitions.lock(request.partition).is_locked(&keys, cx.now());
+            let is_locked = || cx.shared.partitions.lock(request.partition).is_locked(&keys);
             let result = if keys.conflicts_with(lanes.for_locks.keys()) || request.call().is_none() && is_locked() {
                 Err(NotServed::Locked(request, keys))
             } else {

@@ -4,6 +4,7 @@ mod coordinator;
 mod digests;
 mod fairness;
 mod forwards;
+mod locks;
 mod moves;
 mod near_cache;
 mod quorums;

@@ -66,7 +66,7 @@ impl RoutedCall<'_> {
             (CallAction::Lock(_) | CallAction::Begin(_), None) if !locks.accepts_attempts() => {
                 declined(Declined::NotNow)
             }
-            (CallAction::Lock(keys), _) if locks.conflict_with(keys, now) || wanted.conflicts_with(keys) => {
+            (CallAction::Lock(keys), _) if locks.conflict_with(keys) || wanted.conflicts_with(keys) => {
                 Execution::Locked(keys.clone())
             }
             (CallAction::Lock(keys), _) => {
@@ -112,7 +112,7 @@ impl RoutedCall<'_> {
         if keys.is_everything {
             return declined(Declined::TooLarge);
         }
-        if copy.is_locked(&keys, now) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
+        if copy.is_locked(&keys) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
             if mutant!("run_waits_for_locks") {
                 keep(copy, call.attempt, attempt);
                 return Execution::Locked(keys);
@@ -122,7 +122,6 @@ impl RoutedCall<'_> {
         if let Some(refusal) = refusal(copy, &attempt, commands, cx) {
             return Execution::Answered { reply: refusal, near_cache_ms: 0 };
         }
-        debug_assert!(!copy.awaits_commit_of(&keys), "rule X1: {:?} takes a lock that is held", call.attempt);
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
         // Extend the lease on the first `Run`, and later if no request waits for these keys, so that slow attempts can

@@ -79,7 +79,7 @@ pub(super) fn execute(
         Err(execution) => return execution,
     };
     if copy.has_locks()
-        && let Some(keys) = locked_keys(&copy, routed, cx.now())
+        && let Some(keys) = locked_keys(&copy, routed)
     {
         return Execution::Locked(keys);
     }
@@ -305,17 +305,17 @@ fn check_locks(copy: &PartitionCopy, routed: RoutedCommand<'_>, outcome: &Comman
         let are_locked = changed.all(|(_, key)| keys.keys.get(key) == Some(&LockMode::Exclusive));
         debug_assert!(are_locked, "rule X1: {name} changes a key without an exclusive lock");
     } else {
-        debug_assert!(!copy.awaits_commit_of(&keys), "rule X6: {name} ignores a lock in {:?}", routed.partition);
+        debug_assert!(!copy.is_locked(&keys), "rule X6: {name} ignores a lock in {:?}", routed.partition);
     }
 }
 
 /// Returns the command's keys if any of them is locked.
 #[cold]
-fn locked_keys(copy: &PartitionCopy, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
+fn locked_keys(copy: &PartitionCopy, routed: RoutedCommand<'_>) -> Option<KeySet> {
     let keys = KeySet::of(routed.command, routed.args);
     let ignores_locks = routed.command.access == Access::Read && reads_ignore_locks()
         || keys.is_everything && mutant!("flush_ignores_locks");
-    (copy.is_locked(&keys, now) && !ignores_locks).then_some(keys)
+    (copy.is_locked(&keys) && !ignores_locks).then_some(keys)
 }
 
 /// Looks up a request from another member in the command table. Returns `None` if this version doesn't know the

@@ -88,7 +88,7 @@ impl Invocation<'_> {
                 return Err(Reply::Declined(Declined::NeedsOtherPartitions));
             }
             if copy.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
-                locked = Some(KeySet::of(command, args)).filter(|keys| copy.is_locked(keys, clock.now));
+                locked = Some(KeySet::of(command, args)).filter(|keys| copy.is_locked(keys));
             }
             if locked.is_some() {
                 return Err(Reply::Declined(Declined::Conflict));

@@ -38,7 +38,7 @@ pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> 
         }
         Request::Transaction(transaction) => {
             if let Some(keys) = copy.has_locks().then(|| transaction.keys())
-                && copy.is_locked(&keys, cx.now())
+                && copy.is_locked(&keys)
             {
                 return Err(Halt::Locked(keys));
             }
