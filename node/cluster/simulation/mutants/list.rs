@@ -279,6 +279,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant("owner_is_never_asked", "scenarios::commits::a_stalled_attempt_is_aborted_when_its_primary_asks"),
     mutant(
+        "primary_freezes_before_it_has_a_write_quorum",
+        "scenarios::planned_changes::writes_that_wait_for_a_returning_member_do_not_fail_in_its_handover",
+    ),
+    mutant(
         "handover_gives_up_on_a_late_replica",
         "scenarios::planned_changes::no_write_fails_in_a_handover_to_a_replica_that_is_a_second_late",
     ),

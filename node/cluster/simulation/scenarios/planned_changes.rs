@@ -422,3 +422,25 @@ fn a_member_that_leaves_while_another_is_away_hands_over_its_only_copies() {
         assert_eq!(cluster.keys(), 300, "{}", cluster.trace());
     }
 }
+
+/// The returning member is both the missing copy of the write quorum and the successor.
+#[test]
+fn writes_that_wait_for_a_returning_member_do_not_fail_in_its_handover() {
+    for seed in 0..8 {
+        let mut cluster =
+            Cluster::healthy(ClusterSpec { members: 2, write_quorum: 2, ..ClusterSpec::THREE_NODES }, seed);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.begin_leave(1, Intent::Restart);
+        cluster.wait_until_handed_over(1);
+        cluster.leave_topology(1);
+        cluster.shut_down(1);
+        // Builds that are quicker than a lease would end before the new member may become a primary.
+        cluster.world.network.extra_delay[0][1] = 10 * seed;
+        cluster.start_clients();
+        cluster.start(1);
+        cluster.wait_until_healthy();
+        cluster.run_for(3000);
+        cluster.check();
+        assert_eq!(cluster.clients.ledger.unknown, 0, "{}", cluster.trace());
+    }
+}

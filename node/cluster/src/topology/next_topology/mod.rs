@@ -188,7 +188,7 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
     if settled {
         next.move_vote(base);
         next.change_settings();
-        next.move_towards_target();
+        next.move_towards_target(base);
     }
     if voters_may_change {
         next.update_quorum(base, input.max_voters);

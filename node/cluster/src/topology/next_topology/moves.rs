@@ -15,7 +15,7 @@ use super::{
 use crate::{
     membership::member::{Intent, Member, MemberId, MemberState},
     topology::{
-        Assignment, Copy, Purpose, SyncState,
+        Assignment, Copy, Purpose, SyncState, Topology,
         memory_map::{BUILD_BELOW, CANCEL_PERCENT, FOR_WRITE_QUORUM, TAKE_BACK_PERCENT},
         placement::{Seat, place_and_adjust},
     },
@@ -48,7 +48,7 @@ impl Next<'_> {
         }
     }
 
-    pub(super) fn move_towards_target(&mut self) {
+    pub(super) fn move_towards_target(&mut self, base: &Topology) {
         let Some((target, postponed)) = self.target() else { return };
         let mut capacity = Capacity::new(&self.topology, &self.input.memory);
         capacity.set_target(&target);
@@ -68,7 +68,13 @@ impl Next<'_> {
             // A leaving member waits for queued builds, even if a further copy doesn't fit.
             let assignment = &mut self.topology.partitions[partition];
             assignment.lacks_memory &= wanted.iter().all(|id| assignment.holds(*id));
-            let moved = is_held && handovers < MAX_HANDOVERS && self.hand_over(partition, &wanted);
+            // A frozen primary would wait in vain for the write quorum that only this topology gives it (rule T2).
+            let is_writable =
+                |it: &Topology| it.running(&it.partitions[partition]).count() >= base.live.write_quorum as usize;
+            let gains_quorum = !is_writable(base)
+                && is_writable(&self.topology)
+                && !mutant!("primary_freezes_before_it_has_a_write_quorum");
+            let moved = is_held && !gains_quorum && handovers < MAX_HANDOVERS && self.hand_over(partition, &wanted);
             handovers += usize::from(moved);
             if !moved {
                 self.drop_surplus(partition, &wanted);
