@@ -317,16 +317,21 @@ fn said(copy: &mut PartitionCopy) -> Confirm {
     confirms_of(copy, A).remove(0)
 }
 
+/// Adds `copy` as a replica to be built. The primary's next message is the first chunk.
+fn begin_build(primary: &mut PartitionCopy, copy: &mut PartitionCopy) {
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(primary, A, &assignment, 2);
+    change_role(copy, B, &assignment, 2);
+    receive(copy, &messages_for(primary, B, None, CLOCK.now), CLOCK.now);
+    primary.on_confirm(B, &said(copy), CLOCK.now, &mut Vec::new());
+}
+
 #[test]
 fn a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it() {
     let (mut primary, mut copy) = (primary(), PartitionCopy::new(Partition(0), 7));
     commit(&mut primary, (0..100).map(|key| put(key, b"value")));
-    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-    change_role(&mut primary, A, &assignment, 2);
-    change_role(&mut copy, B, &assignment, 2);
-    receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now);
-    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    begin_build(&mut primary, &mut copy);
     receive(&mut copy, &messages_for(&mut primary, B, Some(1 << 20), CLOCK.now), CLOCK.now);
     let late = said(&mut copy);
 
@@ -824,12 +829,7 @@ fn a_build_does_not_restart_at_a_change_that_is_undone() {
     let mut primary = primary();
     let mut copy = PartitionCopy::new(Partition(0), 7);
     commit(&mut primary, [put(0, b"value")]);
-    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::Building, 2)];
-    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-    change_role(&mut primary, A, &assignment, 2);
-    change_role(&mut copy, B, &assignment, 2);
-    receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now);
-    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    begin_build(&mut primary, &mut copy);
     receive(&mut copy, &messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now), CLOCK.now);
 
     primary.begin_undoable();
