@@ -22,6 +22,8 @@ use crate::{output::error_line, replies::KEYS_PER_PAGE};
 
 /// Twice a page, so that a scan doesn't make the lag grow.
 const CHANGES_PER_STEP: usize = 2 * KEYS_PER_PAGE;
+/// A scan that copies gets this many times the time that changes of large keys have taken.
+const SCAN_SHARE: u32 = 3;
 /// Lets the changes of a hot key accumulate.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +58,7 @@ struct Survey {
     databases: BTreeSet<u32>,
     swaps: u64,
     target_evictions: u64,
-    /// The target's evictions since the start. Its counter begins again when a node restarts.
+    /// The target's evictions since the start. Its counter begins again when the target restarts.
     evicted: u64,
 }
 
@@ -66,6 +68,10 @@ struct Copying {
     unscanned: BTreeSet<u32>,
     /// The time from which the rate limit allows the next page.
     next_page: Instant,
+    /// How long the last page has taken.
+    page_time: Duration,
+    /// Changes wait until then, or a large key that changes all the time would be copied again for each page.
+    next_changes: Instant,
     has_completed: bool,
     reconnects: u32,
     failures: Faults,
@@ -106,6 +112,8 @@ impl<'a> Migration<'a> {
         let copying = Copying {
             unscanned: BTreeSet::new(),
             next_page: now,
+            page_time: Duration::ZERO,
+            next_changes: now,
             has_completed: false,
             reconnects: 0,
             failures: Faults::default(),
@@ -167,7 +175,13 @@ impl<'a> Migration<'a> {
         if self.survey.at.elapsed() >= SURVEY_INTERVAL {
             self.survey().await?;
         }
-        self.copy_changes().await?;
+        let began = Instant::now();
+        let changes_wait = matches!(self.task, Task::Copy(_)) && began < self.copying.next_changes;
+        if !changes_wait {
+            self.copy_changes().await?;
+            let usual = self.copying.page_time * (CHANGES_PER_STEP / KEYS_PER_PAGE) as u32;
+            self.copying.next_changes = Instant::now() + began.elapsed().saturating_sub(usual) * SCAN_SHARE;
+        }
         self.choose_task().await?;
         let is_scanning = match self.task {
             Task::Idle => false,
@@ -176,7 +190,7 @@ impl<'a> Migration<'a> {
         };
         if is_scanning {
             self.scan_page().await?;
-        } else if self.pair.changes().count() < CHANGES_PER_STEP {
+        } else if self.pair.changes().count() < CHANGES_PER_STEP || changes_wait {
             sleep(IDLE_PAUSE).await;
         }
         match self.verdict() {
@@ -308,6 +322,7 @@ impl<'a> Migration<'a> {
         };
         if let Task::Copy(_) = self.task {
             self.copy(page.database, page.keys.clone(), Action::Repair).await?;
+            self.copying.page_time = began.elapsed();
             self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.plan.rate;
         } else {
             self.compare(page.database, page.keys.clone()).await?;

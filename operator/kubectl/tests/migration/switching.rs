@@ -1,6 +1,11 @@
 //! Moving an application that is in use.
 
-use std::process::Stdio;
+use std::{
+    process::Stdio,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
 
 use mizuya_testkit::{Cluster, Redis};
 
@@ -101,4 +106,33 @@ fn a_script_finishes_with_a_line_and_cannot_forget_to() {
     let printed = Migration::spawn(&mut command(&["--replace", "-o", "json"])).finish();
     let outcome: serde_json::Value = serde_json::from_str(&printed[printed.find('{').unwrap()..]).unwrap();
     assert_eq!([&outcome["equal"], &outcome["different"]], [1, 0]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_large_key_that_keeps_changing_is_not_copied_again_for_each_page() {
+    const PAGES: usize = 100;
+    let (source, target) = (Redis::start(), Redis::start());
+    let mut client = source.client();
+    repeat(&mut client, PAGES * 500, |number| format!("SET key:{number} 1"));
+    repeat(&mut client, 100_000, |number| format!("ZADD board {number} member:{number}"));
+    let is_copied = AtomicBool::new(false);
+    let migration = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_copied.load(Ordering::Relaxed) {
+                client.ask("ZINCRBY board 1 member:0");
+                thread::sleep(Duration::from_millis(10));
+            }
+        });
+        let migration = Migration::start(source.address(), target.address(), &["--rate", "1000000"]).following();
+        is_copied.store(true, Ordering::Relaxed);
+        migration
+    });
+    let statistics = source.client().ask("INFO commandstats");
+    migration.finish();
+    assert_equal(source.address(), target.address());
+    let scans: usize =
+        statistics.split("cmdstat_zscan:calls=").nth(1).unwrap().split(',').next().unwrap().parse().unwrap();
+    // One copy takes about 200 calls.
+    assert!(scans < 200 * PAGES / 10, "{scans}");
 }
