@@ -30,9 +30,11 @@ impl Passwords {
         self.0.is_empty()
     }
 
+    /// Ignores line endings after the password, as in the file. An application that reads the same Secret sends them.
     pub(super) fn contain(&self, password: &[u8]) -> bool {
+        let length = password.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
         // The comparison's timing can leak only the hash, which reveals nothing about the password.
-        self.0.contains(&hash(password))
+        self.0.contains(&hash(password)) || length > 0 && self.0.contains(&hash(&password[..length]))
     }
 }
 
@@ -44,7 +46,16 @@ mod tests {
     fn a_password_may_be_given_as_redis_shows_it() {
         let hash = "#16367aacb67a4a017c8da8ab95682ccb390863780f7114dda0a0e0c55644c7c4";
         let passwords = Passwords::read(format!("{hash}\r\n#first\n").as_bytes());
-        for (password, is_right) in [("second", true), ("#first", true), ("first", false), (hash, false)] {
+        for (password, is_right) in [
+            ("second", true),
+            ("second\n", true),
+            ("second\r\n", true),
+            ("second ", false),
+            ("\n", false),
+            ("#first", true),
+            ("first", false),
+            (hash, false),
+        ] {
             assert_eq!(passwords.contain(password.as_bytes()), is_right, "{password}");
         }
     }
