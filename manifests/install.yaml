@@ -2279,20 +2279,10 @@ spec:
                     - message: must be a duration such as 500ms, 5s, 1h30m or 14d
                       rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
                   storageClassName:
-                    description: Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it again.
+                    description: Storage class of the volumes. If unset, the default class is used. To change it once a volume is bound, remove `storage` and add it again.
                     maxLength: 1024
                     type: string
                 type: object
-                x-kubernetes-validations:
-                - fieldPath: .size
-                  message: 'storage.size cannot be lowered, because Kubernetes can''t shrink volumes: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
-                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))'
-                - fieldPath: .storageClassName
-                  message: 'storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
-                  rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
-                - fieldPath: .encryptionSecretName
-                  message: 'storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the key, use the same Secret and add a line above the old key'
-                  rule: '!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)'
               tls:
                 description: TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
@@ -2974,7 +2964,7 @@ spec:
                 maximum: 2147483647.0
                 type: integer
               volumeSize:
-                description: Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.
+                description: Size of the smallest volume, such as `12Gi`. Absent without `spec.storage`, and until a claim is bound.
                 maxLength: 1024
                 type: string
             type: object
@@ -2987,8 +2977,14 @@ spec:
         - message: 'metadata.name becomes the name of a Service: use lower-case letters, digits and ''-'', begin with a letter and end with a letter or digit'
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - fieldPath: .spec.storage.size
-          message: 'storage.size is below status.volumeSize, and Kubernetes can''t shrink volumes: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
-          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
+          message: 'storage.size is below status.volumeSize, and Kubernetes can''t shrink volumes: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
+          rule: '!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || has(oldSelf.spec.storage.size) && self.spec.storage.size == oldSelf.spec.storage.size || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
+        - fieldPath: .spec.storage.storageClassName
+          message: 'storage.storageClassName cannot be changed once a volume is bound: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
+          rule: '!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || (has(self.spec.storage.storageClassName) ? self.spec.storage.storageClassName : ''-'') == (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : ''-'')'
+        - fieldPath: .spec.storage.encryptionSecretName
+          message: 'storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the key, use the same Secret and add a line above the old key'
+          rule: '!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || !has(oldSelf.spec.storage.encryptionSecretName) || has(self.spec.storage.encryptionSecretName) && self.spec.storage.encryptionSecretName == oldSelf.spec.storage.encryptionSecretName || has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == ''Stalled'' && c.message.contains(''encryptionSecretName''))'
     served: true
     storage: true
     subresources:

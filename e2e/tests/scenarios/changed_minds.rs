@@ -39,6 +39,36 @@ fn changed_storage_is_added_enlarged_and_removed_without_client_errors() {
     });
 }
 
+#[test]
+fn changed_storage_that_cannot_be_provided_can_be_taken_back() {
+    scenario("storage-reverted", LIMIT, async |scenario| {
+        let cache = scenario.cache("reverted");
+        cache.apply(&json!({ "replicas": 1, "storage": { "size": "1Gi", "storageClassName": "misspelt" } })).await?;
+        wait_for_claims(&cache, "a claim", |claims| claims.len() == 1).await?;
+        // Kubernetes dates objects in whole seconds.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cache.patch(&json!({ "storage": { "storageClassName": null } })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let refusal = cache.patch(&json!({ "storage": { "storageClassName": "other" } })).await.err();
+        ensure!(format!("{refusal:?}").contains("cannot be changed once a volume is bound"), "{refusal:?}");
+
+        // The default class can't expand volumes.
+        let uids = cache.pod_uids().await?;
+        cache.patch(&json!({ "storage": { "size": "2Gi" } })).await?;
+        cache.wait_for_condition("Degraded", "True", READY_LIMIT).await?;
+        cache.patch(&json!({ "storage": { "size": "1Gi" } })).await?;
+        cache.wait_for_condition("Degraded", "False", READY_LIMIT).await?;
+
+        cache.patch(&json!({ "storage": { "encryptionSecretName": "missing" } })).await?;
+        cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
+        cache.patch(&json!({ "storage": { "encryptionSecretName": null } })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(crate::storage::claimed(&cache).await? == "1Gi", "new volumes would get the size that was taken back");
+        ensure!(cache.pod_uids().await? == uids, "a pod was replaced");
+        Ok(())
+    });
+}
+
 /// When the only pod is replaced, a second one has to hold its keys meanwhile.
 #[test]
 fn changed_mode_from_single_to_ha_and_back_keeps_the_keys_and_so_does_a_volume_for_the_only_pod() {

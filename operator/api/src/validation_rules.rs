@@ -360,37 +360,36 @@ pub const RULES: &[Rule] = &[
         [" >= duration('1ms')", " <= duration('100ms')"],
         "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off"
     ),
-    rule(
-        "spec.storage",
-        ".size",
-        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || \
-         !quantity(self.size).isLessThan(quantity(oldSelf.size))",
-        "storage.size cannot be lowered, because Kubernetes can't shrink volumes: remove storage, wait until the cache \
-         is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
-    ),
-    // If the old spec had no size, only the status records the size that the operator chose.
+    // Until a claim is bound there is no `volumeSize`, and every field of `storage` may change.
     rule(
         "",
         ".spec.storage.size",
-        "!has(self.spec.storage) || !has(self.spec.storage.size) || \
-         !isQuantity(self.spec.storage.size) || \
-         !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
+        "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || \
+         !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || \
+         has(oldSelf.spec.storage.size) && self.spec.storage.size == oldSelf.spec.storage.size || \
          !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
         "storage.size is below status.volumeSize, and Kubernetes can't shrink volumes: raise it or leave it out. For \
          smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage \
-         again",
+         again. The keys stay in memory meanwhile",
     ),
     rule(
-        "spec.storage",
-        ".storageClassName",
-        "has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)",
-        "storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any \
-         retained claims, and set storage again. The keys stay in memory meanwhile",
+        "",
+        ".spec.storage.storageClassName",
+        "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || \
+         (has(self.spec.storage.storageClassName) ? self.spec.storage.storageClassName : '-') == \
+         (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : '-')",
+        "storage.storageClassName cannot be changed once a volume is bound: remove storage, wait until the cache is \
+         Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
+    // While the Secret is missing or invalid, the operator applies nothing.
     rule(
-        "spec.storage",
-        ".encryptionSecretName",
-        "!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)",
+        "",
+        ".spec.storage.encryptionSecretName",
+        "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(oldSelf.status.volumeSize) || \
+         !has(oldSelf.spec.storage.encryptionSecretName) || has(self.spec.storage.encryptionSecretName) && \
+         self.spec.storage.encryptionSecretName == oldSelf.spec.storage.encryptionSecretName || \
+         has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Stalled' && \
+         c.message.contains('encryptionSecretName'))",
         "storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the \
          key, use the same Secret and add a line above the old key",
     ),

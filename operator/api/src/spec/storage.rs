@@ -17,8 +17,8 @@ pub struct Storage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::size")]
     pub size: Option<Quantity>,
-    /// Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it
-    /// again.
+    /// Storage class of the volumes. If unset, the default class is used. To change it once a volume is bound,
+    /// remove `storage` and add it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
     /// Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node

@@ -41,7 +41,7 @@ pub struct CacheClusterStatus {
     /// `spec.image` to it, or set `spec.update.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub available_image: Option<String>,
-    /// Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.
+    /// Size of the smallest volume, such as `12Gi`. Absent without `spec.storage`, and until a claim is bound.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_size: Option<String>,
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.

@@ -4,7 +4,11 @@
 //! memory for entries, so the volumes of a new cache are sized from its memory limit. After that only `storage.size`
 //! expands them: changing the memory should not provision storage as a side effect.
 
-use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::api::resource::Quantity};
+use k8s_openapi::{
+    api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
+    apimachinery::pkg::api::resource::Quantity,
+    jiff::Timestamp,
+};
 
 use super::{
     children::{pod_size::memory_limit, pod_template::DATA_VOLUME},
@@ -36,6 +40,8 @@ pub struct Claim {
     pub requested: Option<Quantity>,
     /// The actual size. Less than requested during an expansion, and `None` until the claim is bound.
     pub capacity: Option<Quantity>,
+    /// When the claim was created, if it is *blank*: not bound, and without a source of data such as a backup.
+    pub blank_since: Option<Timestamp>,
 }
 
 /// Volumes that are smaller than `storage.size`, or that two snapshots of a full node do not fit into.
@@ -53,7 +59,12 @@ impl Claim {
     pub fn of(claim: &PersistentVolumeClaim) -> Self {
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let capacity = claim.status.as_ref().and_then(|status| status.capacity.as_ref());
+        let has_source = |spec: &PersistentVolumeClaimSpec| {
+            spec.volume_name.is_some() || spec.selector.is_some() || spec.data_source_ref.is_some()
+        };
+        let is_blank = capacity.is_none() && !claim.spec.as_ref().is_some_and(has_source);
         Self {
+            blank_since: claim.metadata.creation_timestamp.as_ref().map(|time| time.0).filter(|_| is_blank),
             name: claim.metadata.name.clone().unwrap_or_default(),
             uid: claim.metadata.uid.clone().unwrap_or_default(),
             owners: claim.metadata.owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect(),
@@ -77,8 +88,15 @@ impl Claim {
 /// the spec was written.
 pub fn size_of_new_claims(spec: &CacheClusterSpec, existing: &[Claim]) -> Quantity {
     let given = spec.storage.as_ref().and_then(|storage| storage.size.clone());
-    let known = existing.iter().filter_map(|claim| claim.requested.clone()).chain(given);
+    let kept = existing.iter().filter(|claim| claim.blank_since.is_none());
+    let known = kept.filter_map(|claim| claim.requested.clone()).chain(given);
     known.max_by_key(quantity::bytes).unwrap_or_else(|| size_for_memory(spec))
+}
+
+/// Returns the size of the smallest bound volume. What a volume has beyond its request doesn't count.
+pub fn smallest(claims: &[Claim]) -> Option<&Quantity> {
+    let bound = claims.iter().filter(|claim| claim.capacity.is_some());
+    bound.flat_map(|claim| claim.requested.iter().chain(&claim.capacity)).min_by_key(|size| quantity::bytes(size))
 }
 
 /// Returns the default volume size for the spec's memory limit, in whole GiB.

@@ -179,7 +179,7 @@
 - name: storage-shrunk
   before: {storage: {size: 2Gi}}
   spec: {storage: {size: 1Gi}}
-  refused: 'storage.size cannot be lowered'
+  refused: 'storage.size is below status.volumeSize'
 - name: storage-of-another-class
   before: {storage: {}}
   spec: {storage: {storageClassName: fast}}

@@ -21,7 +21,7 @@ use std::{
 use k8s_openapi::{
     api::{
         apps::v1::{DaemonSet, StatefulSet, StatefulSetStatus},
-        core::v1::{Container, Pod, PodSpec, ResourceRequirements},
+        core::v1::{Container, PersistentVolumeClaimSpec, Pod, PodSpec, ResourceRequirements},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::{
@@ -340,8 +340,11 @@ impl KubernetesState {
 
     /// Size of the volume claims in the `StatefulSet`. `None` if it has no claim template.
     pub fn current_volume_size(&self) -> Option<&Quantity> {
-        let claims = self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref()?;
-        claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
+        self.claim_template()?.resources.as_ref()?.requests.as_ref()?.get("storage")
+    }
+
+    pub fn claim_template(&self) -> Option<&PersistentVolumeClaimSpec> {
+        self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref()?.first()?.spec.as_ref()
     }
 
     /// Returns the volume size to render. It is immutable in an existing `StatefulSet` (rule O16, volumes).

@@ -20,7 +20,7 @@ use crate::{
         children::pod_template::DATA_VOLUME,
         observed::{KubernetesState, Observed, PodState},
         quantity,
-        volumes::Claim,
+        volumes::{self, Claim},
     },
 };
 
@@ -29,11 +29,18 @@ const LOST_VOLUME_SECONDS: i64 = 60;
 /// Each costs a request. The claims that another `StatefulSet` has left have the lowest ordinals.
 const CHECKED_CLAIMS: usize = 16;
 
-/// Whether the `StatefulSet` has to be recreated, because this spec adds, removes or enlarges its volumes.
+/// Whether the `StatefulSet` has to be recreated, because this spec adds, removes or changes its volumes.
 pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
     match (kubernetes.current_volume_size(), &spec.storage) {
-        // Don't replace a stopped `StatefulSet`: its annotation records the former number of pods.
-        (Some(size), Some(_)) => kubernetes.current_replicas() > 0 && wanted_bytes(spec) > quantity::bytes(size),
+        (Some(size), Some(storage)) => {
+            let class = kubernetes.claim_template().and_then(|claim| claim.storage_class_name.as_ref());
+            // An expansion that no claim has accepted can be taken back.
+            let new_size = quantity::bytes(&volumes::size_of_new_claims(spec, &kubernetes.volume_claims));
+            let is_lowered = storage.size.is_some() && new_size < quantity::bytes(size);
+            let differs = wanted_bytes(spec) > quantity::bytes(size) || is_lowered;
+            // A stopped `StatefulSet` is replaced only if it must be: its annotation records the former number of pods.
+            kubernetes.current_replicas() > 0 && differs || class != storage.storage_class_name.as_ref()
+        }
         (size, storage) => kubernetes.stateful_set.is_some() && size.is_some() != storage.is_some(),
     }
 }
@@ -84,7 +91,8 @@ pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
 /// Plans patches and deletions of claims. `progress` is the cache's progress apart from these steps.
 pub fn steps(observed: &Observed, progress: &ClusterProgress) -> Vec<Step> {
     let step = |claim: &Claim| {
-        if is_unused(observed, claim) && *progress == ClusterProgress::Complete || is_lost(observed, claim) {
+        let is_unused = is_unused(observed, claim) && *progress == ClusterProgress::Complete;
+        if is_unused || is_lost(observed, claim) || is_of_former_template(&observed.kubernetes, claim) {
             return Some(KubernetesWrite::DeleteClaim { claim: claim.name.clone(), uid: claim.uid.clone() });
         }
         patch(&observed.kubernetes, claim)
@@ -133,6 +141,13 @@ fn is_unused(observed: &Observed, claim: &Claim) -> bool {
                 is_removed && storage.retention.when_scaled == RetentionPolicy::Delete
             }
         }
+}
+
+/// Whether a blank claim may ask for a class or size that was corrected since. Kubernetes creates it again.
+fn is_of_former_template(kubernetes: &KubernetesState, claim: &Claim) -> bool {
+    let set = kubernetes.stateful_set.as_ref().filter(|_| kubernetes.claim_template().is_some());
+    let created = set.and_then(|set| set.metadata.creation_timestamp.as_ref());
+    claim.blank_since.zip(created).is_some_and(|(claim, set)| claim < set.0)
 }
 
 /// Whether the claim keeps its pod from running, and the other nodes have every key without it.

@@ -15,7 +15,7 @@ use crate::{
         observed::Observed,
         plan::{capacity::ClusterSize, progress::ClusterProgress, rotation},
         preview::preview,
-        quantity, validation,
+        quantity, validation, volumes,
     },
 };
 
@@ -47,7 +47,10 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         updated_replicas: pods.saturating_sub(outdated) as i32,
         image: image.filter(|image| !image.is_empty()),
         available_image: available_image(reconciled),
-        volume_size: kubernetes.current_volume_size().map(|size| size.0.clone()),
+        volume_size: kubernetes
+            .current_volume_size()
+            .and(volumes::smallest(&kubernetes.volume_claims))
+            .map(|size| size.0.clone()),
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
         binding: Some(Binding { name: Child::Connection.name(&id.name) }),
         origins: id.origin_urls(&kubernetes.cluster.spec),
