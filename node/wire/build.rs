@@ -1,13 +1,14 @@
 //! Compiles the protobuf of the admin service and of the peer stream with protox, so that no protoc is needed.
 
 /// Messages of the admin service that `/_stats` and `ACTIVITY` send as JSON.
-const JSON_MESSAGES: [&str; 17] = [
+const JSON_MESSAGES: [&str; 18] = [
     "BigKey",
     "CacheActivity",
     "ClientGroup",
     "ClientTraffic",
     "CommandStatistics",
     "CurvePoint",
+    "Counters",
     "DatabaseSize",
     "Histogram",
     "HotKey",

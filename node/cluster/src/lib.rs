@@ -102,7 +102,11 @@ pub use crate::{
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
     reports::status::{ClientConnections, MemberConnections, ProcessUsage},
-    requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand, execute::scripts::LocalScript},
+    requests::{
+        BatchContext, LATE_AFTER, ListPart, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
+        execute::scripts::LocalScript,
+    },
+    topology::view::Standing,
 };
 
 /// One member of a cluster.
@@ -325,7 +329,7 @@ impl Node {
             for name in &report.wake {
                 outboxes.schedule_send(name, partition, effects);
             }
-            if !report.in_sync.is_empty() || !report.lost.is_empty() {
+            if !report.in_sync.is_empty() || !report.lost.is_empty() || report.wanted.is_some() {
                 reports.push(report);
             }
         }
@@ -336,13 +340,15 @@ impl Node {
             let max_nodes = self.sizing.lock().max_nodes();
             partitions.process_samples(topology, primaries, max_nodes, clock.now);
         }
-        partitions.remove_expired(clock, outboxes, effects);
+        let mut eviction = EvictionContext { clock, random, outboxes, effects };
+        let has_dead_entries = partitions.remove_expired(&mut eviction);
         partitions.drop_outdated_entries(&self.shared.view.routing());
         let shed = partitions.copies_to_shed(&self.shared.view.routing()).into_iter();
         reports.push(CopyReports { lost: shed.map(|id| (id, Demotion::Shed)).collect(), ..CopyReports::default() });
-        let mut eviction = EvictionContext { clock, random, outboxes, effects };
         partitions.evict_excess(&mut eviction);
-        partitions.enforce_quotas(nonempty_partitions, &mut eviction);
+        if !has_dead_entries {
+            partitions.enforce_quotas(nonempty_partitions, &mut eviction);
+        }
         outboxes.reply_all(due, effects);
         for (partition, attempt) in inquiries {
             self.requests.inquire(partition, attempt, &mut self.call(clock, random, effects));

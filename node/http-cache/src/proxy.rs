@@ -159,6 +159,12 @@ impl Proxy {
     /// Forwards a request uncached. Runs in its own task, so that a write invalidates its URL even if the client
     /// disconnects.
     async fn bypass(&self, parts: request::Parts, body: BufferedBody, permits: Permits) -> Response<Body> {
+        if !parts.method.is_safe() && self.upstream.cluster.is_too_late().await {
+            return refused(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not sent: the request has waited during a pause; try again",
+            );
+        }
         let upstream = self.upstream.clone();
         let task = tokio::spawn(async move {
             let response = upstream.bypass(&parts, body).await;

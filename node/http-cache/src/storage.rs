@@ -39,6 +39,9 @@ pub trait Storage: Send + Sync + 'static {
 pub trait Cluster: Storage {
     /// False while this node is known to have no quorum.
     fn is_available(&self) -> bool;
+    /// Whether a request that has just been read may have waited while this node was declared down (rule C10, late
+    /// writes). After any pause the answer takes a moment, so that the request is dropped if its client has left.
+    fn is_too_late(&self) -> BoxFuture<'_, bool>;
     /// `INVALIDATEPREFIX`.
     fn invalidate_prefix(&self, prefix: Bytes) -> StorageResult<'_, ()>;
     /// Number of nodes that share an origin's concurrency limit.

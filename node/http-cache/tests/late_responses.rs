@@ -79,6 +79,10 @@ impl Storage for SlowStorage {
 }
 
 impl Cluster for SlowStorage {
+    fn is_too_late(&self) -> futures::future::BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     fn is_available(&self) -> bool {
         true
     }

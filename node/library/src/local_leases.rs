@@ -72,7 +72,7 @@ impl LocalLeases {
         let now = self.opened.elapsed().as_millis() as u64;
         self.sequence += 1;
         let version = Version { sequence: self.sequence, ..Version::default() };
-        for (map, key) in self.store.expired(Millis(now), EXPIRED_AT_ONCE, |_, _, _| false) {
+        for (map, key) in self.store.expired(Millis(now), EXPIRED_AT_ONCE) {
             self.store.apply(&Op::Remove { map, key, cause: Cause::Expired }, version);
         }
         let context = Context {

@@ -59,7 +59,8 @@ const MAX_COMPILED: usize = 500;
 /// string table with collisions.
 const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
 /// Limits for compiling a script without running it.
-const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: MAX_KEPT_BYTES };
+const COMPILE_LIMITS: Limits =
+    Limits { time: Duration::from_millis(100), overtime_until: Duration::ZERO, memory: MAX_KEPT_BYTES };
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// Returns the SHA-1 by which `EVALSHA` calls a script.
@@ -87,11 +88,13 @@ pub struct Ran {
     pub result: Result<Reply, Reply>,
     /// Estimated duration in nanoseconds.
     pub work: usize,
+    /// The time on the wall clock since the script began or was last resumed.
+    pub duration: Duration,
 }
 
 impl Ran {
     fn failed(error: Reply) -> Self {
-        Self { result: Err(error), work: 0 }
+        Self { result: Err(error), work: 0, duration: Duration::ZERO }
     }
 }
 
@@ -165,11 +168,12 @@ impl Interpreter {
         self.watch.begin(limits);
         let result = run(self);
         let work = self.watch.elapsed().as_nanos() as usize;
+        let duration = self.watch.wall_time();
         let result = match self.watch.end() {
             Some(reason) => Err(reason),
             None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
         };
-        Ran { result, work }
+        Ran { result, work, duration }
     }
 
     /// Fails only if memory is exhausted.

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_store::resp::Reply;
+use mizuya_store::resp::{Declined, Reply};
 use mlua::{HookTriggers, Lua, VmState};
 use nix::time::ClockId;
 
@@ -32,21 +32,23 @@ const VALUES_PER_CHECK: u32 = 16;
 pub struct Limits {
     /// CPU time, so that a short script doesn't fail when its container waits for its CPU quota.
     pub time: Duration,
+    /// A script that has used its CPU time may continue until this much time has passed on the wall clock.
+    pub overtime_until: Duration,
     /// Maximum bytes of the script's values, besides its arguments. Its result has the same limit.
     pub memory: usize,
 }
 
 impl Limits {
-    /// Clamps `memory` to between 4 and 32 MiB.
+    /// Clamps `memory` to between 4 and 64 MiB.
     pub fn new(time: Duration, memory: usize) -> Self {
-        Self { time, memory: memory.clamp(4 << 20, 32 << 20) }
+        Self { time, overtime_until: Duration::ZERO, memory: memory.clamp(4 << 20, 64 << 20) }
     }
 }
 
 /// Aborts scripts that hold a lock which urgent work needs. Under a CPU limit, their CPU time may stretch over seconds.
 ///
-/// While a request is active, a script is aborted once its time limit has passed on the wall clock. A script that has
-/// used less than a tenth of its CPU time is exempt: it is short, and was only descheduled.
+/// While a request is active, a script is aborted with [`Declined::NotNow`] once its CPU time limit has passed on the
+/// wall clock. A script that has used less than a tenth of that time is exempt: it is short, and was only descheduled.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicUsize>);
 
@@ -113,22 +115,20 @@ impl Watch {
         if self.next_check.get().is_none_or(|next| Instant::now() < next) {
             return Ok(());
         }
-        let time = self.limits.get().time;
-        let Some(left) = time.checked_sub(self.elapsed()) else {
-            let error = format!("ERR the script took longer than {} ms and was aborted", time.as_millis());
-            return Err(self.stop(Reply::error(error)));
-        };
+        let Limits { time, overtime_until, .. } = self.limits.get();
+        let used = self.elapsed();
+        let wall = self.wall_time();
+        if used > time && wall >= overtime_until {
+            let limit = time.max(overtime_until).as_millis();
+            return Err(self.stop(Reply::error(format!("ERR the script took longer than {limit} ms and was aborted"))));
+        }
         if let Some(pause) = &*self.pause.borrow() {
             return self.suspended(pause).map_err(|reason| self.stop(reason));
         }
-        let is_overdue = time.saturating_sub(left) >= time / 10
-            && self.started.get().is_some_and(|started| started.elapsed() >= time);
-        if is_overdue && self.interrupt.borrow().as_ref().is_some_and(Interrupt::is_requested) {
-            let error =
-                format!("ERR the script took longer than {} ms on a busy CPU and was aborted", time.as_millis());
-            return Err(self.stop(Reply::error(error)));
+        if used >= time / 10 && wall >= time && self.interrupt.borrow().as_ref().is_some_and(Interrupt::is_requested) {
+            return Err(self.stop(Reply::Declined(Declined::NotNow)));
         }
-        self.next_check.set(Some(Instant::now() + left.min(SHORT)));
+        self.next_check.set(Some(Instant::now() + SHORT));
         Ok(())
     }
 
@@ -160,9 +160,14 @@ impl Watch {
         self.stopped.borrow().is_some()
     }
 
+    /// Returns the time since the script began or was resumed.
+    pub(crate) fn wall_time(&self) -> Duration {
+        self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
+    }
+
     /// Returns the script's CPU time so far. Wall time stands in for the first millisecond after a start or resume.
     pub(crate) fn elapsed(&self) -> Duration {
-        let wall = self.started.get().map_or(Duration::ZERO, |started| started.elapsed());
+        let wall = self.wall_time();
         if wall < SHORT {
             return self.used_before.get() + wall;
         }

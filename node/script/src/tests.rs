@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::*;
 
 /// Enough time for every script that ends, also under a sanitizer on a slow machine.
-const LIMITS: Limits = Limits { time: Duration::from_mins(1), memory: 2 << 20 };
+const LIMITS: Limits = Limits { time: Duration::from_mins(1), overtime_until: Duration::ZERO, memory: 2 << 20 };
 /// For scripts that may run until their time limit.
 const BRIEF: Limits = Limits { time: Duration::from_millis(300), ..LIMITS };
 
@@ -328,7 +328,7 @@ fn strings_that_collide_in_luas_table_count_for_the_time_limit() {
         ("return #cmsgpack.unpack(ARGV[1])", &[&msgpack]),
     ];
     for (script, args) in cases {
-        let limits = Limits { memory: 32 << 20, time: Duration::from_millis(100) };
+        let limits = Limits::new(Duration::from_millis(100), 32 << 20);
         let call = Call { text: script.as_bytes(), keys: &[], args, limits, random: 1 };
         let ran = super::run(call, &Interrupt::default(), |_| {
             Ok(Reply::Array(strings.iter().map(|text| Reply::text(text)).collect()))
@@ -351,7 +351,7 @@ fn an_interrupt_ends_a_descheduled_script_only_if_it_is_slow() {
         super::run(call, &interrupt, sleep).result
     };
     assert_eq!(run("for _ = 1, 100 do end return 1"), Ok(Reply::Integer(1)));
-    assert!(matches!(run("while true do end"), Err(Reply::Error(text)) if text.contains("on a busy CPU")));
+    assert_eq!(run("while true do end"), Err(Reply::Declined(mizuya_store::resp::Declined::NotNow)));
 }
 
 fn suspendable(limits: Limits, source: &'static str) -> Suspendable {

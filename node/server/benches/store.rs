@@ -52,7 +52,7 @@ fn main() {
     measure("get, miss", entries, |i| assert!(!bench.get(bench.entries + i)));
     measure("overwrite", entries, |i| bench.put(shuffled(i, 2) % bench.entries, expires(i)));
     measure("find expired, none", entries, |i| {
-        assert!(bench.stores[i as usize % PARTITIONS].expired(Millis(1000), 100, |_, _, _| false).is_empty());
+        assert!(bench.stores[i as usize % PARTITIONS].expired(Millis(1000), 100).is_empty());
     });
     bench.bytes = bench.stores.iter().map(Store::bytes).sum();
     bench.limit = bench.bytes;

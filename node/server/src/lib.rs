@@ -49,6 +49,7 @@ pub mod memory;
 mod open_files;
 pub mod peer;
 pub mod process;
+mod pulse;
 pub mod security;
 mod threads;
 mod volume;

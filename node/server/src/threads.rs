@@ -16,6 +16,7 @@ use std::{
     thread,
 };
 
+use futures::future::OptionFuture;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     runtime::{Builder, Handle},
@@ -23,6 +24,8 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::pulse::Pulse;
 
 /// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;
@@ -113,6 +116,7 @@ pub(crate) struct Threads {
 
 struct Thread {
     handle: Handle,
+    pulse: Arc<Pulse>,
     /// A task of [`Threads::run_on_each`] is pending on this thread.
     has_work: Arc<AtomicBool>,
     /// A probe task of [`Threads::longest_stall`] is pending on this thread.
@@ -123,7 +127,8 @@ struct Thread {
 
 impl Thread {
     fn new(handle: Handle) -> Self {
-        Self { handle, has_work: Arc::default(), is_asked: Arc::default(), stalled: Arc::default() }
+        let pulse = Pulse::start(&handle);
+        Self { handle, pulse, has_work: Arc::default(), is_asked: Arc::default(), stalled: Arc::default() }
     }
 }
 
@@ -202,25 +207,32 @@ impl Threads {
         &self,
         tasks: &mut JoinSet<()>,
         stream: TcpStream,
-        serve: impl FnOnce(TcpStream) -> F + Send + 'static,
+        serve: impl FnOnce(TcpStream, Arc<Pulse>) -> F + Send + 'static,
     ) {
-        let stream = stream.into_std();
         let place = Arriving::new().await;
+        let thread = self.least_busy_thread();
+        let (stream, pulse) = (stream.into_std(), thread.pulse.clone());
+        // Boxed, or the task would keep the space of the arguments for its whole life.
+        let start: Box<dyn FnOnce() -> OptionFuture<F> + Send> = Box::new(move || {
+            // Registers the socket with the thread that runs this.
+            let failed = |error: &_| tracing::debug!(%error, "cannot move a connection to its thread");
+            let stream = stream.and_then(TcpStream::from_std).inspect_err(failed).ok();
+            OptionFuture::from(stream.map(|stream| serve(stream, pulse)))
+        });
         let served = async {
             drop(place);
-            // Registers the socket with the thread that runs this.
-            match stream.and_then(TcpStream::from_std) {
-                Ok(stream) => serve(stream).await,
-                Err(error) => tracing::debug!(%error, "cannot move a connection to its thread"),
-            }
+            start().await;
         };
-        tasks.spawn_on(served, self.least_busy());
+        tasks.spawn_on(served, &thread.handle);
     }
 
     /// The thread with the fewest tasks.
     pub(crate) fn least_busy(&self) -> &Handle {
-        let handles = self.all.iter().map(|thread| &thread.handle);
-        let fewest = handles.min_by_key(|handle| handle.metrics().num_alive_tasks());
+        &self.least_busy_thread().handle
+    }
+
+    fn least_busy_thread(&self) -> &Thread {
+        let fewest = self.all.iter().min_by_key(|thread| thread.handle.metrics().num_alive_tasks());
         fewest.unwrap_or_else(|| unreachable!("there is always one thread"))
     }
 }

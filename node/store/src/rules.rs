@@ -175,9 +175,11 @@ impl Rules {
             prefix: Bytes::from(rule.prefix.clone()),
             is_limited: rule.max_memory > 0,
             eviction: rule.eviction,
+            serve_stale: rule.serve_stale,
         });
         let limits = all().map(|(_, rule)| rule.max_memory).filter(|limit| *limit > 0).collect();
-        EvictionRules { groups: Groups::new(groups, eviction), limits }
+        let groups = Groups::new(groups, eviction).with_origin_prefixes(self.origin_prefixes.to_vec());
+        EvictionRules { groups, limits }
     }
 
     /// Whether any rule makes reads of stored keys miss.

@@ -64,7 +64,7 @@ impl CacheActivity {
         slow_log.sort_by_key(|command| Reverse((command.unix_time_ms, command.id)));
         slow_log.truncate(SLOW_LOG_LENGTH);
         let clients = ClientGroup::merged(nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.clients)));
-        Self { nodes, unreachable, keys: Some(keys), slow_log, clients }
+        Self { nodes, unreachable, keys: Some(keys), slow_log, clients, ..Self::default() }
     }
 
     /// Sums the client traffic of all nodes that answered.

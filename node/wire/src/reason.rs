@@ -178,6 +178,8 @@ pub enum Reason {
     CopiesStalled,
     /// Entries with `eviction: last` were evicted, because protected entries alone fill a node.
     ProtectedEntriesEvicted,
+    /// Keys were evicted within the last ten minutes, to make room for the copies of a missing node.
+    EvictedForCopies,
     /// Entries with `eviction: never` take 90 % of a node's memory or of their quota. At 97 %, their writes get `OOM`.
     PinnedMemoryFull,
     /// A hash, set or list has reached 70 % of the size at which it can't grow further.

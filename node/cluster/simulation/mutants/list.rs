@@ -581,6 +581,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "buffered_read_is_repeated_after_a_later_read",
         "tests::forwards::a_buffered_read_is_not_repeated_once_a_later_read_is_answered",
     ),
+    mutant(
+        "held_read_is_repeated_after_a_later_read",
+        "tests::forwards::a_held_read_is_not_repeated_once_a_later_read_is_answered",
+    ),
+    mutant(
+        "stream_starts_before_the_log",
+        "replica::tests::a_late_report_of_a_gap_does_not_make_the_primary_send_forever",
+    ),
     mutant("former_primaries_wait_for_each_other", "tests::forwards::two_former_primaries_do_not_wait_for_each_other"),
     mutant("returned_commands_wait_behind_later_ones", planned_changes_refuse_nothing::NAME),
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),
@@ -691,8 +699,28 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("late_topology_ends_a_handover", "replica::tests::what_was_handed_over_stays_at_rest"),
     mutant("slow_replica_gets_duplicates", "replica::tests::a_change_is_sent_again_only_if_the_replica_lacks_it"),
     mutant(
-        "forward_is_executed_after_a_pause",
-        "scenarios::late_pods::a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones",
+        "write_from_a_down_member_is_executed",
+        "scenarios::late_pods::the_writes_of_a_node_that_was_declared_down_overwrite_no_later_ones",
+    ),
+    mutant(
+        "unused_copy_evicts",
+        "scenarios::late_pods::a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause",
+    ),
+    mutant(
+        "short_pause_evicts_for_the_write_quorum",
+        "scenarios::late_pods::a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause",
+    ),
+    mutant(
+        "last_versions_are_not_saved",
+        "scenarios::late_pods::the_snapshot_of_an_earlier_stop_is_restored_only_if_it_missed_no_write",
+    ),
+    mutant(
+        "live_entries_are_evicted_before_dead_ones",
+        "scenarios::eviction::no_live_entry_is_evicted_while_dead_ones_hold_the_memory",
+    ),
+    mutant(
+        "exiting_member_takes_partitions_again",
+        "scenarios::planned_changes::a_node_whose_drain_is_cancelled_as_it_exits_gets_no_partitions_back",
     ),
     mutant(
         "forwards_wait_for_a_paused_member",
@@ -819,6 +847,20 @@ pub(crate) const MUTANTS: &[Mutant] = &[
 /// Mutants that disable one of two safeguards, each with the safeguard that remains. They are only played if `ONLY`
 /// names them.
 pub(crate) const REDUNDANT: &[(Mutant, &str)] = &[
+    (
+        mutant(
+            "forward_is_executed_after_a_pause",
+            "scenarios::late_pods::a_write_that_was_forwarded_to_a_paused_node_neither_delays_nor_overwrites_later_ones",
+        ),
+        "the member passes the write on while it is down, and the new primary refuses it",
+    ),
+    (
+        mutant(
+            "queued_write_outlasts_a_rejoin",
+            "scenarios::late_pods::the_writes_of_a_node_that_was_declared_down_overwrite_no_later_ones",
+        ),
+        "the member forwards its queue as soon as it learns that it is down, and the primaries refuse it",
+    ),
     (
         mutant(
             "victims_come_from_the_partition_that_is_written",

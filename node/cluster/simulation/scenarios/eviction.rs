@@ -91,3 +91,22 @@ fn entries_that_were_read_before_a_roll_outlive_a_scan_after_it() {
     assert!(misses < 40, "{misses} of 400");
     client.finish();
 }
+
+#[test]
+fn no_live_entry_is_evicted_while_dead_ones_hold_the_memory() {
+    let mut client = Client::new(32, 0);
+    client.write("lasting:", 300, 1000);
+    let value = "x".repeat(1000);
+    for number in 0..600 {
+        client.send(&["SET", &format!("{{a}}{number}"), &value, "PX", "1"]);
+        // All die within one tick of the deadlines, which no background expiry has reached yet.
+        client.commands = 0;
+    }
+    client.cluster.run_for(2);
+    for number in 0..600 {
+        client.send(&["SET", &format!("{{a}}more{number}"), &value, "PX", "1"]);
+        client.commands = 0;
+    }
+    assert_eq!(client.misses("lasting:", 300), 0);
+    client.finish();
+}

@@ -44,6 +44,11 @@ impl Cache {
         for host in 0..3 {
             self.stop(&[host]);
             self.run_for(7000);
+            // Every partition changes, so that the first node's snapshot is outdated.
+            for round in 0..if host == 0 { 10 } else { 0 } {
+                self.send(&commands(&format!("SET {round}:# 1")));
+                self.send(&commands(&format!("DEL {round}:#")));
+            }
         }
         self.start(0);
         self.start(1);
@@ -641,4 +646,56 @@ fn a_full_cache_that_starts_without_one_volume_builds_no_spare_copies() {
     cache.require(!builds, "no spare copy is built");
     cache.start(2);
     cache.assert_nothing_lost();
+}
+
+#[test]
+fn the_writes_of_a_node_that_was_declared_down_overwrite_no_later_ones() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    cache.cluster.pause(0, 10_000);
+    cache.run_for(5000);
+    assert!(!cache.send_to(1, &commands("SET key:# new")).iter().any(Reply::is_error));
+    // The node reads these from its clients' sockets before it hears from its peers.
+    assert!(cache.send_to(0, &commands("SET key:# old")).iter().all(Reply::is_error));
+    cache.assert_nothing_lost();
+    assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
+}
+
+#[test]
+fn a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause() {
+    for (pause, has_writer) in [(4000, true), (25_000, false)] {
+        let mut cache = Cache::new(Layout { write_quorum: 2, ..Layout::FULL }, 0);
+        cache.cluster.pause(0, pause);
+        while has_writer && cache.cluster.nodes.processes().any(|process| process.is_paused) {
+            cache.send_to(1, &commands("DEL key:#"));
+            cache.run_for(100);
+        }
+        cache.assert_nothing_lost();
+    }
+    let mut cache = Cache::new(Layout { write_quorum: 2, ..Layout::FULL }, 0);
+    cache.cluster.crash(0);
+    for _ in 0..20 {
+        cache.send_to(1, &commands("DEL key:#"));
+        cache.run_for(500);
+    }
+    assert!(!cache.send_to(1, &commands("DEL key:#")).iter().any(Reply::is_error));
+    assert!((1..3).any(|host| cache.problem(host, "EvictedForCopies").is_some()));
+}
+
+#[test]
+fn the_snapshot_of_an_earlier_stop_is_restored_only_if_it_missed_no_write() {
+    for (late, write_quorum, has_writer) in [(0, 1, false), (2, 1, false), (1, 2, false), (0, 1, true)] {
+        let mut cache = Cache::new(Layout { write_quorum, ..VOLUMES }, 0);
+        let keys = cache.keys().len();
+        cache.stop(&[0]);
+        cache.run_for(3000);
+        (0..if has_writer { 10 } else { 0 }).for_each(|_| cache.delete_one());
+        cache.stop(&[1]);
+        cache.run_for(3000);
+        cache.cluster.crash(2);
+        (0..3).filter(|host| *host != late).for_each(|host| cache.start(host));
+        cache.run_for(35_000);
+        cache.start(late);
+        let lost = cache.lost().len();
+        assert!(if has_writer { lost < keys / 3 } else { lost == 0 }, "{lost} of {keys} keys are lost");
+    }
 }

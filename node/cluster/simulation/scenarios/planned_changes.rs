@@ -444,3 +444,18 @@ fn writes_that_wait_for_a_returning_member_do_not_fail_in_its_handover() {
         assert_eq!(cluster.clients.ledger.unknown, 0, "{}", cluster.trace());
     }
 }
+
+#[test]
+fn a_node_whose_drain_is_cancelled_as_it_exits_gets_no_partitions_back() {
+    let mut cluster = Cluster::healthy(ClusterSpec { factor: 1, members: 4, ..ClusterSpec::THREE_NODES }, 0);
+    cluster.drain(3);
+    cluster.wait_until_empty(3);
+    cluster.run_for(2000);
+    let active = TopologyChange::SetState(name_of(3), MemberState::Active);
+    cluster.nodes.node(0).unwrap().admin().request_change(active, cluster.clock(0));
+    cluster.finish_leave(3);
+    cluster.run_for(1000);
+    let topology = cluster.nodes.topology().unwrap();
+    assert!(topology.named(&name_of(3)).is_none_or(|member| !member.state.is_live()), "{:?}", topology.members);
+    assert!(topology.partitions.iter().all(|assignment| topology.is_held(assignment)));
+}

@@ -179,6 +179,7 @@ impl PeersApi<'_> {
                 if partitions.receive_chunk(&chunk) {
                     cx.schedule_send(from, chunk.partition);
                 }
+                partitions.note_displacement(chunk.partition, &cx.shared.view.routing(), cx.now());
             }
             Message::Digests(digests) if partitions.get(digests.partition).is_some() => {
                 if partitions.lock(digests.partition).compare_digests(&digests) {

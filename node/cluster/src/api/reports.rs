@@ -11,7 +11,7 @@ use mizuya_store::{
 use mizuya_wire::admin;
 
 use crate::{
-    Node,
+    Node, Standing,
     reports::{
         problems,
         status::{self, Backlog, ClientConnections, ProcessUsage},
@@ -63,6 +63,16 @@ impl ReportsApi<'_> {
     /// Checks whether clients should be sent here. The error says why not (rule O10, readiness).
     pub fn ready(self, clock: Clock) -> Result<(), String> {
         status::ready(&self.node.shared, &self.node.control.lock(), clock)
+    }
+
+    /// Returns the milliseconds since the cluster started, or 0 if this node has not joined one.
+    pub fn cluster_age(self, now: Millis) -> u64 {
+        self.node.control.lock().cluster_merge.age(now)
+    }
+
+    /// Returns whether this node was declared down after `since`. Takes no lock.
+    pub fn standing(self, since: Millis, now: Millis) -> Standing {
+        self.node.shared.view.standing(since, now)
     }
 
     /// Whether clients should reconnect elsewhere: this member can't serve, and the others probably can.

@@ -158,6 +158,11 @@ impl RequestsApi<'_> {
         self.node.requests.delayed.unblock_fetches_of(connection, &mut self.node.call(clock, 0, effects));
     }
 
+    /// Fails the writes of a closed connection that have been queued for [`LATE_AFTER`](crate::LATE_AFTER).
+    pub fn cancel_writes_of(self, connection: u64, clock: Clock, effects: &mut Effects) {
+        self.node.requests.cancel_writes_of(connection, &mut self.node.call(clock, 0, effects));
+    }
+
     /// Discards the replies that other members buffer for a closed connection.
     pub fn connection_closed(self, connection: u64, effects: &mut Effects) {
         self.node.requests.connection_closed(connection, &self.node.shared, effects);

@@ -193,7 +193,7 @@ impl Bootstrap<'_> {
     /// Returns the highest topology on any founder's volume. The new cluster continues from it.
     pub(crate) fn remembered(&self, founders: &[&Hello]) -> Option<Arc<Topology>> {
         let topologies = founders.iter().filter_map(|hello| hello.saved.topology.as_ref());
-        let highest = topologies.max_by_key(|topology| topology.epoch)?;
+        let highest = topologies.max_by_key(|topology| topology.recency())?;
         // The founders of a first topology that was never committed have nothing to lose.
         let mut saved = founders.iter().flat_map(|hello| &hello.saved.snapshot.partitions).peekable();
         let is_unused = saved.peek().is_some() && saved.all(|kept| kept.last == Version::default());
@@ -260,6 +260,7 @@ impl Bootstrap<'_> {
         if may_be_outdated(former, founders) {
             for assignment in topology.partitions.iter_mut().filter(|each| !each.copies.is_empty()) {
                 assignment.copies = vec![Copy { member: UNKNOWN_HOLDER, ..assignment.copies[0] }];
+                assignment.closed_at = None;
             }
         }
         topology

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, partition::Partition};
 
 use crate::{
     membership::member::{Intent, MemberId, MemberName, MemberState},
@@ -57,7 +57,8 @@ impl OwnRequests {
     pub(super) fn report(&mut self, reports: Vec<CopyReports>) {
         let changes = |reports: CopyReports| {
             let in_sync = reports.in_sync.into_iter().map(TopologyChange::CopyInSync);
-            in_sync.chain(reports.lost.into_iter().map(|(copy_id, lost)| TopologyChange::CopyLost(copy_id, lost)))
+            let lost = reports.lost.into_iter().map(|(copy_id, lost)| TopologyChange::CopyLost(copy_id, lost));
+            in_sync.chain(lost).chain(reports.wanted.map(TopologyChange::CopyWanted))
         };
         self.reports = reports.into_iter().flat_map(changes).collect();
     }
@@ -91,7 +92,7 @@ pub(crate) fn is_committed_in(topology: &Topology, change: &TopologyChange) -> b
         TopologyChange::Forget(name) => topology.named(name).is_none(),
         TopologyChange::Close => topology.all_restart(),
         TopologyChange::Settings(live) => topology.live.generation >= live.generation,
-        TopologyChange::CopyInSync(_) | TopologyChange::CopyLost(..) => true,
+        TopologyChange::CopyInSync(_) | TopologyChange::CopyLost(..) | TopologyChange::CopyWanted(_) => true,
     }
 }
 
@@ -104,6 +105,7 @@ pub(crate) struct ReceivedRequests {
     pub(super) live: Option<LiveSettings>,
     pub(super) in_sync: BTreeMap<CopyId, Millis>,
     pub(super) lost: BTreeMap<CopyId, (Demotion, Millis)>,
+    pub(super) wanted: BTreeMap<Partition, Millis>,
 }
 
 impl ReceivedRequests {
@@ -133,6 +135,9 @@ impl ReceivedRequests {
                 let known = self.lost.get(&copy_id).map_or(lost, |(known, _)| *known);
                 self.lost.insert(copy_id, (lost.max(known), until));
             }
+            TopologyChange::CopyWanted(partition) => {
+                self.wanted.insert(partition, until);
+            }
             _ => {}
         }
     }
@@ -142,6 +147,7 @@ impl ReceivedRequests {
         self.forget.retain(|_, until| now < *until);
         self.in_sync.retain(|_, until| now < *until);
         self.lost.retain(|_, (_, until)| now < *until);
+        self.wanted.retain(|_, until| now < *until);
     }
 
     /// Whether a user or the operator has asked to remove this member permanently.

@@ -46,7 +46,7 @@ pub(crate) struct ClusterMerge {
 
 impl ClusterMerge {
     /// Returns the cluster's age in milliseconds: 0 without a cluster, otherwise at least 1.
-    pub(super) fn age(&self, now: Millis) -> u64 {
+    pub(crate) fn age(&self, now: Millis) -> u64 {
         self.age.map_or(0, |known| (known.age + now.since(known.at)).max(1))
     }
 

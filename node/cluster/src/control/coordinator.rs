@@ -204,6 +204,7 @@ impl Coordinator {
             live: requests.live,
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
+            wanted: requests.wanted.keys().copied().collect(),
             restore: config.restore,
             returned: local.returned(topology, config),
             memory: self.memory.0.clone(),

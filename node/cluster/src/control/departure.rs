@@ -162,7 +162,7 @@ impl Departure {
         cx: &mut CallContext<'_>,
     ) -> Option<MemberId> {
         cx.shared.view.set_lease(None);
-        cx.shared.view.publish(topology, None);
+        cx.shared.view.publish(topology, None, cx.now());
         let own = cx.shared.config.identity.in_topology(topology).filter(|own| own.state == MemberState::Down);
         let is_last_holder = |own: &Member| topology.partitions.iter().any(|assignment| assignment.holds(own.id));
         if self.said_goodbye || self.has_begun() && !own.is_some_and(is_last_holder) && !self.is_rejoining() {

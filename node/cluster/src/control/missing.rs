@@ -21,6 +21,8 @@ use crate::{
 
 /// A longer time between two ticks means that this member was paused.
 const LONGEST_TICK: Duration = Duration::from_millis(500);
+/// How long writes are refused before keys are evicted for the copies of a silent member, which may only be paused.
+const PAUSE_TOLERATED: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Default)]
 struct Absence {
@@ -116,6 +118,7 @@ impl MissingMembers {
             rejoin: without_time(&|member| self.policy.rejoin_timeout.saturating_sub(self.of(member).duration)),
             restore: without_time(&|member| self.until_given_up(member)),
             repair: without_time(&|member| self.until_repair(member)),
+            write_quorum: without_time(&|member| PAUSE_TOLERATED.saturating_sub(self.of(member).duration)),
             rebalance: self.undisturbed >= self.policy.repair_after,
         }
     }

@@ -6,7 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_store::clock::{Clock, Millis};
+use mizuya_store::{
+    clock::{Clock, Millis},
+    partition::Partition,
+    version::Version,
+};
 
 use crate::{
     call::{CallContext, Shared},
@@ -63,7 +67,7 @@ impl Volume {
     /// Requests a topology write, which must finish before the topology is acknowledged. An older topology never
     /// overwrites a newer one.
     pub(crate) fn write(&mut self, topology: &Arc<Topology>, now: Millis, effects: &mut Effects) {
-        let is_old = |asked: &Arc<Topology>| asked.cluster == topology.cluster && asked.epoch >= topology.epoch;
+        let is_old = |asked: &Arc<Topology>| asked.cluster == topology.cluster && asked.recency() >= topology.recency();
         if !self.works || self.last_asked.as_ref().is_some_and(is_old) {
             return;
         }
@@ -71,6 +75,18 @@ impl Volume {
         self.writing = self.writing.or(Some(now));
         self.last_asked = Some(topology.clone());
         effects.persist = Some(Persist { number: self.asked, topology: topology.clone() });
+    }
+
+    /// Writes a closed topology again, with the versions at which primaries have stopped (rule V6, closed clusters).
+    pub(super) fn write_last_versions(
+        &mut self,
+        topology: &Topology,
+        versions: &[(Partition, Version)],
+        cx: &mut CallContext<'_>,
+    ) {
+        if topology.closed && !mutant!("last_versions_are_not_saved") {
+            self.write(&Arc::new(topology.with_last_versions(versions)), cx.now(), cx.effects);
+        }
     }
 
     /// Records a completed write, unless a later write is pending. Returns whether the write ends a failure of the

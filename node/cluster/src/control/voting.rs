@@ -116,6 +116,10 @@ impl Control {
         let Some(handed_over) = pending.freeze_partitions(cx) else { return };
         if let Some(PendingAccept { coordinator, epoch, .. }) = self.pending_accept.take() {
             self.check_confirmation(epoch, cx);
+            if let Some(topology) = self.voter.accepted().filter(|topology| topology.epoch == epoch) {
+                // The coordinator may exit before it commits.
+                self.volume.write_last_versions(topology, &handed_over, cx);
+            }
             tracing::debug!(epoch = epoch.counter, %coordinator, ?handed_over, "confirmed a topology");
             self.loopback.deliver(&coordinator, Message::Accepted { epoch, promised: epoch, handed_over }, cx);
         }
@@ -162,6 +166,7 @@ impl Control {
         let members = topology.members.len();
         tracing::debug!(epoch, members, quorum = topology.quorum, "committed a topology");
         self.cluster_merge.learn_cluster_age(topology, &self.handshakes, cx.now());
+        self.volume.write_last_versions(topology, &handed_over, cx);
         self.volume.write(topology, cx.now(), cx.effects);
         self.volume.drop_foreign_entries(topology, cx);
         if self.reachability.notice_voters(before.as_deref(), topology, cx.now()) {
@@ -207,8 +212,16 @@ impl Control {
         };
         transition.log_changes(cx.effects);
         transition.assign_roles(cx);
-        cx.shared.view.publish(topology, Some(me));
+        cx.shared.view.publish(topology, Some(me), cx.now());
         if let Some(change) = self.departure.request(cx.shared).filter(|_| has_joined) {
+            self.request(change, cx.now());
+        }
+        // A cancellation of the drain has crossed the exit (rule L2, shutdown).
+        if self.departure.has_said_goodbye()
+            && topology.stays(me)
+            && !mutant!("exiting_member_takes_partitions_again")
+            && let Some(change) = self.departure.say_goodbye(cx.shared)
+        {
             self.request(change, cx.now());
         }
         let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);

@@ -45,6 +45,8 @@ const SCAN_COUNT: [Bytes; 2] = [Bytes::from_static(b"count"), Bytes::from_static
 /// TTL in seconds of a script that `EVAL` stores in the hidden map. Some applications generate a new script for each
 /// call.
 const EVAL_TTL: &[u8] = b"3600";
+/// The scripts that one node stores for `EVAL` take at most the maximum value size divided by this.
+const EVAL_SHARE: usize = 8;
 
 /// Finds the script of `EVAL`, `EVALSHA` or their `_RO` variants, on this node or in the hidden map. A new script is
 /// stored there, so that `EVALSHA` works through every node.
@@ -61,7 +63,17 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     declared_access(args[1])?;
     let script = router.task_resources.known_scripts.remember(args[1]);
     // If storing fails, a later `EVALSHA` may get `NOSCRIPT`, and the client sends the source again.
-    let _ = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
+    let stored = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
+    if stored != Ok(Reply::Nil) {
+        let resources = &router.task_resources;
+        let oldest = resources.stored_scripts.add(&script, resources.max_value() / EVAL_SHARE);
+        // A script that `SCRIPT LOAD` has stored since then has no TTL, and stays.
+        let remove = |sha: &Bytes| router.part(Database::SCRIPTS, &[b"expire", sha, b"0", b"xx"]).ok();
+        let removals: Vec<_> = oldest.iter().filter_map(remove).collect();
+        if !removals.is_empty() {
+            router.scatter(removals).await;
+        }
+    }
     Ok(script)
 }
 

@@ -5,6 +5,7 @@
 //! themselves: they ask their primary.
 
 pub(crate) mod eviction;
+mod expiry;
 pub(crate) mod pinned;
 mod shedding;
 
@@ -18,10 +19,10 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_store::{
-    clock::{Clock, Millis},
-    commands::{Args, Database, command_table::Command, keyspace_events, max_collection_bytes, max_value_bytes},
+    clock::Millis,
+    commands::{Args, Database, command_table::Command, max_collection_bytes, max_value_bytes},
     entries::{
-        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op, Victims,
+        Discarded, HashOrder, Key, LookupHint, Victims,
         statistics::{
             activity::{KeyStatistics, ReportScope},
             miniatures::{Capacity, Counts, Miniatures, Scale},
@@ -37,27 +38,15 @@ use crate::{
     config::Config,
     effects::Effects,
     events::Events,
-    peers::Outboxes,
     protection::Protection,
     protocol::message::Chunk,
-    replica::{MAX_LOG_BYTES, PartitionCopy, ServingState},
+    replica::{MAX_LOG_BYTES, PartitionCopy},
     topology::{
         Topology,
         memory_map::{DECLINE_PERCENT, Size, percent_of},
     },
 };
 
-/// The number of partitions that one tick searches for expired entries, and the maximum number of entries per batch.
-const SWEPT_PARTITIONS: usize = 16;
-const EXPIRED_BATCH: usize = 64;
-/// Batch size for entries that were invalidated by prefix. It is larger, because one command may invalidate many.
-const INVALIDATED_BATCH: usize = 256;
-/// Limits a batch of expired fields by the bytes of their names: a few hundred fields.
-const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
-/// Batches per tick for the one partition that has a backlog of expired entries.
-const BATCHES_IF_BEHIND: usize = 16;
-/// A large partition gets one more batch for this many entries, so that the rate of expiry grows with its size.
-const ENTRIES_PER_EXTRA_BATCH: usize = 1 << 15;
 /// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
 const LOGS_SHARE: u64 = 16;
 const MIN_LOGS_BYTES: usize = 4 << 20;
@@ -92,7 +81,7 @@ pub(crate) struct Partitions {
     miniatures: Mutex<Miniatures>,
     /// Locked after `miniatures` and before a partition.
     key_statistics: Mutex<KeyStatistics>,
-    expiry: ExpiryState,
+    expiry: expiry::ExpiryState,
     /// Entries that were dropped in bulk. The server frees them in small steps.
     discarded: Mutex<Vec<Discarded>>,
     /// Bytes that the logs of all partitions took at the last tick.
@@ -134,16 +123,6 @@ pub(crate) struct PrimaryLoad {
     pub(crate) bytes: u64,
 }
 
-#[derive(Default)]
-struct ExpiryState {
-    /// The partition at which the next search for expired entries starts.
-    next: AtomicU64,
-    /// A partition that had more expired entries than its batches could remove.
-    behind: Mutex<Option<usize>>,
-    /// Entries that expired since the start.
-    expired: AtomicU64,
-}
-
 impl Partitions {
     pub(crate) fn new(config: &Config) -> Self {
         let seed = config.hash_seed;
@@ -167,7 +146,7 @@ impl Partitions {
             incoming: AtomicU64::new(0),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),
             key_statistics: Mutex::default(),
-            expiry: ExpiryState::default(),
+            expiry: expiry::ExpiryState::default(),
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
             growth: AtomicUsize::new(0),
@@ -387,76 +366,6 @@ impl Partitions {
     /// Moves the entries that were dropped in bulk to `effects`, for the server to free.
     pub(crate) fn take_discarded(&self, effects: &mut Effects) {
         effects.discarded.append(&mut self.discarded.lock());
-    }
-
-    /// Removes expired and invalidated entries (rule W4, expiry and eviction): one batch from each of a few partitions,
-    /// and several batches from a partition with a backlog. Otherwise the keys of one hash tag would expire faster than
-    /// they are removed.
-    pub(crate) fn remove_expired(&self, clock: Clock, outboxes: &Outboxes, effects: &mut Effects) {
-        let first = self.expiry.next.fetch_add(SWEPT_PARTITIONS as u64, Ordering::Relaxed) as usize;
-        let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, false));
-        let behind = self.expiry.behind.lock().take().map(|number| (number, true));
-        for (number, is_behind) in behind.into_iter().chain(in_turn) {
-            let mut copy = self.replicas[number % self.replicas.len()].lock();
-            let is_served = copy.is_primary() && copy.begin_serving(clock.now) == ServingState::Serving;
-            if !is_served {
-                continue;
-            }
-            let batches = if is_behind { BATCHES_IF_BEHIND + copy.store.len() / ENTRIES_PER_EXTRA_BATCH } else { 1 };
-            let mut removed = 0;
-            let mut limit = 0;
-            while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&copy) {
-                limit += EXPIRED_BATCH;
-                removed += self.remove_batch(&mut copy, clock) + self.remove_expired_fields(&mut copy, clock);
-            }
-            if removed > 0 {
-                outboxes.schedule_replication(&mut copy, clock.now, effects);
-            }
-            drop(copy);
-            if removed > 0 && removed >= limit {
-                *self.expiry.behind.lock() = Some(number);
-            }
-        }
-    }
-
-    /// Removes one batch of expired and invalidated entries, and returns their number.
-    fn remove_batch(&self, copy: &mut PartitionCopy, clock: Clock) -> usize {
-        let rules = self.protection.rules();
-        let is_kept = |map: &[u8], key: &[u8], deadline| clock.now < rules.stale_until(map, key, deadline);
-        let mut expired = copy.store.expired(clock.now, EXPIRED_BATCH, is_kept);
-        expired.retain(|(map, key)| !copy.has_uncopyable_private_entry(map, key));
-        expired.append(&mut copy.store.swept(clock.now, INVALIDATED_BATCH));
-        if expired.is_empty() {
-            return 0;
-        }
-        self.expiry.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
-        let removals =
-            expired.iter().map(|(map, key)| Change::Remove { map, key: key[..].into(), cause: Cause::Expired });
-        self.accounted(copy, |copy| copy.apply_and_log(removals.clone()));
-        removals.for_each(|removal| copy.announcer().announce_removal(&removal, [keyspace_events::EXPIRED]));
-        expired.len()
-    }
-
-    /// Removes one batch of expired fields. Returns the cost as a number of entries, which is a whole batch if the byte
-    /// limit was reached.
-    fn remove_expired_fields(&self, copy: &mut PartitionCopy, clock: Clock) -> usize {
-        let mut changes = copy.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
-        changes.retain(|change| !change.entry().is_some_and(|(map, key)| copy.has_uncopyable_private_entry(map, key)));
-        if changes.is_empty() {
-            return 0;
-        }
-        // No client has made these changes, so `NOLOOP` must not skip them.
-        copy.events.writer = 0;
-        self.accounted(copy, |copy| copy.apply_and_log(changes.iter().map(Op::change)));
-        for change in changes.iter().map(Op::change) {
-            copy.announcer().announce_removal(&change, keyspace_events::of_expired_fields(&change));
-        }
-        if changes.iter().map(Op::size).sum::<usize>() >= EXPIRED_FIELDS_BATCH { EXPIRED_BATCH } else { changes.len() }
-    }
-
-    /// Entries that expired since the start.
-    pub(crate) fn expirations(&self) -> u64 {
-        self.expiry.expired.load(Ordering::Relaxed)
     }
 
     // ---- the miss-ratio curve and the statistics of keys

@@ -5,7 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use mizuya_store::{entries::Victims, partition::Partition};
+use mizuya_store::{clock::Millis, entries::Victims, partition::Partition};
+use parking_lot::Mutex;
 
 use super::Partitions;
 use crate::{
@@ -28,6 +29,7 @@ pub(super) struct Expendable {
     has_repair: AtomicBool,
     /// The bytes of the largest write that has waited since the last tick.
     wanted: AtomicU64,
+    displaced_at: Mutex<Option<Millis>>,
 }
 
 /// A stand-in of this member that could be dropped.
@@ -49,10 +51,6 @@ impl StandIn {
         });
         own.collect()
     }
-
-    fn purpose(&self) -> Purpose {
-        if self.is_needed_for_writes { Purpose::Repair } else { self.copy.purpose }
-    }
 }
 
 impl Partitions {
@@ -72,10 +70,24 @@ impl Partitions {
         waits
     }
 
+    /// Records that keys are evicted for a stand-in, if its chunk has exceeded the budget. Call it after each chunk.
+    pub(crate) fn note_displacement(&self, partition: Partition, routing: &Routing, now: Millis) {
+        let mut copies = routing.topology.iter().flat_map(|topology| &topology.assignment(partition).copies);
+        let is_repair = |copy: &Copy| Some(copy.member) == routing.me && copy.purpose == Purpose::Repair;
+        if self.account.excess() > 0 && copies.any(is_repair) {
+            *self.expendable.displaced_at.lock() = Some(now);
+        }
+    }
+
+    /// Returns when keys were last evicted for a stand-in.
+    pub(crate) fn last_displacement(&self) -> Option<Millis> {
+        *self.expendable.displaced_at.lock()
+    }
+
     /// Returns the copies to drop. Call it in each tick, before evicting.
     pub(crate) fn copies_to_shed(&self, routing: &Routing) -> Vec<CopyId> {
         let mut stand_ins = routing.topology.as_ref().map_or_else(Vec::new, |topology| StandIn::all(topology, routing));
-        let has = |purpose| stand_ins.iter().any(|stand_in| stand_in.purpose() == purpose);
+        let has = |purpose| stand_ins.iter().any(|stand_in| stand_in.copy.purpose == purpose);
         self.expendable.has_spare.store(has(Purpose::Spare), Ordering::Relaxed);
         self.expendable.has_repair.store(has(Purpose::Repair), Ordering::Relaxed);
         let bytes = self.bytes() + self.expendable.wanted.swap(0, Ordering::Relaxed);
@@ -94,7 +106,7 @@ impl Partitions {
         stand_ins.retain(|stand_in| {
             let watermarks = if stand_in.is_needed_for_writes { FOR_WRITE_QUORUM } else { FOR_REDUNDANCY };
             let is_shed = freed_protected < watermarks.excess(protected, self.budget())
-                || stand_in.purpose() == Purpose::Spare && freed < watermarks.excess(bytes, self.budget());
+                || stand_in.copy.purpose == Purpose::Spare && freed < watermarks.excess(bytes, self.budget());
             if is_shed {
                 let store = &self.lock(stand_in.id.partition).store;
                 freed += store.bytes();

@@ -125,6 +125,8 @@ pub enum TopologyChange {
     CopyInSync(CopyId),
     /// A primary reports that a copy must not count as in sync any more, or a member sheds its own copy.
     CopyLost(CopyId, Demotion),
+    /// A primary has refused a write, because the partition has too few copies.
+    CopyWanted(Partition),
 }
 
 /// Existing entries, for a copy that is being built (rule W3, replication streams).

@@ -8,6 +8,8 @@
 //!
 //! [`Primary::can_acknowledge`]: super::primary::Primary::can_acknowledge
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
@@ -118,6 +120,18 @@ impl PartitionCopy {
     pub fn take_eviction_request(&mut self) -> Option<Victims> {
         let Role::Primary(primary) = &mut self.role else { return None };
         primary.copies.iter_mut().filter_map(|copy| copy.eviction_request.take()).max()
+    }
+
+    /// As [`PartitionCopy::write_quorum_error`], for a write that gets the error. The coordinator is then asked for a
+    /// copy.
+    pub fn refuse_write(&mut self, now: Millis) -> Option<Reply> {
+        /// Long enough for several reports.
+        const WANTED_FOR: Duration = Duration::from_secs(1);
+        let error = self.write_quorum_error(now)?;
+        if let Role::Primary(primary) = &mut self.role {
+            primary.wants_copy_until = now + WANTED_FOR;
+        }
+        Some(error)
     }
 
     /// Returns the error for writes if the partition has too few copies, or building them takes too long.

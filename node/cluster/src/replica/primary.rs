@@ -22,6 +22,8 @@ pub(super) struct Primary {
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.
     pub(super) building_since: Option<Millis>,
+    /// Until when the coordinator is told that a write was refused for lack of copies.
+    pub(super) wants_copy_until: Millis,
     pub(super) reads: VecDeque<PendingRead>,
     /// The highest acknowledged sequence. A replica must confirm it to become in sync.
     pub(super) acknowledged: u64,

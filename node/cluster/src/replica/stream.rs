@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use mizuya_store::{
     clock::Millis,
     entries::{Piece, Record, Store},
+    partition::Partition,
 };
 
 use super::{
@@ -40,6 +41,8 @@ pub struct CopyReports {
     pub in_sync: Vec<CopyId>,
     /// Replicas that must lose their in-sync mark.
     pub lost: Vec<(CopyId, Demotion)>,
+    /// The partition, if writes need another copy (rule U1, spare copies).
+    pub wanted: Option<Partition>,
     /// Members for which messages are due.
     pub wake: Vec<MemberName>,
 }
@@ -137,7 +140,9 @@ impl PartitionCopy {
         let is_probe_due = std::mem::take(&mut flow.is_probe_due);
         if position.sent < last.sequence || is_probe_due || has_new_barrier || copy.state.is_comparison_due() {
             let span = self.log.span_after(position.sent, limit.bytes);
-            position.sent += span.records as u64;
+            // A late report of a gap may have rewound `sent` to changes that were confirmed and trimmed since.
+            let from = mutant!("stream_starts_before_the_log", span.previous.sequence, position.sent);
+            position.sent = from + span.records as u64;
             // A quorum read also compares digests, so that a diverged replica doesn't count for it.
             let mut digest = None;
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state
@@ -289,6 +294,7 @@ impl PartitionCopy {
         let last = self.last;
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
+        reports.wanted = (now < primary.wants_copy_until).then_some(self.partition);
         for copy in &mut primary.copies {
             if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + CONFIRM_TIMEOUT) {
                 mutant!("slow_replica_gets_duplicates", copy.flow.probe(), copy.flow.send_again());

@@ -267,6 +267,31 @@ fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
     }
 }
 
+#[test]
+fn a_late_report_of_a_gap_does_not_make_the_primary_send_forever() {
+    let copies = [A, B, C].map(|member| Copy::new(member, SyncState::InSync, 1)).into();
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    let [mut primary, mut fast, mut slow] = [A, B, C].map(|member| {
+        let mut copy = PartitionCopy::new(Partition(0), 7);
+        change_role(&mut copy, member, &assignment, 1);
+        copy
+    });
+    let exchange = |primary: &mut PartitionCopy, member, copy: &mut PartitionCopy| {
+        receive(copy, &messages_for(primary, member, None, CLOCK.now), CLOCK.now);
+        let confirm = said(copy);
+        primary.on_confirm(member, &confirm, CLOCK.now, &mut Vec::new());
+        confirm
+    };
+    let first = exchange(&mut primary, B, &mut fast);
+    exchange(&mut primary, C, &mut slow);
+    commit(&mut primary, [put(1, b"one")]);
+    exchange(&mut primary, B, &mut fast);
+    primary.on_confirm(B, &Confirm { gap: true, ..first }, CLOCK.now, &mut Vec::new());
+    // Now that all replicas have the change, the log drops it.
+    exchange(&mut primary, C, &mut slow);
+    assert!((0..10).any(|_| messages_for(&mut primary, B, None, CLOCK.now).is_empty()));
+}
+
 /// Returns the first chunk of a primary that assumes an empty replica.
 fn first_chunk(primary: &PartitionCopy) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);

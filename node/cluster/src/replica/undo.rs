@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mizuya_store::{
-    entries::{Change, CollectionEdit, Op, SavedEntry, Store, StringPatch},
+    entries::{Change, CollectionEdit, Op, SavedEntry, SavedRange, Store, StringPatch},
     version::Version,
 };
 
@@ -18,6 +18,8 @@ pub(super) struct Undo {
     last: Version,
     /// By map and key.
     entries: BTreeMap<(Bytes, Bytes), Option<SavedEntry>>,
+    /// What the patches of long strings have replaced before their entries were saved, in order.
+    ranges: Vec<((Bytes, Bytes), SavedRange)>,
     /// The changes themselves, if an attempt commits them later.
     private: Option<Vec<Op>>,
     /// The number of events that were pending before.
@@ -30,6 +32,11 @@ impl Undo {
         let name = (Bytes::copy_from_slice(map), Bytes::copy_from_slice(key));
         if let Some(private) = &mut self.private {
             private.push(change.to_op(&mut name.0.clone()));
+        } else if let Change::Patch { patch, .. } = change
+            && !self.entries.contains_key(&name)
+            && let Some(range) = store.save_range(map, key, patch)
+        {
+            return self.ranges.push((name, range));
         }
         self.entries.entry(name).or_insert_with(|| store.save(map, key));
     }
@@ -40,7 +47,7 @@ impl PartitionCopy {
     pub fn begin_undoable(&mut self) {
         debug_assert!(!self.is_undoable(), "rule X2: {:?} replaces its undo log", self.partition);
         let events = self.events.len();
-        self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), private: None, events });
+        self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), ranges: Vec::new(), private: None, events });
     }
 
     /// Whether an undo log is being recorded. Nothing may be evicted from this partition meanwhile.
@@ -59,13 +66,14 @@ impl PartitionCopy {
         matches!(&self.role, Role::Primary(primary) if primary.locks.has_uncopyable_entry(map, key))
     }
 
-    /// Returns the bytes that a change will copy, because the undo log shares the long string that it patches.
+    /// Returns the bytes that a patch writes besides its own: the padding, and the whole string if a private copy
+    /// shares it.
     #[inline]
-    pub(crate) fn copied_by(&self, change: &Change<'_>) -> usize {
-        let (Some(undo), Change::Patch { map, key, patch, .. }) = (&self.undo, change) else { return 0 };
-        let name = (Bytes::copy_from_slice(map), Bytes::copy_from_slice(key));
-        let is_shared = undo.private.is_some() || !undo.entries.contains_key(&name);
-        if is_shared && !patch.bytes.is_empty() { self.store.string_len(map, key) } else { 0 }
+    pub(crate) fn also_written_by(&self, change: &Change<'_>) -> usize {
+        let Change::Patch { map, key, patch, .. } = change else { return 0 };
+        let length = self.store.string_len(map, key);
+        let copied = if self.is_private() && !patch.bytes.is_empty() { length } else { 0 };
+        copied + patch.offset.saturating_sub(length)
     }
 
     /// Stops recording the undo log, and keeps the changes. Does nothing without an undo log.
@@ -81,6 +89,9 @@ impl PartitionCopy {
         let Some(undo) = self.undo.take() else { return };
         for ((map, key), saved) in undo.entries {
             self.store.restore(&map, &key, saved);
+        }
+        for ((map, key), range) in undo.ranges.iter().rev() {
+            self.store.restore_range(map, key, range);
         }
         self.log.truncate(undo.last);
         if !mutant!("undone_script_keeps_its_events") {
@@ -99,7 +110,7 @@ impl PartitionCopy {
             entries.insert((map, key), stored);
         }
         let events = self.events.len();
-        self.undo = Some(Undo { last: self.last, entries, private: Some(Vec::new()), events });
+        self.undo = Some(Undo { last: self.last, entries, ranges: Vec::new(), private: Some(Vec::new()), events });
     }
 
     /// Moves the changes since [`PartitionCopy::begin_private`] from the store to the attempt.

@@ -21,7 +21,7 @@ use crate::{
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a member may be down before it is reported.
 const LOST_AFTER: Duration = Duration::from_mins(10);
-/// How long the eviction of a protected entry is reported.
+/// How long the eviction of a protected entry, or for a stand-in, is reported.
 const EVICTION_REPORTED_FOR: Duration = Duration::from_mins(10);
 
 /// Describes the members that must reach each other for a quorum.
@@ -100,6 +100,11 @@ fn of_the_memory(name: &str, shared: &Shared, now: Millis) -> Vec<Problem> {
                        without a TTL) are evicted; raise the memory limit or add nodes";
         problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message));
     }
+    if partitions.last_displacement().is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
+        let message = "keys were evicted to make room for the copies of a missing node; to avoid that, add nodes or \
+                       memory until the cache fits on one node fewer";
+        problems.push(Problem::new(Reason::EvictedForCopies, name, message));
+    }
     if partitions.is_pinned_memory_short() {
         let message = "entries with eviction: never take more than 90 % of a node's memory or of their rule's quota, \
                        and their writes get OOM at 97 %; consume or delete them, or raise the memory or the quota";
@@ -151,7 +156,8 @@ pub(crate) fn awaited_holders(topology: &Topology, missing: &MissingMembers) -> 
         topology.partitions.iter().filter(|each| !topology.closed && !topology.is_held(each)).collect();
     let report = |member: &Member| {
         let name = &member.name;
-        let count = waiting.iter().filter(|each| topology.holders(each).any(|holder| holder.id == member.id)).count();
+        let count =
+            waiting.iter().filter(|each| topology.possible_sources(each).any(|holder| holder.id == member.id)).count();
         let seconds = missing.until_given_up(member).as_secs();
         let in_kubernetes =
             if missing.awaits_volume(member) { "lower storage.restoreTimeout" } else { "delete the pod" };
@@ -183,6 +189,9 @@ pub(crate) fn copies_without_memory(
     let evicted = match absent().map(|member| missing.until_repair(member).as_secs()).max() {
         Some(seconds @ 1..) if topology.live.write_quorum == 1 => {
             format!("keys, which is allowed in {seconds} s (repairAfter), except for protected ones")
+        }
+        Some(1..) if absent().any(Member::may_be_paused) => {
+            "keys, which is allowed after 5 s if writes need the copy, except for protected ones".to_owned()
         }
         _ => "protected keys".to_owned(),
     };

@@ -1,11 +1,7 @@
 //! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
 
 use bytes::Bytes;
-use mizuya_store::{
-    commands::{Access, request::Request},
-    partition::Partition,
-    resp::Reply,
-};
+use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
 use smallvec::SmallVec;
 
 use super::{
@@ -15,7 +11,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
-    membership::member::MemberName,
+    membership::member::{MemberName, MemberState},
     protocol::{
         forward_batch::{ForwardBatch, ReplyBatch},
         message::{Forward, Forwarded, Message},
@@ -36,7 +32,7 @@ impl Requests {
         }
         let request = Envelope { options, token: Some(token), ..self.envelope(origin, partition, body, cx.clock) };
         let admitted = self.fences.admit(token);
-        if admitted.is_none() && request.keeps_order() && request.access() == Access::Write {
+        if request.is_plain_write() && (admitted.is_none() || is_down(from, cx)) {
             return cx.reply(request.origin, not_begun(partition));
         }
         // The sender's later commands arrive on another stream, perhaps now, and must wait until this one is served.
@@ -120,7 +116,7 @@ impl Requests {
     pub(crate) fn receive_replies(&self, replies: &ReplyBatch, cx: &mut CallContext<'_>) {
         // Decode the replies after the forward table is unlocked, because every thread needs that lock.
         let mut batched: SmallVec<[Option<(RequestId, Partition)>; 32]> = SmallVec::new();
-        self.outcomes().remove_batched(replies, |found| batched.push(found));
+        self.outcomes().remove_batched(replies, cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
         for ((id, encoded), batched) in replies.replies().zip(batched) {
             if let Some((request_id, partition)) = batched {
@@ -157,4 +153,10 @@ impl Requests {
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         self.outcomes().stream_broke(peer, cx);
     }
+}
+
+/// A member that is down may send what its clients gave up long ago (rule C10, late writes).
+fn is_down(member: &MemberName, cx: &CallContext<'_>) -> bool {
+    let state = cx.shared.view.routing().topology.as_ref().and_then(|topology| Some(topology.named(member)?.state));
+    state == Some(MemberState::Down) && !mutant!("write_from_a_down_member_is_executed")
 }

@@ -32,9 +32,12 @@ pub mod near_cache;
 mod queue;
 mod serve;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use arc_swap::Guard;
@@ -87,6 +90,9 @@ const NEAR_CACHE_SAMPLE: u64 = 61;
 /// With fewer commands or messages than this, prefetching costs more than it saves.
 pub const MIN_PREFETCH_BATCH: usize = 4;
 
+/// A client may have given up a write that has waited this long, and repeated it elsewhere (rule C10, late writes).
+pub const LATE_AFTER: Duration = Duration::from_millis(250);
+
 /// Initial capacity for a reply to another member. Longer replies grow the buffer.
 const SMALL_REPLY: usize = 256;
 
@@ -113,6 +119,7 @@ struct Envelope {
     accepts_long_reply: bool,
     /// The request's sequence number, in the order of arrival at this member.
     order: u64,
+    arrived: Millis,
     /// The time at which the request fails if it is still queued.
     deadline: Millis,
     /// The minimum topology epoch that the request needs.
@@ -143,6 +150,7 @@ impl Envelope {
             body,
             accepts_long_reply: false,
             order,
+            arrived: now,
             deadline: now + MAX_QUEUE_WAIT,
             epoch: 0,
             relayed: false,
@@ -179,6 +187,11 @@ impl Envelope {
     /// Whether the request is ordered with the other requests of its partition.
     fn keeps_order(&self) -> bool {
         self.call().is_none() || mutant!("calls_wait_in_queues")
+    }
+
+    /// Whether the request is a write that takes effect by itself, unlike a step of an isolated command.
+    fn is_plain_write(&self) -> bool {
+        self.keeps_order() && self.access() == Access::Write
     }
 
     fn is_costly(&self) -> bool {

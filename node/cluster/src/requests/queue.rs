@@ -183,9 +183,13 @@ impl Queues {
         self.by_partition[partition.index()].length.load(Ordering::Acquire) == 0
     }
 
-    /// Whether any forward of this partition is in flight.
+    /// Returns the number of this partition's forwards that are in flight.
+    pub(super) fn forwards(&self, partition: Partition) -> usize {
+        self.by_partition[partition.index()].forwards.load(Ordering::Acquire) as usize
+    }
+
     pub(super) fn has_forwards(&self, partition: Partition) -> bool {
-        self.by_partition[partition.index()].forwards.load(Ordering::Acquire) > 0
+        self.forwards(partition) > 0
     }
 
     /// Whether this member is the partition's primary in the topology, and no earlier request is waiting.

@@ -8,7 +8,7 @@ use mizuya_store::{
 };
 
 use super::{
-    Envelope, Execution, Requests, SMALL_REPLY,
+    Envelope, Execution, LATE_AFTER, Requests, SMALL_REPLY,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     overloaded,
@@ -88,6 +88,15 @@ impl Requests {
             && !mutant!("forward_is_executed_after_a_pause")
         {
             self.forwarder().not_executed(request, routing.epoch, cx);
+            return Ok(());
+        }
+        // So may this member's own client (rule C10, late writes).
+        if routing.was_down_since(request.arrived)
+            && matches!(request.origin, Origin::Client(_))
+            && request.is_plain_write()
+            && !mutant!("queued_write_outlasts_a_rejoin")
+        {
+            cx.reply(request.origin, not_begun(partition));
             return Ok(());
         }
         let assignment = topology.assignment(partition);
@@ -176,6 +185,23 @@ impl Requests {
                 return self.queues.resume_at(partition);
             }
             self.serve_queue(partition, cx);
+        }
+    }
+
+    /// Fails a closed connection's late writes. Their repetitions through other members could overtake them.
+    pub(crate) fn cancel_writes_of(&self, connection: u64, cx: &mut CallContext<'_>) {
+        let now = cx.now();
+        let is_late = |request: &Envelope| {
+            matches!(request.origin, Origin::Client(id) if id.connection == connection)
+                && request.is_plain_write()
+                && now >= request.arrived + LATE_AFTER
+        };
+        for partition in self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition)) {
+            self.queues.change(partition, |lanes| {
+                let (late, others) = std::mem::take(&mut lanes.from_clients).into_iter().partition(is_late);
+                lanes.from_clients = others;
+                late.into_iter().for_each(|request: Envelope| cx.reply(request.origin, not_begun(partition)));
+            });
         }
     }
 

@@ -4,7 +4,7 @@
 //! behind a load balancer a client's next command may reach another node.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 const MAX_BYTES: usize = 8 << 20;
 /// Accounted bytes per script, in addition to its source.
 const OVERHEAD: usize = 200;
+/// A node keeps this many scripts of `EVAL` in the hidden map, as Valkey does.
+const MAX_STORED: usize = 500;
 const PUBLISH: &[u8] = b"publish";
 
 /// The partitions that one run of a script needed.
@@ -57,6 +59,26 @@ impl KnownScript {
 
 #[derive(Debug, Default)]
 pub(crate) struct KnownScripts(Mutex<ScriptTable>);
+
+/// The scripts of `EVAL` that this node has stored in the hidden map: their names and bytes, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct StoredScripts(Mutex<VecDeque<(Bytes, usize)>>);
+
+impl StoredScripts {
+    /// Adds a script, and returns the names of the oldest ones that must go. Besides the new script, those that stay
+    /// take at most `max_bytes`.
+    pub(crate) fn add(&self, script: &KnownScript, max_bytes: usize) -> Vec<Bytes> {
+        let mut stored = self.0.lock();
+        let mut bytes = 0;
+        let fits = |(_, size): &&(Bytes, usize)| {
+            bytes += size;
+            bytes <= max_bytes
+        };
+        let surplus = stored.len() - stored.iter().rev().take(MAX_STORED - 1).take_while(fits).count();
+        stored.push_back((script.sha.clone(), script.source.len() + OVERHEAD));
+        stored.drain(..surplus).map(|(sha, _)| sha).collect()
+    }
+}
 
 #[derive(Debug, Default)]
 struct ScriptTable {

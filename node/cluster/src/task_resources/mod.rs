@@ -26,12 +26,17 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use self::{
-    attempts::OpenAttempts, known_scripts::KnownScripts, memory::MemoryPool, report::Report,
-    running_scripts::RunningScripts, stepwise::StepwiseOperations,
+    attempts::OpenAttempts,
+    known_scripts::{KnownScripts, StoredScripts},
+    memory::MemoryPool,
+    report::Report,
+    running_scripts::RunningScripts,
+    stepwise::StepwiseOperations,
 };
 use crate::{config::Config, membership::member::MemberId, protocol::origin::RequestId};
 
-/// CPU time limit of a script that blocks other clients from its partition or keys.
+/// CPU time that a script may take while it blocks other clients from its partition or keys. A script of one partition
+/// may get more (rule C6, scripts).
 pub(crate) const MAX_ATOMIC_SCRIPT_TIME: Duration = Duration::from_millis(100);
 
 /// The server's callbacks for scripts.
@@ -54,6 +59,7 @@ pub struct TaskResources {
     /// Misses in mode `disabled`, in which no partition counts them.
     pub(crate) misses_without_store: AtomicU64,
     pub(crate) known_scripts: KnownScripts,
+    pub(crate) stored_scripts: StoredScripts,
     pub(crate) running_scripts: RunningScripts,
     pub(crate) stepwise: StepwiseOperations,
     pub(crate) memory: Arc<MemoryPool>,
@@ -79,6 +85,7 @@ impl TaskResources {
             is_disabled: config.is_disabled,
             misses_without_store: AtomicU64::new(0),
             known_scripts: KnownScripts::default(),
+            stored_scripts: StoredScripts::default(),
             running_scripts: RunningScripts::default(),
             stepwise: StepwiseOperations::default(),
             memory: Arc::new(MemoryPool::new(max_value)),

@@ -1,12 +1,15 @@
-//! Limits on the scripts that wait for other partitions, and `SCRIPT KILL`.
+//! Limits on the scripts that run at the same time or in a row, and `SCRIPT KILL`.
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicU8, Ordering},
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use async_lock::Semaphore;
-use mizuya_store::resp::Reply;
+use mizuya_store::{clock::Millis, resp::Reply};
 use parking_lot::Mutex;
 
 /// Maximum number of concurrent isolated scripts. Each has an interpreter and a stack.
@@ -23,9 +26,11 @@ pub(crate) struct RunningScripts {
     pub(crate) isolated: Arc<Semaphore>,
     pub(crate) unisolated: Arc<Semaphore>,
     slow: Mutex<Vec<Weak<SlowScript>>>,
+    /// Until this time, only short scripts run under a partition's lock.
+    rests_until: AtomicU64,
 }
 
-/// A script that runs without isolation. All other scripts time out after 100 ms, so they need no `SCRIPT KILL`.
+/// A script that runs without isolation. All other scripts time out within 2 s, so they need no `SCRIPT KILL`.
 pub(crate) struct SlowScript(AtomicU8);
 
 impl SlowScript {
@@ -50,11 +55,22 @@ impl Default for RunningScripts {
             isolated: Arc::new(Semaphore::new(MAX_ISOLATED)),
             unisolated: Arc::new(Semaphore::new(MAX_UNISOLATED)),
             slow: Mutex::default(),
+            rests_until: AtomicU64::new(0),
         }
     }
 }
 
 impl RunningScripts {
+    /// Records a script that has blocked its thread for long. A rest of half that time follows, in which the node
+    /// catches up with its peers (rule C6, scripts).
+    pub(crate) fn rest_after(&self, started: Millis, duration: Duration) {
+        self.rests_until.fetch_max((started + duration + duration / 2).0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_resting(&self, now: Millis) -> bool {
+        now.0 < self.rests_until.load(Ordering::Relaxed)
+    }
+
     /// Registers a script for `SCRIPT KILL`, until the result is dropped.
     pub(crate) fn add_slow(&self) -> Arc<SlowScript> {
         let script = Arc::new(SlowScript(AtomicU8::new(KILLABLE)));

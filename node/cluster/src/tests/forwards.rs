@@ -384,6 +384,20 @@ fn a_buffered_read_is_not_repeated_once_a_later_read_is_answered() {
 }
 
 #[test]
+fn a_held_read_is_not_repeated_once_a_later_read_is_answered() {
+    let mut net = read_leases::with_read_leases();
+    let partition = net.held_by(2, 1);
+    let mut effects = Effects::default();
+    net.submit(0, partition, 1, &["GET", "dirty"], &mut effects);
+    // To the sender, a forward that never arrives looks like one whose reply is held.
+    take_all(&net.nodes[0].0, &net.nodes[2].1, 1 << 20, net.clock);
+    net.submit(0, partition, 2, &["GET", "clean"], &mut effects);
+    while net.carry(&mut effects) > 0 {}
+    assert_eq!(effects.replies.len(), 1);
+    assert_eq!(net.cut_one_way(0, 2).replies.len(), 1, "the first read fails");
+}
+
+#[test]
 fn a_reply_that_is_dropped_after_its_first_piece_is_reported_as_lost() {
     const READS: u64 = 12;
     let mut net = Net::new(3, MemberQuorum::Auto);

@@ -252,10 +252,14 @@ fn a_value_from_another_epoch_of_its_partition_is_not_used() {
     let routing = node.routing();
     let mut topology = (**routing.topology.as_ref().expect("a topology")).clone();
     topology.partitions[partition.index()].epoch.0 += 1;
-    node.shared.view.publish(&Arc::new(topology), routing.me);
+    node.shared.view.publish(&Arc::new(topology), routing.me, mizuya_store::clock::Millis(0));
     assert_eq!(net.near_cache_reply(0, partition), None);
     // The reply to a forward of another epoch isn't cached either.
-    node.shared.view.publish(routing.topology.as_ref().expect("a topology"), routing.me);
+    node.shared.view.publish(
+        routing.topology.as_ref().expect("a topology"),
+        routing.me,
+        mizuya_store::clock::Millis(0),
+    );
     net.deliver();
     assert_eq!(net.near_cache_reply(0, partition), None);
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::message::TopologyChange;
 
-fn with_read_leases() -> Net {
+pub(super) fn with_read_leases() -> Net {
     let mut net = Net::with(3, LiveSettings { read_from: ReadFrom::Nearest, ..LiveSettings::default() });
     net.until("with read leases", |net| (0..3).all(|number| has_read_lease(net, number)));
     net

@@ -28,7 +28,11 @@ pub mod voter;
 use std::collections::BTreeSet;
 
 use mizuya_settings::{ReadFrom, quorum::MemberQuorum};
-use mizuya_store::{commands::request::AttemptId, partition::Partition, version::PartitionEpoch};
+use mizuya_store::{
+    commands::request::AttemptId,
+    partition::Partition,
+    version::{PartitionEpoch, Version},
+};
 
 use self::electorate::MaxVoters;
 pub use self::view::Routing;
@@ -134,6 +138,9 @@ pub struct Assignment {
     pub reserved: Vec<MemberId>,
     /// A copy is not built or moved, because no member has the memory for it.
     pub lacks_memory: bool,
+    /// The last version before the cluster was closed (rule V6, closed clusters). Only volumes have it at first, and a
+    /// restarted cluster keeps it until the partition is restored.
+    pub closed_at: Option<Version>,
 }
 
 impl Assignment {
@@ -300,6 +307,12 @@ impl Topology {
         assignment.copies.iter().filter_map(|copy| self.heir_of(copy.member))
     }
 
+    /// Returns the holders, and the former homes whose snapshots may have the version at which the cluster was closed.
+    pub(crate) fn possible_sources(&self, assignment: &Assignment) -> impl Iterator<Item = &Member> {
+        let homes = assignment.reserved.iter().filter(|_| assignment.closed_at.is_some());
+        self.holders(assignment).chain(homes.filter_map(|id| self.heir_of(*id)))
+    }
+
     /// Whether the partition waits for a last holder, of which none is running (rule U3, last holders).
     pub fn awaits_holder(&self, assignment: &Assignment) -> bool {
         !assignment.copies.is_empty() && self.holders(assignment).all(|holder| !holder.state.is_live())
@@ -308,6 +321,22 @@ impl Topology {
     /// Whether the member runs, can hold copies, and is not leaving.
     pub(crate) fn stays(&self, id: MemberId) -> bool {
         self.member(id).is_some_and(|member| matches!(member.state, MemberState::Active | MemberState::Cordoned))
+    }
+
+    /// Returns a closed topology for the volume, with the versions at which its primaries have stopped.
+    pub(crate) fn with_last_versions(&self, versions: &[(Partition, Version)]) -> Self {
+        let mut topology = self.clone();
+        for (partition, version) in versions {
+            if let Some(assignment) = topology.partitions.get_mut(partition.index()) {
+                assignment.closed_at = Some(*version);
+            }
+        }
+        topology
+    }
+
+    /// Orders the topologies on volumes. Of two with the same epoch, the one with the last versions is newer.
+    pub(crate) fn recency(&self) -> (Epoch, usize) {
+        (self.epoch, self.partitions.iter().filter(|assignment| assignment.closed_at.is_some()).count())
     }
 
     /// Whether a stand-in may be dropped to free memory, because its keys stay readable (rule U1, spare copies).

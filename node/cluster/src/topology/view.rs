@@ -9,7 +9,7 @@ use arc_swap::{ArcSwap, Guard};
 use mizuya_store::{clock::Millis, partition::Partition};
 
 use super::{Assignment, Topology};
-use crate::membership::member::{MemberId, MemberName};
+use crate::membership::member::{MemberId, MemberName, MemberState};
 
 /// The committed topology and this member's ID in it.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +22,22 @@ pub struct Routing {
     pub epoch: u64,
     /// The `epoch` at which this member was last declared down or rejoined; 0 if that never happened.
     pub rejoined_at: u64,
+    /// When this member learned of that topology, unless it has left in order.
+    rejoined_when: Option<Millis>,
     /// Caches [`Topology::reads_from_replicas`].
     pub reads_from_replicas: bool,
     /// By partition. Each command needs its role, and the topology's assignments rarely stay in the CPU's cache.
     roles: Box<[LocalRole]>,
+}
+
+/// Whether a node was declared down while its input waited (rule C10, late writes).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It was not, or it has not joined yet.
+    Member,
+    /// It has no lease, and so can't tell.
+    Unknown,
+    WasDown,
 }
 
 /// This member's role for a partition. Commands for a partition without a role are forwarded.
@@ -49,7 +61,19 @@ impl Routing {
             }
         };
         let roles = topology.partitions.iter().map(role).collect();
-        Self { me, epoch: topology.epoch.counter, rejoined_at: 0, reads_from_replicas, roles, topology: Some(topology) }
+        Self {
+            me,
+            epoch: topology.epoch.counter,
+            reads_from_replicas,
+            roles,
+            topology: Some(topology),
+            ..Self::default()
+        }
+    }
+
+    /// Whether this member is down, or has been since `time`.
+    pub(crate) fn was_down_since(&self, time: Millis) -> bool {
+        self.rejoined_when.is_some_and(|when| self.me.is_none() || when > time)
     }
 
     #[inline]
@@ -91,7 +115,7 @@ impl View {
         self.routing.load()
     }
 
-    pub(crate) fn publish(&self, topology: &Arc<Topology>, me: Option<MemberId>) {
+    pub(crate) fn publish(&self, topology: &Arc<Topology>, me: Option<MemberId>, now: Millis) {
         let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.epoch > topology.epoch;
         debug_assert!(
             !self.routing().topology.as_ref().is_some_and(is_newer),
@@ -100,8 +124,26 @@ impl View {
         );
         let epoch = topology.epoch.counter;
         let before = self.routing();
-        let rejoined_at = if before.topology.is_some() && before.me != me { epoch } else { before.rejoined_at };
-        self.routing.store(Arc::new(Routing { rejoined_at, ..Routing::new(topology.clone(), me) }));
+        let has_new_id = before.topology.is_some() && before.me != me;
+        let rejoined_at = if has_new_id { epoch } else { before.rejoined_at };
+        let state_in = |topology: &Topology| Some(topology.member(before.me?)?.state);
+        let has_left = matches!(before.topology.as_deref().and_then(state_in), Some(MemberState::Leaving(_)))
+            && state_in(topology) != Some(MemberState::Down);
+        let rejoined_when = if has_new_id && !has_left { Some(now) } else { before.rejoined_when };
+        self.routing.store(Arc::new(Routing { rejoined_at, rejoined_when, ..Routing::new(topology.clone(), me) }));
+    }
+
+    pub(crate) fn standing(&self, since: Millis, now: Millis) -> Standing {
+        // In this order: a lease after a rejoin comes with the new routing.
+        let has_lease = self.has_lease(now);
+        let routing = self.routing();
+        if routing.was_down_since(since) {
+            Standing::WasDown
+        } else if has_lease || routing.me.is_none() {
+            Standing::Member
+        } else {
+            Standing::Unknown
+        }
     }
 
     /// Whether this member may answer commands (rule W7, leases).

@@ -5,7 +5,7 @@
 //! sides block on writing, so a pipeline can't deadlock.
 //!
 //! If the socket fails, the commands that the client has sent are still executed, and their replies are dropped (rule
-//! C9, closed sockets).
+//! C9, closed sockets). The exception is writes that are [late](super::late_input).
 //!
 //! An idle connection takes less than 2 KiB, which a test checks: it has no read buffer, and rarely used state is
 //! boxed.
@@ -24,7 +24,6 @@ use std::{
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures::{channel::mpsc, future::OptionFuture};
-use mizuya_store::clock::Millis;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
@@ -38,13 +37,14 @@ use super::{
     access::CommandRate,
     clients::Socket,
     draining::Draining,
+    late_input::{LateInput, Received},
     port::PortContext,
-    session::Session,
+    session::{Session, Writes},
     stream::{Reader, Stream, Writer},
 };
 use crate::{
     engine::{
-        read_clock,
+        now,
         reply_router::{LateReplies, LateReply},
     },
     memory::{
@@ -75,6 +75,10 @@ const WITHOUT_CLIENT: Duration = Duration::from_mins(1);
 /// Poll interval of a paused connection, which checks whether it may continue, and of a connection with a memory
 /// reservation, which checks whether other connections wait for memory.
 const MEMORY_CHECK: Duration = Duration::from_millis(100);
+/// How long late input waits for more of it, and between two checks of the node's lease.
+const HOLD: Duration = Duration::from_millis(10);
+/// Late input is read ahead up to this size, which exceeds the largest send buffer that Linux gives a client.
+const MAX_READ_AHEAD: usize = 8 << 20;
 /// Buffer size for reading input that is discarded.
 const DISCARDED_AT_ONCE: usize = 16 << 10;
 /// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
@@ -85,18 +89,18 @@ const MAX_UNSENT: u32 = 128 << 10;
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
 /// Serves one client until either side closes the connection.
-pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Output = ()> {
+pub(super) fn run(stream: TcpStream, port: Arc<PortContext>, late: LateInput) -> impl Future<Output = ()> {
     // Opened outside of the future, which would otherwise store the arguments, too.
     let (mut connection, unknown) = if port.access.needs_accept() {
-        (None, Some(Box::new((stream, port))))
+        (None, Some(Box::new((stream, port, late))))
     } else {
         // Fails if the client has already disconnected.
-        (Connection::open(Stream::Plain(stream), port).ok(), None)
+        (Connection::open(Stream::Plain(stream), port, late).ok(), None)
     };
     async move {
         if let Some(unknown) = unknown {
-            let (stream, port) = *unknown;
-            connection = Box::pin(begin_tls(stream, port)).await;
+            let (stream, port, late) = *unknown;
+            connection = Box::pin(begin_tls(stream, port, late)).await;
         }
         let Some(open) = &mut connection else { return };
         let mut result = open.serve().await;
@@ -131,11 +135,11 @@ async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
 }
 
 /// Returns `None` if the client disconnects, or doesn't meet the port's TLS requirements.
-async fn begin_tls(stream: TcpStream, port: Arc<PortContext>) -> Option<Connection> {
+async fn begin_tls(stream: TcpStream, port: Arc<PortContext>, late: LateInput) -> Option<Connection> {
     const NO_TLS: &[u8] =
         b"-ERR this port accepts only TLS connections; use an address with rediss://, or the option --tls\r\n";
     let accepted = port.admission.drain_signal().token.run_until_cancelled(port.access.accept(stream, NO_TLS)).await?;
-    match accepted.and_then(|stream| Connection::open(stream, port)) {
+    match accepted.and_then(|stream| Connection::open(stream, port, late)) {
         Ok(connection) => Some(connection),
         Err(error) => {
             tracing::debug!(%error, "cannot set up a client connection");
@@ -248,6 +252,7 @@ struct Connection {
     reader: Reader,
     writer: Writer,
     input: Input,
+    late: LateInput,
     /// Size of the next read.
     read_size: u32,
     backpressure: ReadBackpressure,
@@ -298,6 +303,16 @@ enum Intake {
     Full(Instant),
 }
 
+/// What a connection does after it has executed commands.
+enum Next {
+    /// It writes the replies, and waits for the events of its [`Phase`].
+    Wait,
+    /// It has more to do, but the other clients of this thread go first.
+    Yield,
+    /// Nothing was executed, because the input is late (rule C10, late writes).
+    Hold,
+}
+
 /// The events that end the current [`Phase`].
 struct Wait {
     /// How many bytes to read; 0 pauses reading.
@@ -313,7 +328,7 @@ struct Wait {
 }
 
 impl Connection {
-    fn open(stream: Stream, port: Arc<PortContext>) -> io::Result<Self> {
+    fn open(stream: Stream, port: Arc<PortContext>, late: LateInput) -> io::Result<Self> {
         let socket = stream.socket();
         socket.set_nodelay(true)?;
         let options = SockRef::from(socket);
@@ -337,6 +352,7 @@ impl Connection {
             late_replies,
             registration,
             input: Input::default(),
+            late,
             read_size: *READ_BYTES.start() as u32,
             backpressure: ReadBackpressure::default(),
             input_end: InputEnd::Open,
@@ -349,9 +365,16 @@ impl Connection {
         let mut drain_signalled = pin!(drain_signal.token.cancelled());
         let mut draining: Option<Box<Draining>> = None;
         loop {
-            if self.process()? {
-                yield_now().await;
-                continue;
+            match self.process()? {
+                Next::Wait => {}
+                Next::Yield => {
+                    yield_now().await;
+                    continue;
+                }
+                Next::Hold => {
+                    Box::pin(self.hold()).await?;
+                    continue;
+                }
             }
             let drains = draining.is_some() || drain_signal.is_given() || self.session.ends_with_this_reply();
             if !drains && !self.session.is_delayed() {
@@ -423,7 +446,7 @@ impl Connection {
         }
         self.writer.abort();
         self.session.discard_replies();
-        self.registration.port.engine.unblock_fetches_of(self.registration.id);
+        self.release_requests();
         // The kernel may hold more commands. Reading is all that can still fail, and only until the input has ended.
         let all = async {
             if self.serve().await.is_err() {
@@ -589,14 +612,40 @@ impl Connection {
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     }
 
-    /// Executes the commands that can run now. Returns whether a command has yielded to other clients of this thread.
-    fn process(&mut self) -> io::Result<bool> {
-        let session = &mut self.session;
-        self.input.process(|bytes| {
-            let taken = session.process(bytes);
+    /// Waits a moment with late input, or reads more of it: a client's close arrives only after all that it has sent.
+    async fn hold(&mut self) -> io::Result<()> {
+        let has_room = self.input.len() < MAX_READ_AHEAD;
+        let reads = self.late.reads_ahead() && has_room && self.input_end == InputEnd::Open;
+        let wanted = *READ_BYTES.end();
+        let throttled = if reads { self.throttled(wanted, None) } else { None };
+        let Self { reader, input, backpressure, .. } = &mut *self;
+        tokio::select! {
+            biased;
+            count = read(throttled, backpressure, reader, input, wanted), if reads => self.count_read(count?),
+            () = sleep(HOLD) => self.late.stop_reading_ahead(self.input.len()),
+        }
+        Ok(())
+    }
+
+    /// Executes the commands that can run now.
+    fn process(&mut self) -> io::Result<Next> {
+        let Self { session, input, late, writer, registration, .. } = self;
+        let received = Received { socket: writer, buffered: input.len(), is_blocked: session.has_unprocessed_input() };
+        let mut judged = None;
+        input.process(|bytes| {
+            let judge = |now| judged.insert((now, late.judge(now, received, &registration.port))).1;
+            let taken = session.process(bytes, judge);
             // A closing connection discards the rest of its input.
             if session.is_closing() { bytes.len() } else { taken }
         });
+        match judged {
+            Some((_, Writes::Hold)) => return Ok(Next::Hold),
+            Some((now, _)) => {
+                let rest = Received { buffered: input.len(), is_blocked: session.has_unprocessed_input(), ..received };
+                late.record(received.buffered - rest.buffered, now, rest);
+            }
+            None => {}
+        }
         let mut yields = self.session.should_yield();
         if self.session.discards_replies() {
             // Without a socket, nothing else would interrupt a pipeline of long replies.
@@ -616,7 +665,7 @@ impl Connection {
         if yields && self.registration.port.admission.is_overdue.load(Ordering::Relaxed) {
             self.session.refuse_further_commands();
         }
-        Ok(yields)
+        Ok(if yields { Next::Yield } else { Next::Wait })
     }
 
     /// Writes replies to the socket as far as its buffer has space.
@@ -665,8 +714,18 @@ impl Connection {
             self.input_end = InputEnd::ByClient;
             self.check_killed();
             if !self.is_answered() {
-                self.registration.port.engine.unblock_fetches_of(self.registration.id);
+                self.release_requests();
             }
+        }
+    }
+
+    /// Ends the requests that wait on behalf of a client that has left.
+    fn release_requests(&self) {
+        let Registration { id, port } = &self.registration;
+        port.engine.unblock_fetches_of(*id);
+        // The writes of a running task are part of a command that has begun.
+        if !self.session.is_blocked() {
+            port.engine.cancel_writes_of(*id);
         }
     }
 
@@ -884,10 +943,6 @@ impl ThrottledRead {
             reservation.grow(input_bytes).await;
         }
     }
-}
-
-fn now() -> Millis {
-    read_clock().unwrap_or_default().now
 }
 
 /// Returns a future for the deadline, which yields `None` immediately if there is none. An `async fn` would enlarge

@@ -1,6 +1,9 @@
 //! Accepts connections of clients and gives each to a thread.
 
 use std::{
+    future::poll_fn,
+    io,
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -8,7 +11,8 @@ use std::{
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
-    task::JoinSet,
+    runtime::Handle,
+    task::{JoinSet, coop::unconstrained},
     time::{sleep, timeout},
 };
 
@@ -16,8 +20,13 @@ use super::{
     access::{deny, is_denied},
     clients::Clients,
     connection,
+    late_input::LateInput,
     port::{ClientPort, PortContext},
     stream::Stream,
+};
+use crate::{
+    engine::now,
+    pulse::{Pulse, Standstill},
 };
 
 /// Pause after an accept error, such as running out of file descriptors.
@@ -43,9 +52,11 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     let ClientPort { threads, context } = port;
     let mut connections = JoinSet::new();
     let mut denying = JoinSet::new();
+    let pulse = Pulse::start(&Handle::current());
+    let mut queued_during = None;
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
+            accepted = accept(&listener, &pulse, &mut queued_during) => match accepted {
                 Ok((stream, _)) if !context.admits() => drop(stream),
                 Ok((stream, client)) if is_denied(context.engine.settings(), context.access.data_port(), client) => {
                     if denying.len() < MAX_DENYING {
@@ -55,7 +66,9 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                 Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
                 Ok((stream, _)) => {
                     let context = context.clone();
-                    threads.serve(&mut connections, stream, |stream| connection::run(stream, context)).await;
+                    let late = move |pulse| LateInput::new(pulse, queued_during, now());
+                    let run = move |stream, pulse| connection::run(stream, context, late(pulse));
+                    threads.serve(&mut connections, stream, run).await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client's connection; trying again");
@@ -75,6 +88,23 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     if !have_ended(&mut connections, FINISH_TIMEOUT).await {
         tracing::warn!(connections = connections.len(), "clients did not finish in time; closing their connections");
     }
+}
+
+/// Accepts a connection. After this thread has stood still, `queued_during` has that standstill until the accept
+/// queue is empty (rule C10, late writes).
+async fn accept(
+    listener: &TcpListener,
+    pulse: &Pulse,
+    queued_during: &mut Option<Standstill>,
+) -> io::Result<(TcpStream, SocketAddr)> {
+    // With a task budget, `Pending` would not mean that the queue is empty.
+    unconstrained(poll_fn(|context| {
+        let accepted = listener.poll_accept(context);
+        *queued_during =
+            if accepted.is_ready() { queued_during.or_else(|| pulse.recent_standstill(now())) } else { None };
+        accepted
+    }))
+    .await
 }
 
 async fn deny_remote(stream: TcpStream, context: Arc<PortContext>) {

@@ -3,7 +3,8 @@
 //! A command passes through these files in this order:
 //!
 //! 1. [`listener`] accepts the connection and gives it to a thread.
-//! 2. [`connection`] reads bytes from the socket, and writes the replies to it.
+//! 2. [`connection`] reads bytes from the socket, and writes the replies to it. [`late_input`] tells it which
+//!    writes have waited too long.
 //! 3. [`session`] processes the input. Its files are in the same order: `parsing` finds the commands and looks each
 //!    up once, `permissions` may deny a command and `transactions` may queue it, and `dispatch` passes commands with
 //!    keys to the [`Engine`](crate::engine::Engine). `tasks` drives multi-step commands, such as scripts and `SCAN`,
@@ -28,6 +29,7 @@ mod commands;
 mod connection;
 pub(crate) mod dispatcher;
 pub(crate) mod draining;
+mod late_input;
 mod listener;
 mod long_reply;
 mod port;

@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use mizuya_cluster::{Shedding, task_resources::ScriptHost};
@@ -15,7 +16,7 @@ use nix::sys::{
     time::TimeValLike,
 };
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -33,9 +34,12 @@ use crate::{
     engine::{Engine, unix_micros},
     loads::Loads,
     memory::{client_memory::ClientMemory, limit::resident, read_throttle::ReadThrottle},
+    pulse::Pulse,
     security::Security,
     threads::Threads,
 };
+
+const MEMBERS_CHECK: Duration = Duration::from_millis(200);
 
 /// Everything that serving clients needs. Several listeners may share it.
 #[derive(Clone)]
@@ -57,6 +61,8 @@ pub(super) struct PortContext {
     pub(super) slow_log: SlowLog,
     pub(super) pushes: Arc<Pushes>,
     pub(super) loads: Arc<Loads>,
+    /// The control thread waits for no command, so it stands still only if the whole process is paused.
+    pub(super) control_pulse: Arc<Pulse>,
     peers: Peers,
     usage: Mutex<UsageHistory>,
     /// Limits this node to one activity report at a time.
@@ -118,7 +124,7 @@ impl PortContext {
         let totals = node.reports().totals();
         let peak_bytes = self.usage.lock().observe_memory(totals.bytes);
         let rates = self.usage.lock().per_second();
-        NodeActivity {
+        let activity = NodeActivity {
             member: self.engine.identity().name.to_string(),
             uptime_ms: clock.now.since(self.engine.started()),
             traffic: Some(self.traffic()),
@@ -143,7 +149,9 @@ impl PortContext {
             received_bytes_per_second: rates.received_bytes,
             sent_bytes_per_second: rates.sent_bytes,
             tracking_clients: self.pushes.trackers.connections() as u64,
-        }
+            counters: HashMap::new(),
+        };
+        NodeActivity { counters: self.peers.answer(&request.counters, &activity), ..activity }
     }
 }
 
@@ -171,6 +179,7 @@ impl ClientPort {
             pushes: Arc::default(),
             slow_log: SlowLog::new(engine.identity().name.to_string(), first_id),
             loads: Arc::new(Loads::new(engine.clone(), threads.least_busy())),
+            control_pulse: Pulse::start(threads.control()),
             peers: Peers::new(engine.clone(), security),
             usage: Mutex::default(),
             report_permit: Arc::new(Semaphore::new(1)),
@@ -198,6 +207,25 @@ impl ClientPort {
     /// Executes an activity request on this node. Returns `None` if the runtime is shutting down.
     pub(crate) async fn activity(&self, request: ActivityRequest) -> Option<NodeActivity> {
         self.context.clone().node_activity(request).await
+    }
+
+    /// Passes the counters of `INFO` to the other members. Returns whether all of them have answered.
+    pub(crate) async fn share_counters(&self) -> bool {
+        !self.context.peers.keeps_counters()
+            || self.context.clone().cache_activity(ActivityRequest::default()).await.unreachable.is_empty()
+    }
+
+    /// Shares the counters of `INFO` whenever the members change, so that a new process continues its name's counts,
+    /// and those of a lost member are not kept by one node alone. Never returns.
+    pub(crate) async fn keep_counters(self) {
+        let mut informed = Vec::new();
+        loop {
+            sleep(MEMBERS_CHECK).await;
+            let members: Vec<_> = self.context.peers.members().iter().map(|member| member.id).collect();
+            if members != informed && self.share_counters().await {
+                informed = members;
+            }
+        }
     }
 
     pub(crate) fn loads(&self) -> &Arc<Loads> {

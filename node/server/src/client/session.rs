@@ -33,6 +33,7 @@ use std::{io, sync::Arc};
 use bytes::Buf;
 use mizuya_cluster::{multi::Task, protocol::origin::RequestId};
 use mizuya_store::{
+    clock::Millis,
     commands::{
         Args, Database,
         command_table::{Command, CommandId},
@@ -75,6 +76,16 @@ enum Dispatch {
     Accepted,
     /// It must wait for earlier commands; nothing was done.
     MustWait,
+}
+
+/// What becomes of the writes that have not begun (rule C10, late writes).
+#[derive(Clone, Copy)]
+pub(super) enum Writes {
+    Start,
+    /// No command is executed for now.
+    Hold,
+    /// They get this error.
+    Refuse(&'static str),
 }
 
 pub(super) struct Session {
@@ -170,6 +181,11 @@ impl Session {
     /// Whether every command has its reply; replies may still wait to be written.
     pub(super) fn is_answered(&self) -> bool {
         self.outbox.queue().is_empty() && !self.waits.is_blocked()
+    }
+
+    /// Whether a command keeps the later ones from starting.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.waits.is_blocked()
     }
 
     /// Whether the last call of [`Session::process`] has left commands in the input.
@@ -315,8 +331,9 @@ impl Session {
         self.yields || !self.waits.is_empty() && self.waits.has_ready_task()
     }
 
-    /// Executes the commands in `input` as far as limits allow. Returns the number of bytes consumed.
-    pub(super) fn process(&mut self, input: &[u8]) -> usize {
+    /// Executes the commands in `input` as far as limits allow. Returns the number of bytes consumed. `judge` is called
+    /// with the time if there is anything to execute.
+    pub(super) fn process(&mut self, input: &[u8], judge: impl FnOnce(Millis) -> Writes) -> usize {
         self.outbox.continue_long_reply(&self.port);
         self.finish_timing();
         self.yields = false;
@@ -332,6 +349,11 @@ impl Session {
             return 0;
         }
         let mut batch = self.port.engine.batch();
+        match judge(batch.context.clock().now) {
+            Writes::Start => {}
+            Writes::Hold => return 0,
+            Writes::Refuse(error) => batch.refusal = Some(error),
+        }
         let was_answered = self.outbox.queue().is_empty() && !self.has_output();
         let mut executed = 0;
         let mut last = None;

@@ -3,14 +3,18 @@
 use std::{
     io::{self, IoSlice},
     net::Shutdown,
-    os::fd::AsRawFd,
+    os::fd::{AsFd, AsRawFd},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use mizuya_store::resp::OutputBuffer;
-use nix::libc;
+use nix::{
+    libc,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::{
@@ -150,32 +154,96 @@ impl Writer {
         matches!(self, Self::Plain(_))
     }
 
+    fn with_socket<T>(&self, ask: impl FnOnce(&TcpStream) -> T) -> T {
+        match self {
+            Self::Plain(writer) => ask(writer.as_ref()),
+            Self::Tls { writer, .. } => ask(writer.lock().get_ref().0),
+        }
+    }
+
+    /// Whether the client has closed at least its sending side, or has reset the connection. The kernel knows that
+    /// before the preceding bytes are read.
+    pub(super) fn is_closed_by_client(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
+        #[cfg(not(target_os = "linux"))]
+        const CLOSED: PollFlags = PollFlags::POLLHUP;
+        self.with_socket(|socket| poll(&mut [PollFd::new(socket.as_fd(), CLOSED)], PollTimeout::ZERO) == Ok(1))
+    }
+
+    /// Returns `None` if the system doesn't tell.
+    pub(super) fn ages(&self) -> Option<Ages> {
+        let ages = self.with_socket(ages)?;
+        // With TLS, the last data may be the `close_notify` of a client that has waited.
+        Some(Ages { close: ages.close.filter(|_| self.is_plain()), ..ages })
+    }
+
+    /// Returns at least the number of bytes that have arrived and were not read.
+    pub(super) fn unread_bytes(&self) -> usize {
+        const TLS_RECORD: usize = 16 << 10;
+        let is_decrypted = matches!(self, Self::Tls { writer, .. } if !writer.lock().get_ref().1.wants_read());
+        self.with_socket(|socket| queued_bytes(socket, Queue::Unread)) + if is_decrypted { TLS_RECORD } else { 0 }
+    }
+
     /// Returns the written bytes that the client's kernel has not acknowledged.
     pub(super) fn unacknowledged_bytes(&self) -> usize {
-        match self {
-            Self::Plain(writer) => unacknowledged_bytes(writer.as_ref()),
-            Self::Tls { writer, .. } => unacknowledged_bytes(writer.lock().get_ref().0),
-        }
+        self.with_socket(|socket| queued_bytes(socket, Queue::Unacknowledged))
     }
 
     /// Sets `TCP_CORK`, so that the kernel sends the last writes, including TLS's `close_notify`, together with the
     /// FIN.
     #[cfg(target_os = "linux")]
     pub(super) fn cork(&self) -> io::Result<()> {
-        match self {
-            Self::Plain(writer) => SockRef::from(writer.as_ref()).set_tcp_cork(true),
-            Self::Tls { writer, .. } => SockRef::from(writer.lock().get_ref().0).set_tcp_cork(true),
-        }
+        self.with_socket(|socket| SockRef::from(socket).set_tcp_cork(true))
     }
 }
 
-/// Returns 0 on systems whose sockets lack `TIOCOUTQ`.
-#[allow(unsafe_code)] // neither nix nor socket2 wraps this request
-fn unacknowledged_bytes(socket: &impl AsRawFd) -> usize {
+/// How long ago the last segments of a client arrived, to within a few milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ages {
+    pub(super) data: Duration,
+    /// `None` if the socket is open, or if the time of the close is unknown, as after a reset.
+    pub(super) close: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+enum Queue {
+    Unread,
+    Unacknowledged,
+}
+
+/// Returns 0 on systems whose sockets lack the request.
+#[allow(unsafe_code)] // neither nix nor socket2 wraps these requests
+fn queued_bytes(socket: &impl AsRawFd, queue: Queue) -> usize {
+    let request = match queue {
+        Queue::Unread => libc::FIONREAD,
+        Queue::Unacknowledged => libc::TIOCOUTQ,
+    };
     let mut bytes: libc::c_int = 0;
-    // SAFETY: The request writes one `c_int`, or nothing if it fails.
-    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    // SAFETY: Both requests write one `c_int`, or nothing if they fail.
+    unsafe { libc::ioctl(socket.as_raw_fd(), request, &raw mut bytes) };
     usize::try_from(bytes).unwrap_or(0)
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)] // neither nix nor socket2 wraps this option
+fn ages(socket: &impl AsRawFd) -> Option<Ages> {
+    const CLOSE_WAIT: u8 = 8;
+    let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: `tcp_info` consists of integers, and the kernel writes at most `length` bytes of it.
+    let (result, info) = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let fd = socket.as_raw_fd();
+        (libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length), info)
+    };
+    // Every segment is an acknowledgement, including the FIN.
+    let close = (info.tcpi_state == CLOSE_WAIT).then(|| Duration::from_millis(info.tcpi_last_ack_recv.into()));
+    (result == 0).then(|| Ages { data: Duration::from_millis(info.tcpi_last_data_recv.into()), close })
+}
+
+#[cfg(not(target_os = "linux"))]
+fn ages(_: &impl AsRawFd) -> Option<Ages> {
+    None
 }
 
 /// Converts `Poll::Pending` into a `WouldBlock` error.
@@ -235,15 +303,29 @@ mod tests {
         net::{TcpListener, TcpStream},
     };
 
-    use super::unacknowledged_bytes;
+    use super::{Duration, Queue, ages, queued_bytes};
 
     #[test]
     fn bytes_beyond_the_window_of_a_peer_that_does_not_read_are_unacknowledged() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert_eq!(unacknowledged_bytes(&socket), 0);
+        assert_eq!(queued_bytes(&socket, Queue::Unacknowledged), 0);
         socket.set_nonblocking(true).unwrap();
         while socket.write(&[0; 4096]).is_ok() {}
-        assert!(unacknowledged_bytes(&socket) > 0);
+        assert!(queued_bytes(&socket, Queue::Unacknowledged) > 0);
+    }
+
+    #[test]
+    fn the_kernel_knows_that_a_client_has_waited_before_it_closed() {
+        const WAIT: Duration = Duration::from_millis(200);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        client.write_all(b"PING").unwrap();
+        std::thread::sleep(WAIT);
+        drop(client);
+        let ages = mizuya_testkit::wait_until("the FIN arrives", || ages(&socket).unwrap(), |it| it.close.is_some());
+        assert!(ages.data >= ages.close.unwrap() + WAIT / 2);
+        assert_eq!(queued_bytes(&socket, Queue::Unread), 4);
     }
 }

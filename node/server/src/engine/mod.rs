@@ -89,6 +89,8 @@ pub struct Batch {
     pub has_loads: bool,
     /// Whether the HTTP cache owns keys, which clients must not write.
     pub has_origins: bool,
+    /// The error for writes that have not begun, because they are late (rule C10, late writes).
+    pub refusal: Option<&'static str>,
 }
 
 impl Engine {
@@ -198,6 +200,7 @@ impl Engine {
             effects: Effects::default(),
             has_loads: !rules.loads().is_empty(),
             has_origins: rules.has_origins(),
+            refusal: None,
         }
     }
 
@@ -251,6 +254,11 @@ impl Engine {
     /// Answers a connection's blocked `FETCH … WAIT` requests. Call this when the client has closed its sending side.
     pub fn unblock_fetches_of(&self, connection: u64) {
         self.call(|node, clock, _, effects| node.requests().unblock_fetches_of(connection, clock, effects));
+    }
+
+    /// Fails the queued writes for which a client has waited before it closed its connection (rule C10, late writes).
+    pub(crate) fn cancel_writes_of(&self, connection: u64) {
+        self.call(|node, clock, _, effects| node.requests().cancel_writes_of(connection, clock, effects));
     }
 
     /// Unregisters a closed connection. Its outstanding replies are dropped.
@@ -467,6 +475,11 @@ pub fn read_clock() -> nix::Result<Clock> {
     let now = (boot / MILLISECOND) as u64;
     let offset = (wall.saturating_sub(boot) + MILLISECOND / 2) / MILLISECOND;
     Ok(Clock { now: Millis(now), wall: now + offset as u64 })
+}
+
+/// Time since boot.
+pub(crate) fn now() -> Millis {
+    read_clock().unwrap_or_default().now
 }
 
 /// Unix time in microseconds.

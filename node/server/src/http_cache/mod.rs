@@ -188,7 +188,7 @@ impl OriginPorts {
                     // A tunnel has no idle timeout that would notice a vanished client.
                     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE));
                     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
-                    let serve = |stream| async move { serve_client(stream, &access, proxy, permit).await };
+                    let serve = |stream, _| async move { serve_client(stream, &access, proxy, permit).await };
                     self.threads.serve(&mut connections, stream, serve).await;
                 }
                 Err(error) => {

@@ -9,7 +9,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
+use mizuya_cluster::Standing;
 use mizuya_http_cache::{Cluster, Comparison, Storage, StorageResult, Unavailable};
 use mizuya_settings::Mode;
 use mizuya_store::{
@@ -17,18 +18,25 @@ use mizuya_store::{
     resp::Reply,
 };
 use mizuya_wire::fill::{Fetched, LeaseCommand, encode_fetch};
+use tokio::{runtime::Handle, time::sleep};
 
-use crate::engine::{Engine, local_client::LocalClient};
+use crate::{
+    engine::{Engine, local_client::LocalClient, now},
+    pulse::Pulse,
+};
 
 /// For this long after the node has lost its lease, commands wait for it to return. Most losses are that short, and
 /// must not turn all hits into requests to the origin.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// Poll interval of a late write.
+const LEASE_CHECK: Duration = Duration::from_millis(20);
 /// The value of `lease_lost_at` while the node has its lease.
 const HAS_LEASE: u64 = u64::MAX;
 
 pub(super) struct ClusterStorage {
     engine: Arc<Engine>,
     client: LocalClient,
+    pulse: Arc<Pulse>,
     /// When a request first found this node without a lease, in milliseconds of the engine's clock.
     lease_lost_at: AtomicU64,
 }
@@ -36,7 +44,8 @@ pub(super) struct ClusterStorage {
 impl ClusterStorage {
     /// Must be called in a Tokio runtime.
     pub(super) fn new(engine: Arc<Engine>) -> Self {
-        Self { client: LocalClient::new(engine.clone()), engine, lease_lost_at: AtomicU64::new(HAS_LEASE) }
+        let pulse = Pulse::start(&Handle::current());
+        Self { client: LocalClient::new(engine.clone()), pulse, engine, lease_lost_at: AtomicU64::new(HAS_LEASE) }
     }
 
     /// Fails during an outage, when the node would queue a command for seconds.
@@ -133,6 +142,21 @@ impl Cluster for ClusterStorage {
         }
         let lost_at = self.lease_lost_at.fetch_min(now.0, Ordering::Relaxed);
         Duration::from_millis(now.0.saturating_sub(lost_at)) < GRACE_PERIOD
+    }
+
+    fn is_too_late(&self) -> BoxFuture<'_, bool> {
+        async move {
+            let Some(standstill) = self.pulse.recent_standstill(now()) else { return false };
+            let held_until = now() + GRACE_PERIOD;
+            loop {
+                sleep(LEASE_CHECK).await;
+                match self.engine.node().reports().standing(standstill.began, now()) {
+                    Standing::Unknown if now() < held_until => {}
+                    standing => return standing != Standing::Member,
+                }
+            }
+        }
+        .boxed()
     }
 
     fn invalidate_prefix(&self, prefix: Bytes) -> StorageResult<'_, ()> {

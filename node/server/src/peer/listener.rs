@@ -93,7 +93,7 @@ async fn accept(listener: TcpListener, port: &PeerPort, acceptor: Arc<Acceptor>,
                 Ok((socket, address)) => {
                     if let Ok(permit) = acceptor.unidentified.clone().try_acquire_owned() {
                         let acceptor = acceptor.clone();
-                        let identify = move |socket| acceptor.identify(socket, address, permit);
+                        let identify = move |socket, _| acceptor.identify(socket, address, permit);
                         port.threads.serve(&mut connections, socket, identify).await;
                     }
                 }

@@ -163,6 +163,7 @@ impl Server {
         server.spawn_on(threads.control(), tick_control(engine.clone(), threads.clone(), on_hang));
         server.spawn(tick_data(server.client_port.clone(), refusals.clone()));
         server.spawn(security.clone().follow_files());
+        server.spawn(server.client_port.clone().keep_counters());
         server.spawn_on(threads.least_busy(), client::dispatcher::run(server.client_port.clone()));
         server.spawn_on(threads.least_busy(), server.client_port.loads().clone().run());
         let origins = Arc::<Origins>::default();

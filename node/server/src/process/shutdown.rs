@@ -110,6 +110,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     until(commands_end.min(Instant::now() + LONGEST_REPLY), are_replies_read).await;
     // The node may also have joined while its clients were draining, and a closing cluster may wait for a script.
     until_drained(&engine, |progress| limits.last_deadline(progress)).await;
+    let _ = timeout(GOODBYE_TIMEOUT, server.client_port().share_counters()).await;
     engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
     until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;

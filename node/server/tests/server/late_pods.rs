@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use mizuya_settings::{KeyRule, MapSettings, Restore, RuleEviction, Settings};
 use mizuya_testkit::{
-    Cluster, block_on, wait_until,
+    Cluster, block_on, parse, wait_until,
     workload::{Keys, count, count_after_recovery, fill},
 };
 use mizuya_wire::admin::{CloseRequest, MemberState};
@@ -97,7 +97,10 @@ fn a_stopped_cache_waits_for_the_volume_of_its_last_node() {
     let mut cluster =
         Cluster::new(3).with_volumes().with(|it| Settings { leave_timeout: Duration::from_secs(5), ..it }).started();
     fill(cluster.client(1), 0..1000);
-    (1..=3).for_each(|member| cluster.stop(member));
+    cluster.stop(1);
+    // The first node's snapshot is outdated now.
+    fill(cluster.client(2), 0..1000);
+    (2..=3).for_each(|member| cluster.stop(member));
     (1..=2).for_each(|member| cluster.start(member));
     cluster.until_problem(1, "WaitingForLastCopy", &cluster.name(3));
     cluster.start(3);
@@ -189,4 +192,40 @@ fn added_nodes_wait_for_the_members_from_before_the_scale_up() {
     cluster.until(1, "only a former member is missing", |status| status.not_ready_because.contains(&waits));
     cluster.start(2);
     assert_clean(&cluster);
+}
+
+#[test]
+fn a_full_cache_with_a_write_quorum_evicts_for_a_paused_node_only_if_writes_need_it() {
+    let cluster = Cluster::new(3).with(small).with(|it| Settings { write_quorum: 2, ..it }).started();
+    PAGES.write(&mut cluster.client(1), 0..2 * CAPACITY);
+    for member in 1..=3 {
+        cluster
+            .until(member, "eviction has ended", |status| status.totals.is_some_and(|it| it.bytes <= it.budget_bytes));
+    }
+    let evicted = missing(&cluster, PAGES, 2 * CAPACITY);
+    cluster.pause(3);
+    cluster.until_problem(1, "NoMemoryForCopies", &cluster.name(3));
+    cluster.resume(3);
+    assert_clean(&cluster);
+    assert_eq!(missing(&cluster, PAGES, 2 * CAPACITY), evicted);
+
+    cluster.pause(3);
+    until_down(&cluster, 1, 3);
+    let writes: Vec<_> = (0..200).map(|number| format!("SET new:{number} 1")).collect();
+    let mut client = cluster.client(1);
+    let refused = || client.pipeline(&parse(&writes.join("\n"))).iter().filter(|reply| reply.text != "+OK").count();
+    wait_until("writes have their copies", refused, |refused| *refused == 0);
+    cluster.until_problem(1, "EvictedForCopies", &cluster.name(1));
+}
+
+#[test]
+fn the_first_node_to_stop_has_the_keys_of_the_last_if_nobody_has_written() {
+    let mut cluster = Cluster::new(3).with_volumes().started();
+    fill(cluster.client(1), 0..1000);
+    cluster.stop(1);
+    cluster.stop(2);
+    cluster.kill(3);
+    (1..=3).for_each(|member| cluster.start(member));
+    assert_clean(&cluster);
+    assert_eq!(count(cluster.client(1), 0..1000), 1000);
 }

@@ -7,6 +7,7 @@
 
 mod activity;
 mod bad_arguments;
+mod budgets;
 mod client_access;
 mod client_memory;
 mod client_side_caching;
@@ -23,11 +24,13 @@ mod fan_out;
 mod full_cache;
 mod hostile_commands;
 mod http_cache;
+mod info_counters;
 mod isolation;
 mod isolation_levels;
 mod keyspace_events;
 mod large_collections;
 mod late_pods;
+mod late_writes;
 mod memory_limit;
 mod metrics;
 mod monitor;

@@ -131,12 +131,12 @@ fn slow_commands_go_on_one_by_one_unless_keys_are_watched() {
 
 /// The undo record of an `APPEND` or `SETRANGE` keeps a copy of the previous string.
 #[test]
-fn copies_of_long_strings_count_for_the_limit_of_a_script() {
+fn the_padding_of_long_strings_counts_for_the_limit_of_a_script() {
     let node = Embedded::single();
     let mut client = node.client();
     let script = "EVAL \"for i=1,3 do redis.call('SETRANGE',KEYS[1]..i,4000000,ARGV[1]) end\" 1 {t} x";
     for key in 1..=3 {
-        client.ask(&format!("SETRANGE {{t}}{key} 4000000 y"));
+        client.ask(&format!("SETRANGE {{t}}{key} 5000 y"));
     }
     assert!(client.ask(script).contains("too much"));
 }

@@ -479,8 +479,7 @@ impl<'a> CommandCall<'a, '_> {
     /// length of a long one.
     pub(super) fn overwrite(&mut self, key: &'a [u8], old: Option<&StoredValue>, offset: usize, bytes: &[u8]) {
         let value = old.and_then(|old| old.string().ok()).map_or(&[][..], |value| value);
-        // A write with long padding is stored as a whole value, so that limits on growth count the padding.
-        if let Some(old) = old.filter(|_| value.len() >= MIN_SHARED_VALUE && offset <= value.len() + MIN_SHARED_VALUE) {
+        if let Some(old) = old.filter(|_| value.len() >= MIN_SHARED_VALUE) {
             return self.patch(key, old, offset, bytes, old.expires);
         }
         self.update(key, overwritten(value.to_vec(), offset, bytes), old);

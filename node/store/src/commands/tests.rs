@@ -623,7 +623,7 @@ fn a_fill_that_the_invalidation_of_a_tag_overtook_is_refused_without_any_rule() 
     world.line("INVALIDATETAG user:7");
     world.pass(4900);
     let now = world.clock.now;
-    for (map, key) in world.stores[0].swept(now, 100) {
+    for (map, key) in world.stores[0].swept(now, 100, crate::entries::Urgency::Routine) {
         world.stores[0].apply(&Op::Remove { map, key, cause: Cause::Expired }, Version::default());
     }
     assert_eq!(world.line(&format!("FILL a {} old TAGS user:7", token.escape_ascii())), NIL);
@@ -882,7 +882,7 @@ fn lease(world: &mut World, fetch: &str) -> String {
 fn pass_and_sweep(world: &mut World, ms: u64) {
     world.pass(ms);
     loop {
-        let swept = world.stores[0].swept(world.clock.now, usize::MAX);
+        let swept = world.stores[0].swept(world.clock.now, usize::MAX, crate::entries::Urgency::Routine);
         for (map, key) in swept {
             world.stores[0].apply(&Op::Remove { map, key, cause: Cause::Expired }, Version::default());
         }

@@ -52,7 +52,7 @@ pub use self::{
         window::{WINDOW_GENERATIONS, WINDOW_SHARE},
     },
     hash::{HASH_BITS, HashOrder, mix},
-    invalidations::Invalidated,
+    invalidations::{Invalidated, Urgency},
     key::{Key, LookupHint},
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_hidden,
@@ -66,7 +66,7 @@ pub use self::{
 };
 pub(crate) use self::{change::overwritten, invalidations::invalidation, statistics::key_events::KeyUse};
 use self::{
-    collection::{Collection, DiscardedPages, Edit, Edited, Element, Kind, edit_packed, push},
+    collection::{Collection, DiscardedPages, Edited, Kind, edit_packed},
     deadlines::{Deadlines, TickAndHash, fields::FieldDeadlines},
     entry::{EntryBox, EntryValue, NewEntry, uses::Uses},
     eviction::{Evictable, Evictions, groups::Class},
@@ -85,10 +85,6 @@ use crate::{clock::Millis, version::Version};
 /// visited in one step; there are several only in a partition with millions of entries.
 pub const SCAN_STEP_BITS: u32 = 24;
 
-/// Entries that one step of a sweep for invalidated entries examines.
-const SWEPT_AT_ONCE: usize = 2000;
-/// Expired entries that a search may skip and keep, per entry that it may remove.
-const KEPT_FOR_EACH: usize = 2;
 /// The map name that seeds the hash order of the elements in all collections.
 const ELEMENTS: &[u8] = b"\0elements";
 /// A collection of more bytes is freed in steps.
@@ -140,6 +136,16 @@ impl SavedEntry {
     pub fn is_too_large_to_copy(&self) -> bool {
         matches!(&self.value, EntryValue::Collection(Edited::Large(large)) if large.bytes() > MAX_VALUE_BYTES)
     }
+}
+
+/// The part of a long string that a patch replaces, for [`Store::restore_range`].
+pub struct SavedRange {
+    offset: usize,
+    bytes: Vec<u8>,
+    /// The length of the whole string.
+    length: usize,
+    expires: u64,
+    version: Version,
 }
 
 /// The entries of one partition.
@@ -455,6 +461,43 @@ impl Store {
         self.index_field_deadlines(map, key);
     }
 
+    /// Saves what a patch is about to change. Unlike [`Store::save`], this doesn't make the patch copy the string.
+    pub fn save_range(&self, map: &[u8], key: &[u8], patch: &StringPatch) -> Option<SavedRange> {
+        let entry = self.stored(map, key)?;
+        let Value::Shared(value) = entry.value() else { return None };
+        let offset = patch.offset.min(value.len());
+        let bytes = value[offset..].iter().take(patch.bytes.len()).copied().collect();
+        Some(SavedRange { offset, bytes, length: value.len(), expires: entry.expires(), version: entry.version() })
+    }
+
+    /// Undoes the string's last patch.
+    pub fn restore_range(&mut self, map: &[u8], key: &[u8], saved: &SavedRange) {
+        let SavedRange { offset, ref bytes, length, expires, version } = *saved;
+        let restore = |mut value: Vec<u8>| {
+            if value.len() > length {
+                value.truncate(length);
+                value.shrink_to_fit();
+            }
+            overwritten(value, offset, bytes)
+        };
+        let Some((value, tags)) = self.take_long_string(map, key.into(), |_| true) else { return };
+        let value = if bytes.is_empty() && value.len() == length { value } else { restore(value.into()) };
+        let value = EntryValue::String(value.into());
+        self.put(Put { map, key: key.into(), tags: &tags, value, expires, version }, Written::Part);
+    }
+
+    /// Takes a long string out of its entry if the version is right. The caller must put a value back.
+    fn take_long_string(
+        &mut self,
+        map: &[u8],
+        key: Key<'_>,
+        is_right: impl Fn(Version) -> bool,
+    ) -> Option<(Bytes, Tags)> {
+        let location = self.find(map, key)?.1?;
+        let entry = self.table.touch(location).filter(|entry| is_right(entry.version()))?;
+        Some((entry.take_long_string()?, Tags::from_bytes(entry.tags())))
+    }
+
     fn patch(
         &mut self,
         map: &[u8],
@@ -463,12 +506,7 @@ impl Store {
         expires: Option<Millis>,
         version: Version,
     ) -> Applied {
-        let location = self.find(map, key).and_then(|(_, location)| location);
-        let entry = location.and_then(|location| self.table.touch(location));
-        let entry = entry.filter(|entry| entry.version() == patch.base);
-        let Some((value, tags)) =
-            entry.and_then(|entry| Some((entry.take_long_string()?, Tags::from_bytes(entry.tags()))))
-        else {
+        let Some((value, tags)) = self.take_long_string(map, key, |version| version == patch.base) else {
             return Applied::NotForThisCopy;
         };
         // This copies the value only if a reply or the log still shares it.
@@ -554,104 +592,16 @@ impl Store {
         (None, seen)
     }
 
-    /// Returns up to `limit` expired entries for the caller to remove, as (map, key). Cheap if there are none.
-    /// `is_kept` decides by map, key and deadline whether an entry stays for now. A call skips a limited number of kept
-    /// entries, and the next call continues after them.
-    pub fn expired(
-        &mut self,
-        now: Millis,
-        limit: usize,
-        is_kept: impl Fn(&[u8], &[u8], Millis) -> bool,
-    ) -> Vec<(Bytes, Bytes)> {
-        let mut removed = Vec::new();
-        let mut kept = 0;
-        let most_kept = limit.saturating_mul(KEPT_FOR_EACH);
-        let mut next = None;
-        'search: for (tick, hash) in self.deadlines.due(self.next_expired, now) {
-            let expired = |entry: &&EntryBox| {
-                let is_due = !entry.is_live(now) && deadlines::tick(entry.expires()) == tick;
-                // Invalidated entries must be removed before their invalidation.
-                is_due && !is_invalidation(self.maps.name(entry.map()))
-            };
-            for entry in self.with_hash(hash).filter(expired) {
-                if removed.len() >= limit || kept >= most_kept {
-                    next = Some(deadlines::pair(tick, hash));
-                    break 'search;
-                }
-                if is_kept(self.maps.name(entry.map()), entry.key(), Millis(entry.expires())) {
-                    kept += 1;
-                } else {
-                    removed.push(self.map_and_key(entry));
-                }
-            }
-        }
-        self.next_expired = next;
-        removed
-    }
-
-    /// Returns the changes that remove expired fields of hashes: at most `limit` changes, with about `max_bytes` in
-    /// total (rule C11, field expiry).
-    pub fn expired_fields(&self, now: Millis, limit: usize, mut max_bytes: usize) -> Vec<Op> {
-        let mut changes = Vec::new();
-        for entry in self.field_deadlines.due(now).flat_map(|position| self.with_hash(position)).take(limit) {
-            let Some(fields) = entry.fields().filter(|_| max_bytes > 0) else { continue };
-            let (map, key) = self.map_and_key(entry);
-            // A new version would make an invalidated hash valid again.
-            if self.peek(&map, &key[..], now).is_none() {
-                changes.push(Op::Remove { map, key, cause: Cause::Expired });
-                continue;
-            }
-            let mut removals = Vec::new();
-            for field in fields.expiring_fields() {
-                if field.rank >= Some(now.0) || removals.len() >= max_bytes {
-                    break;
-                }
-                push(Edit::Remove(Element { name: field.name, rank: None, data: &[] }), &mut removals);
-            }
-            max_bytes = max_bytes.saturating_sub(removals.len());
-            let edit = CollectionEdit { kind: Kind::Hash, base: Some(entry.version()), elements: removals.into() };
-            changes.push(Op::Edit { map, key, edit, expires: entry.deadline() });
-        }
-        changes
-    }
-
-    /// As [`Store::expired`], for entries that were invalidated by prefix or tag. Advances the sweep, and at its end
-    /// also returns the invalidations that are no longer needed.
-    pub fn swept(&mut self, now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let mut removed = self.swept_by(INVALIDATIONS, now, limit);
-        removed.append(&mut self.swept_by(INVALIDATED_TAGS, now, limit));
-        removed
-    }
-
-    fn swept_by(&mut self, kind: &'static [u8], now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let Some(sweep) = self.invalidated.of_kind(kind).sweep(now) else { return Vec::new() };
-        let mut removed = Vec::new();
-        let mut last = None;
-        let mut next = None;
-        for (seen, (hash, entry)) in self.from(sweep.position).enumerate() {
-            if (seen >= SWEPT_AT_ONCE || removed.len() >= limit) && last != Some(hash) {
-                next = Some(hash);
-                break;
-            }
-            last = Some(hash);
-            let is_swept = if kind == INVALIDATED_TAGS {
-                sweep.removes(self.invalidated.tags.of_tags(tags::iter(entry.tags())), entry.version())
-            } else {
-                sweep.removes(self.invalidated.prefixes.of(self.maps.name(entry.map()), entry.key()), entry.version())
-            };
-            if is_swept {
-                removed.push(self.map_and_key(entry));
-            }
-        }
-        let over = self.invalidated.of_kind_mut(kind).swept_to(sweep, next);
-        removed.extend(over.into_iter().map(|name| (Bytes::from_static(kind), name)));
-        removed
-    }
-
     /// Applies these eviction rules from now on. Iterates over all entries.
     pub fn count_groups(&mut self, groups: &Arc<Groups>) {
-        self.accounting.groups = groups.clone();
+        let former = std::mem::replace(&mut self.accounting.groups, groups.clone());
         self.recount();
+        if former.serve_stale() || groups.serve_stale() {
+            let mut deadlines = Deadlines::default();
+            let entries = (0..self.table.buckets()).flat_map(|bucket| self.table.bucket(bucket));
+            entries.for_each(|entry| deadlines.add(self.kept_until(entry), self.hash_of(entry)));
+            self.deadlines = deadlines;
+        }
     }
 
     /// Classifies all entries again, and recomputes the byte counts that depend on their classes.
@@ -836,7 +786,7 @@ impl Store {
             self.accounting.count(Class { protection, ..class }, before.version, -(before.bytes as i64));
             self.accounting.window.count_write(version, written.bytes(before.bytes, after.bytes));
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
-            self.remove_deadline(before.expires, hash);
+            self.remove_deadline(self.accounting.groups.kept_until(map_name, &key, before.expires), hash);
             self.maps.deadline_removed(map, entry::deadline(before.expires));
             self.statistics.largest.resize(hash, before.bytes, after.bytes);
             after.bytes
@@ -855,7 +805,7 @@ impl Store {
             stats.bytes
         };
         self.accounting.count(class, version, bytes as i64);
-        self.deadlines.add(expires, hash);
+        self.deadlines.add(self.accounting.groups.kept_until(map_name, &key, expires), hash);
         self.maps.deadline_added(map, entry::deadline(expires));
         if self.statistics.sampler.selects(hash) {
             self.statistics.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
@@ -913,7 +863,9 @@ impl Store {
             self.collection_removed(hash, entry.large_collection().map(|large| Collection::clone(large)));
         }
         self.digest = self.digest.wrapping_sub(stats.digest);
-        self.remove_deadline(stats.expires, hash);
+        if stats.expires != entry::NEVER {
+            self.remove_deadline(self.kept_until(entry), hash);
+        }
         let group =
             if self.accounting.group_bytes().is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
         let is_pinned =
@@ -925,13 +877,17 @@ impl Store {
     }
 
     /// Removes the former deadline of an entry from the index. Call it after the entry was removed or replaced.
-    fn remove_deadline(&mut self, expires: u64, hash: u64) {
-        if expires != entry::NEVER {
-            let tick = deadlines::tick(expires);
-            let same = |entry: &EntryBox| entry.expires() != entry::NEVER && deadlines::tick(entry.expires()) == tick;
-            let shared = self.with_hash(hash).any(same);
-            self.deadlines.remove(expires, hash, shared);
+    fn remove_deadline(&mut self, kept_until: u64, hash: u64) {
+        if kept_until != entry::NEVER {
+            let tick = deadlines::tick(kept_until);
+            let same = |until: u64| until != entry::NEVER && deadlines::tick(until) == tick;
+            let shared = self.with_hash(hash).any(|entry| same(self.kept_until(entry)));
+            self.deadlines.remove(kept_until, hash, shared);
         }
+    }
+
+    fn kept_until(&self, entry: &EntryBox) -> u64 {
+        self.accounting.groups.kept_until(self.maps.name(entry.map()), entry.key(), entry.expires())
     }
 
     fn clear_map(&mut self, map: &[u8]) {
@@ -956,7 +912,8 @@ impl Store {
                     collections.push((hash, entry.large_collection().cloned()));
                 }
                 digest = digest.wrapping_add(stats.digest);
-                deadlines.extend(entry.deadline().map(|at| (at.0, hash)));
+                let kept_until = |at: Millis| self.accounting.groups.kept_until(maps.name(map), entry.key(), at.0);
+                deadlines.extend(entry.deadline().map(|at| (kept_until(at), hash)));
             }
             !removed
         });
@@ -965,8 +922,8 @@ impl Store {
             self.collection_removed(hash, large.and_then(Arc::into_inner));
         }
         self.digest = self.digest.wrapping_sub(digest);
-        for (expires, hash) in deadlines {
-            self.remove_deadline(expires, hash);
+        for (kept_until, hash) in deadlines {
+            self.remove_deadline(kept_until, hash);
         }
         self.maps.remove(map);
         self.recount();

@@ -155,10 +155,10 @@ proptest! {
             }
         }
         prop_assert_eq!(store.expiring(), model.values().filter(|(_, expires, _)| expires.is_some()).count());
-        let due: BTreeSet<_> = store.expired(now, usize::MAX, |_, _, _| false).into_iter().collect();
+        let due: BTreeSet<_> = store.expired(now, usize::MAX).into_iter().collect();
         let over = model.iter().filter(|(_, (_, expires, _))| expires.is_some_and(|at| at < now));
         prop_assert_eq!(due, over.map(|(name, _)| name.clone()).collect());
-        prop_assert!(store.expired(now, 1, |_, _, _| false).len() <= 1);
+        prop_assert!(store.expired(now, 1).len() <= 1);
     }
 
     #[test]
@@ -362,9 +362,9 @@ fn an_entry_lives_in_the_millisecond_of_its_deadline() {
     let mut store = Store::new(0);
     store.apply(&put("m", "k", "v", Some(10)), version(1));
     assert!(store.peek(b"m", b"k", Millis(10)).is_some());
-    assert!(store.expired(Millis(10), 9, |_, _, _| false).is_empty());
+    assert!(store.expired(Millis(10), 9).is_empty());
     assert!(store.peek(b"m", b"k", Millis(11)).is_none());
-    assert_eq!(store.expired(Millis(11), 9, |_, _, _| false), [(bytes("m"), bytes("k"))]);
+    assert_eq!(store.expired(Millis(11), 9), [(bytes("m"), bytes("k"))]);
     assert_eq!(store.database_sizes(b"m", Millis(4)).map(|size| size.ttl_sum_ms).sum::<u64>(), 6);
 }
 
@@ -377,16 +377,16 @@ fn entries_that_are_kept_after_their_end_hold_up_no_others() {
             version(i),
         );
     }
-    let mut removed = BTreeSet::new();
-    let mut calls = 0;
-    while removed.len() < 200 {
-        for (map, key) in store.expired(Millis(5000), 4, |_, key, _| key.starts_with(b"kept")) {
-            store.apply(&Op::Remove { map, key: key.clone(), cause: Cause::Expired }, version(3000));
-            assert!(removed.insert(key));
+    let rule = GroupRule { serve_stale: Duration::from_secs(10), ..group_rule("m", "kept") };
+    store.count_groups(&Arc::new(Groups::new([rule], Eviction::Lru)));
+    assert!(store.dead_bytes(Millis(5000), 1).abs_diff(store.bytes() / 10) < store.bytes() / 50);
+    for _ in 0..50 {
+        for (map, key) in store.expired(Millis(5000), 4) {
+            store.apply(&Op::Remove { map, key, cause: Cause::Expired }, version(3000));
         }
-        calls += 1;
-        assert!(calls < 300, "{}", removed.len());
     }
+    assert_eq!(store.dead_bytes(Millis(5000), 1), 0);
+    assert_eq!(store.expired(Millis(12_000), usize::MAX).len(), 1800);
     assert_eq!(store.len(), 1800);
 }
 
@@ -422,7 +422,8 @@ fn scan(store: &mut Store, count: u64, how: Policy) {
 }
 
 fn group_rule(map: &str, prefix: &str) -> GroupRule {
-    GroupRule { maps: vec![bytes(map)], prefix: bytes(prefix), is_limited: false, eviction: RuleEviction::Normal }
+    let (eviction, serve_stale) = (RuleEviction::Normal, Duration::ZERO);
+    GroupRule { maps: vec![bytes(map)], prefix: bytes(prefix), is_limited: false, eviction, serve_stale }
 }
 
 #[test]
@@ -576,8 +577,8 @@ fn invalidate_by(store: &mut Store, (kind, name): (&'static [u8], &str), now: u6
 
 /// Runs a primary's periodic expiry and sweep once. Returns the number of removed entries.
 fn sweep(store: &mut Store, now: u64) -> usize {
-    let mut removed = store.expired(Millis(now), 100, |_, _, _| false);
-    removed.append(&mut store.swept(Millis(now), 100));
+    let mut removed = store.expired(Millis(now), 100);
+    removed.append(&mut store.swept(Millis(now), 100, crate::entries::Urgency::Routine));
     let count = removed.len();
     for (map, key) in removed {
         store.apply(&Op::Remove { map, key, cause: Cause::Expired }, version(u64::MAX));

@@ -84,6 +84,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
                 Reason::ClustersMerged
                 | Reason::CollectionNearLimit
                 | Reason::DrillStopped
+                | Reason::EvictedForCopies
                 | Reason::InvalidationGap
                 | Reason::LockContention
                 | Reason::NoReplicaReads

@@ -84,7 +84,7 @@ fn a_member_is_forgotten_and_erases_its_volume_only_if_it_departs_without_copies
     for (state, holder, has_departed) in [(DEPARTS, 1, true), (DEPARTS, 0, false), (RESTARTS, 1, false)] {
         let node = node();
         let topology = Arc::new(cluster([state, Active, Active], &[holder]));
-        node.shared.view.publish(&topology, Some(ME));
+        node.shared.view.publish(&topology, Some(ME), mizuya_store::clock::Millis(0));
         let mut departure = Departure::default();
         assert_eq!(departure.has_departed(&topology, &node.shared), has_departed);
         assert_eq!(matches!(departure.say_goodbye(&node.shared), Some(TopologyChange::Forget(_))), has_departed);

@@ -111,6 +111,9 @@ impl Partitions {
         if self.waits_for_shedding(needed) {
             return false;
         }
+        if missing > 0 {
+            self.reduce_backlog(((missing / ARG_OVERHEAD) as usize).min(MOST_EVICTED), cx);
+        }
         self.request_eviction(missing, cx);
         self.free(missing, MAX_EMPTY_DRAWS_OF_WRITE, cx);
         true
@@ -150,7 +153,12 @@ impl Partitions {
     /// Returns which of the plan's `victims` may be evicted now. Protected entries may exceed the budget slightly, so
     /// that they survive a burst of other writes that a later tick evicts.
     fn allowed(&self, victims: Victims) -> Option<Victims> {
-        ((victims != Victims::Any || self.far_over_budget()) && !self.sheds_instead_of(victims)).then_some(victims)
+        ((victims != Victims::Any || self.far_over_budget()) && !self.frees_instead_of(victims)).then_some(victims)
+    }
+
+    /// Whether the removal of dead entries or of spare copies is about to free memory, so that these victims must stay.
+    fn frees_instead_of(&self, victims: Victims) -> bool {
+        self.awaits_expiry() || self.sheds_instead_of(victims)
     }
 
     /// Evicts about this many bytes from this member's primaries, and makes a new plan whenever the current one runs
@@ -297,13 +305,16 @@ impl Partitions {
         self.eviction.schedule_deal(self.account.bytes() + generation);
         history.written += self.iter().map(|copy| copy.lock().store.accounting.take_written()).sum::<u64>();
         let window = mutant!("new_entries_are_evicted_like_others", self.account.budget() / WINDOW_SHARE, 0);
+        let mut dead_bytes = 0;
         let weights = self.iter().map(|copy| {
             let mut copy = copy.lock();
+            dead_bytes += copy.store.dead_bytes(cx.clock.now, mix(cx.random));
             copy.store.accounting.advance_window(history.written, window);
             let by_victims = Victims::ALL.map(|victims| copy.store.eviction_weight(victims));
             Weights { by_victims, is_primary: copy.is_primary() }
         });
         self.eviction.deal(&weights.collect::<Vec<_>>(), history.relief(cx.clock.now), cx.random);
+        self.set_dead_bytes(dead_bytes);
     }
 
     /// Evicts until each group of keys is below its limit. Writes don't do this, because their partition may have no
@@ -318,7 +329,7 @@ impl Partitions {
             }
             let mut copy = self.replicas[number % self.replicas.len()].lock();
             let is_served = copy.is_primary() && copy.begin_serving(cx.clock.now) == ServingState::Serving;
-            if !is_served || !quotas.are_counted_by(&copy.store) || !may_remove_more(&copy) {
+            if !is_served || !quotas.are_counted_by(&copy.store) || !copy.has_log_capacity(self.log_limit()) {
                 continue;
             }
             let mut wanted = quotas.surplus(&copy.store, nonempty_partitions);
@@ -334,7 +345,7 @@ impl Partitions {
     }
 }
 
-/// Whether the replicas lag little enough for background expiry and eviction to continue.
-pub(super) fn may_remove_more(copy: &PartitionCopy) -> bool {
+/// Whether the replicas lag little enough for eviction to continue.
+fn may_remove_more(copy: &PartitionCopy) -> bool {
     copy.unconfirmed() <= MAX_UNCONFIRMED || mutant!("entries_are_evicted_faster_than_copies_confirm_it")
 }

@@ -25,7 +25,7 @@ impl Partitions {
             self.is_shrinking.store(false, Ordering::Relaxed);
             return false;
         }
-        if self.sheds_instead_of(plan.own) {
+        if self.frees_instead_of(plan.own) {
             return true;
         }
         let sizes = self.iter().map(|copy| copy.lock().store.evictable_bytes(Victims::Unprotected));

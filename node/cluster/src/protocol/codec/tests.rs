@@ -237,6 +237,7 @@ fn change() -> impl Strategy<Value = TopologyChange> {
         name().prop_map(TopologyChange::Forget),
         live().prop_map(TopologyChange::Settings),
         claim().prop_map(TopologyChange::CopyInSync),
+        claim().prop_map(|claim| TopologyChange::CopyWanted(claim.partition)),
         claim().prop_map(|claim| TopologyChange::CopyLost(claim, Demotion::Silent)),
         claim().prop_map(|claim| TopologyChange::CopyLost(claim, Demotion::Diverged)),
     ]

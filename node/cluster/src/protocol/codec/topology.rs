@@ -212,6 +212,7 @@ fn assignment_out(assignment: &Assignment) -> wire::Assignment {
         former_epoch: assignment.former_epoch.0,
         reserved_for: assignment.reserved.iter().map(|member| member.0).collect(),
         lacks_memory: assignment.lacks_memory,
+        closed_at: assignment.closed_at.map(version_out),
     }
 }
 
@@ -238,6 +239,7 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
         former_epoch: PartitionEpoch(assignment.former_epoch),
         reserved: assignment.reserved_for.into_iter().map(MemberId).collect(),
         lacks_memory: assignment.lacks_memory,
+        closed_at: assignment.closed_at.map(version_in),
     }
 }
 
@@ -273,6 +275,7 @@ pub(super) fn change_out(change: TopologyChange) -> wire::TopologyChange {
         TopologyChange::Settings(live) => Kind::Settings(live_out(live)),
         TopologyChange::CopyInSync(claim) => Kind::CopyInSync(claim_out(claim)),
         TopologyChange::Close => Kind::Close(true),
+        TopologyChange::CopyWanted(partition) => Kind::CopyWanted(partition.0.into()),
         TopologyChange::CopyLost(claim, Demotion::Shed) => Kind::CopyShed(claim_out(claim)),
         TopologyChange::CopyLost(claim, lost) => {
             Kind::CopyLost(wire::Claim { keeps: lost == Demotion::Silent, ..claim_out(claim) })
@@ -291,6 +294,7 @@ pub(super) fn change_in(change: wire::TopologyChange) -> Result<Option<TopologyC
         Kind::Settings(live) => TopologyChange::Settings(live_in(live)),
         Kind::CopyInSync(claim) => TopologyChange::CopyInSync(claim_in(claim)?),
         Kind::Close(_) => TopologyChange::Close,
+        Kind::CopyWanted(partition) => TopologyChange::CopyWanted(partition_in(partition)?),
         Kind::CopyShed(claim) => TopologyChange::CopyLost(claim_in(claim)?, Demotion::Shed),
         Kind::CopyLost(claim) => {
             let lost = if claim.keeps { Demotion::Silent } else { Demotion::Diverged };

@@ -52,7 +52,7 @@ impl Requirements<'_> {
             return Err(Execution::RetryUntil(deadline));
         }
         let refusal = match self.access {
-            Access::Write => copy.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
+            Access::Write => copy.refuse_write(now).or_else(|| too_large(self.args, partitions.budget())),
             Access::Read => copy.read_quorum_error(),
         };
         match refusal {

@@ -80,6 +80,7 @@ impl<'a> Scope<'a> {
         copy.keep_changes();
         match result {
             Err(Halt::Locked(keys)) => Execution::Locked(keys),
+            Err(Halt::Failed(Reply::Declined(Declined::NotNow))) => Execution::RetryUntil(deadline),
             Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
             Ok(reply) if requirements.access == Access::Read && copy.last().sequence == before => {
                 let reply = copy.answer_read(origin, reply, cx.now());
@@ -118,6 +119,21 @@ impl ExecutionBudget {
     pub(super) fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
         let bytes = self.reply_bytes + self.written_bytes.saturating_sub(self.request_bytes);
         bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
+    }
+
+    /// Executes a script's command, of which only the writes count. The script's own limits bound its time, and the
+    /// memory for what it reads.
+    pub(super) fn execute_for_script(
+        &mut self,
+        copy: &mut PartitionCopy,
+        origin: &Origin,
+        routed: RoutedCommand<'_>,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Halt> {
+        let mut own = Self { reply_bytes: 0, work_before: cx.effects.work, ..*self };
+        let result = own.execute_step(copy, origin, routed, cx);
+        self.written_bytes = own.written_bytes;
+        result
     }
 
     /// Executes one command of a transaction or script and counts its cost, unless the budget is exhausted.

@@ -217,7 +217,7 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > partitions.max_value();
-    (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
+    (copy.refuse_write(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
 }

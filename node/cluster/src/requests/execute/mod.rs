@@ -252,7 +252,7 @@ pub(super) fn execute_on_store(
     if outcome.changes.is_empty() {
         return Executed::unchanged(reply);
     }
-    let written = outcome.changes.iter().map(|change| change.value_len() + copy.copied_by(change)).sum();
+    let written = outcome.changes.iter().map(|change| change.value_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
     if command.cost == Cost::Large && !copy.is_private() {
         partitions.count_growth(written);

@@ -6,6 +6,8 @@
 //! Most scripts are locks and rate limiters with one key. On the key's primary they run straight from the client's
 //! buffer, like any other command. All others need a [task](crate::multi).
 
+use std::time::Duration;
+
 use mizuya_script::{Call, Limits};
 use mizuya_store::{
     commands::{
@@ -30,9 +32,14 @@ use crate::{
     partitions::pinned::Allowance,
     protocol::origin::Origin,
     replica::{MAX_QUEUE_WAIT, PartitionCopy},
-    requests::{BatchContext, Execution, RoutedCommand},
+    requests::{BatchContext, Execution, NOT_NOW, RoutedCommand},
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
 };
+
+/// A script may block its thread for half the replica timeout, but no longer than this.
+const MAX_OVERTIME: Duration = Duration::from_secs(2);
+/// The CPU time after which a script is undone and retried later, while the node rests after a long script.
+const TIME_WHILE_RESTING: Duration = Duration::from_millis(10);
 
 /// The result of [`RequestsApi::try_local_script`](crate::api::RequestsApi::try_local_script).
 #[derive(Debug, PartialEq)]
@@ -68,7 +75,13 @@ impl Invocation<'_> {
             Calls::new(rights, options.database, task_resources.authorize(), &task_resources.default_map, || {
                 task_resources.time_in_micros(clock)
             });
-        let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value());
+        let is_resting = task_resources.running_scripts.is_resting(clock.now);
+        let limits = if is_resting {
+            Limits::new(TIME_WHILE_RESTING, task_resources.max_value())
+        } else {
+            let overtime_until = (cx.shared.config.timing.replica_timeout / 2).min(MAX_OVERTIME);
+            Limits { overtime_until, ..Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value()) }
+        };
         cx.random = mix(cx.random);
         let call = Call { text: source, keys, args, limits, random: cx.random };
         let mut locked = None;
@@ -97,12 +110,19 @@ impl Invocation<'_> {
             if command.may_free_memory() {
                 budget.allowance = Allowance::Reserve;
             }
-            budget.execute_step(copy, origin, routed, cx).map_err(|halt| match halt {
+            budget.execute_for_script(copy, origin, routed, cx).map_err(|halt| match halt {
                 Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
                 _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
         });
         cx.effects.work += ran.work;
+        if ran.work > limits.time.as_nanos() as usize {
+            if !is_resting {
+                task_resources.running_scripts.rest_after(clock.now, ran.duration);
+            } else if ran.result.is_err() {
+                return Err(Halt::Failed(NOT_NOW));
+            }
+        }
         if let Ok(reply) = &ran.result {
             task_resources.report.count_caught_refusals(calls.caught_refusals(reply));
         }

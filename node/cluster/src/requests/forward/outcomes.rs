@@ -15,6 +15,7 @@ use super::{
     table::{Forwards, OpenForward},
 };
 use crate::{
+    Shared,
     call::CallContext,
     effects::LongReply,
     membership::member::{MemberName, MemberState},
@@ -47,7 +48,9 @@ impl OutcomeHandler<'_> {
     ) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
-        if let Some(OpenForward { request, .. }) = open.as_ref().filter(|_| forwards.remote.is_overtaken_by(id)) {
+        if let Some(OpenForward { request, .. }) = &open
+            && (forwards.remote.is_overtaken_by(id) || self.may_hold(cx.shared)(request.partition))
+        {
             forwards.later_commands.add(id, request.origin.sender(), request.partition);
         }
         let remote = forwards.remote.remove(id);
@@ -77,6 +80,14 @@ impl OutcomeHandler<'_> {
         partition
     }
 
+    /// Returns a function that tells, for a partition with an answered forward, whether its primary may be holding the
+    /// reply to another one (rule H3, dirty reads).
+    fn may_hold(&self, shared: &Shared) -> impl Fn(Partition) -> bool {
+        let holds_reads =
+            shared.view.routing().reads_from_replicas && !mutant!("held_read_is_repeated_after_a_later_read");
+        move |partition| holds_reads && self.queues.forwards(partition) > 1
+    }
+
     /// Handles the notice that the peer buffers a long reply of this many bytes, which the server then fetches.
     pub(crate) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
@@ -104,8 +115,13 @@ impl OutcomeHandler<'_> {
 
     /// Removes the batched commands that these replies answer. Calls `each` for every reply in order, while the
     /// forwards are locked, with `None` if the reply belongs to no unanswered batched command.
-    pub(crate) fn remove_batched(&self, replies: &ReplyBatch, mut each: impl FnMut(Option<(RequestId, Partition)>)) {
-        self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), |found| {
+    pub(crate) fn remove_batched(
+        &self,
+        replies: &ReplyBatch,
+        shared: &Shared,
+        mut each: impl FnMut(Option<(RequestId, Partition)>),
+    ) {
+        self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), self.may_hold(shared), |found| {
             each(found.map(|(batch, index)| {
                 let entry = &batch.commands.entries[index];
                 if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get) {

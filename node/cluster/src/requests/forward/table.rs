@@ -242,10 +242,12 @@ impl Forwards {
     }
 
     /// Removes the batched commands with these ids. Calls `each` for every id in order, with the batch and the
-    /// command's index, or with `None` if the id belongs to no unanswered batched command.
+    /// command's index, or with `None` if the id belongs to no unanswered batched command. `may_hold` tells whether a
+    /// partition's primary may be holding the reply to another read.
     pub(crate) fn remove_batched(
         &mut self,
         ids: impl Iterator<Item = u64>,
+        may_hold: impl Fn(Partition) -> bool,
         mut each: impl FnMut(Option<(&OpenBatch, usize)>),
     ) {
         let mut ids = ids.peekable();
@@ -266,7 +268,7 @@ impl Forwards {
                     self.batched -= 1;
                     let entry = &batch.commands.entries[index];
                     self.credits.release(credit_for(entry.command, batch.reply_credit));
-                    if self.remote.is_overtaken_by(id) {
+                    if self.remote.is_overtaken_by(id) || may_hold(entry.partition) {
                         self.later_commands.add(id, Origin::Client(entry.request_id).sender(), entry.partition);
                     }
                 }

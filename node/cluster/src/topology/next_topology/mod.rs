@@ -104,6 +104,8 @@ pub struct CoordinatorInput {
     pub in_sync: BTreeSet<CopyId>,
     /// Copies that must no longer count as in sync, reported by their primaries.
     pub lost: BTreeMap<CopyId, Demotion>,
+    /// Partitions that have just refused writes for lack of copies.
+    pub wanted: BTreeSet<Partition>,
     /// Members that have just started. They acknowledge no topology until the leases that their previous generation may
     /// have confirmed have expired (rule W7, leases), so a partition handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
@@ -132,6 +134,8 @@ pub struct Overdue {
     pub restore: BTreeSet<MemberId>,
     /// The member's stand-ins may evict ordinary entries (rule U1, spare copies).
     pub repair: BTreeSet<MemberId>,
+    /// As `repair`, for the stand-ins without which writes are refused.
+    pub write_quorum: BTreeSet<MemberId>,
     /// All members have run for `repair_after`, so moves between them may evict ordinary entries.
     pub rebalance: bool,
 }

@@ -5,10 +5,10 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use mizuya_store::version::PartitionEpoch;
+use mizuya_store::{partition::Partition, version::PartitionEpoch};
 
 use super::{
-    Next,
+    Next, Overdue,
     capacity::{Capacity, FULL, Limit},
     copies_to_stay,
 };
@@ -270,6 +270,9 @@ impl Next<'_> {
                     (Purpose::Spare, Limit::AllEntries(100))
                 }
                 0 => (Purpose::Repair, Limit::PinnedEntries),
+                _ if present < needed && self.spares_keys(partition, homes) => {
+                    (Purpose::Spare, Limit::AllEntries(FOR_WRITE_QUORUM.shed_to))
+                }
                 _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))
@@ -289,6 +292,19 @@ impl Next<'_> {
                 return;
             }
         }
+    }
+
+    /// Whether the copies for the write quorum take only free memory: the missing homes are silent, and either may be
+    /// back in a moment, or no write needs the copies.
+    fn spares_keys(&self, partition: usize, homes: &[MemberId]) -> bool {
+        let Overdue { repair, write_quorum, .. } = &self.input.overdue;
+        let is_wanted = self.input.wanted.contains(&Partition(partition as u16)) || mutant!("unused_copy_evicts");
+        let may_wait = |id: &MemberId| {
+            self.topology.member(*id).is_some_and(Member::may_be_paused)
+                && !repair.contains(id)
+                && !(is_wanted && (write_quorum.contains(id) || mutant!("short_pause_evicts_for_the_write_quorum")))
+        };
+        homes.iter().filter(|id| !self.topology.stays(**id)).map(may_wait).min().unwrap_or(false)
     }
 
     /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.

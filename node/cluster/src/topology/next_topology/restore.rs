@@ -49,6 +49,7 @@ impl Next<'_> {
         let assignment = &mut self.topology.partitions[partition];
         assignment.copies = members.into_iter().map(copy).collect();
         assignment.epoch = PartitionEpoch(self.counter);
+        assignment.closed_at = None;
         true
     }
 
@@ -64,23 +65,25 @@ impl Next<'_> {
         members
     }
 
-    /// Looks for the final snapshots of members whose copies were last in sync or eligible. Each of them has every
-    /// acknowledged write.
+    /// Looks for the final snapshots of members whose copies were last in sync or eligible, and for those with
+    /// the version at which the cluster was closed. Each of them has every acknowledged write.
     fn source(&self, partition: usize) -> Source {
         let topology = &self.topology;
         let assignment = &topology.partitions[partition];
         let is_lossy = self.input.restore == Some(Restore::Lossy) && !assignment.copies.is_empty();
         let is_unknown = |member: &Member| member.state.is_live() && !self.input.returned.contains_key(&member.id);
-        if topology.holders(assignment).any(is_unknown) || is_lossy && topology.members.iter().any(is_unknown) {
+        if topology.possible_sources(assignment).any(is_unknown) || is_lossy && topology.members.iter().any(is_unknown)
+        {
             return Source::Wait;
         }
         let (finals, others): (Vec<_>, Vec<_>) = self.keepers(partition).partition(|(_, kept)| match kept.final_of {
+            _ if kept.digest.is_some() && Some(kept.last) == assignment.closed_at => true,
             Some(id) => assignment.holds(id) || mutant!("outdated_final_snapshot_is_restored"),
             None => mutant!("periodic_snapshot_counts_as_final"),
         });
         if !finals.is_empty() {
             self.newest(finals).unwrap_or(Source::Wait)
-        } else if topology.holders(assignment).any(|holder| self.is_awaited(holder)) {
+        } else if topology.possible_sources(assignment).any(|holder| self.is_awaited(holder)) {
             Source::Wait
         } else {
             self.newest(others).filter(|_| is_lossy).unwrap_or(Source::Nobody)

@@ -15,6 +15,7 @@ use mizuya_wire::admin::{ActivityRequest, CacheActivity, NodeActivity, admin_cli
 use tokio::{net::TcpStream, sync::Mutex, time};
 use tonic::transport::{Channel, Endpoint};
 
+use super::counters::{ByMember, Ledger};
 use crate::{
     engine::Engine,
     security::{Security, Socket},
@@ -37,6 +38,7 @@ pub(in crate::client) struct Peers {
     counters: Mutex<Option<Round>>,
     /// When the last round of other requests started. Locked during a round.
     details: Mutex<Option<Instant>>,
+    ledger: parking_lot::Mutex<Ledger>,
 }
 
 struct Round {
@@ -47,6 +49,7 @@ struct Round {
 impl Peers {
     pub(in crate::client) fn new(engine: Arc<Engine>, security: Arc<Security>) -> Self {
         Self {
+            ledger: parking_lot::Mutex::new(Ledger::new(engine.identity().name.to_string())),
             engine,
             security,
             channels: parking_lot::Mutex::default(),
@@ -67,7 +70,7 @@ impl Peers {
                 return CacheActivity::new(Vec::new(), vec![self.engine.identity().name.to_string()]);
             };
             *last = Some(start_round(*last, DETAILS_INTERVAL).await);
-            return self.ask_all(request, own, DETAILS_TIMEOUT).await;
+            return self.ask_all(|_| request.clone(), own, &self.members(), DETAILS_TIMEOUT).await;
         }
         // Single-flight: all callers that arrive during one round share the next.
         let called = Instant::now();
@@ -76,11 +79,60 @@ impl Peers {
             return round.activity.clone();
         }
         let started = start_round(last.as_ref().map(|round| round.started), COUNTERS_INTERVAL).await;
-        let activity = self.ask_all(request, own, COUNTERS_TIMEOUT).await;
+        let activity = self.ask_for_counters(own.await).await;
         last.insert(Round { started, activity }).activity.clone()
     }
 
-    fn members(&self) -> Vec<Member> {
+    /// Sends this node's counters before it reports them, so that they outlive it.
+    async fn ask_for_counters(&self, own: Option<NodeActivity>) -> CacheActivity {
+        let mut members = self.members();
+        own.iter().for_each(|own| self.ledger.lock().record(own));
+        let mut activity = self.exchange(&members, &[], own).await;
+        if !activity.unreachable.is_empty() {
+            // The others may have later counts of the silent members.
+            members.retain(|member| !activity.unreachable.iter().any(|name| name == member.name.as_str()));
+            self.exchange(&members, &activity.unreachable, None).await;
+        }
+        activity.counters = self.ledger.lock().sums();
+        activity
+    }
+
+    async fn exchange(&self, members: &[Member], silent: &[String], own: Option<NodeActivity>) -> CacheActivity {
+        let request = |member: &Member| {
+            let both = [self.engine.identity().name.as_str(), member.name.as_str()];
+            let named: Vec<_> = silent.iter().map(String::as_str).chain(both).collect();
+            ActivityRequest { counters: self.select(&named), ..ActivityRequest::default() }
+        };
+        let mut activity = self.ask_all(request, async { own }, members, COUNTERS_TIMEOUT).await;
+        activity.nodes.iter_mut().for_each(|node| self.ledger.lock().merge(std::mem::take(&mut node.counters)));
+        activity
+    }
+
+    /// Takes another node's counters, and returns those for the reply.
+    pub(in crate::client) fn answer(&self, received: &ByMember, own: &NodeActivity) -> ByMember {
+        if received.is_empty() {
+            return ByMember::new();
+        }
+        let mut ledger = self.ledger.lock();
+        ledger.merge(received.clone());
+        ledger.record(own);
+        drop(ledger);
+        self.select(&received.keys().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    fn select(&self, named: &[&str]) -> ByMember {
+        let members = self.members();
+        let live: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        self.ledger.lock().select(named, &live)
+    }
+
+    /// Whether any `INFO` has reported counters, which must be kept from then on.
+    pub(in crate::client) fn keeps_counters(&self) -> bool {
+        !self.ledger.lock().is_unused()
+    }
+
+    /// Returns the other live members.
+    pub(in crate::client) fn members(&self) -> Vec<Member> {
         let routing = self.engine.node().routing();
         let members = routing.topology.iter().flat_map(|topology| &topology.members);
         members.filter(|member| member.state.is_live() && member.name != self.engine.identity().name).cloned().collect()
@@ -88,12 +140,12 @@ impl Peers {
 
     async fn ask_all(
         &self,
-        request: &ActivityRequest,
+        request: impl Fn(&Member) -> ActivityRequest,
         own: impl Future<Output = Option<NodeActivity>>,
+        members: &[Member],
         timeout: Duration,
     ) -> CacheActivity {
-        let members = self.members();
-        let answers = join_all(members.iter().map(|member| time::timeout(timeout, self.ask_one(member, request))));
+        let answers = join_all(members.iter().map(|it| time::timeout(timeout, self.ask_one(it, request(it)))));
         let (own, others) = tokio::join!(own, answers);
         let nodes: Vec<NodeActivity> = others.into_iter().flatten().chain([own]).flatten().collect();
         let has_answered = |name: &MemberName| nodes.iter().any(|node| node.member == name.as_str());
@@ -104,11 +156,11 @@ impl Peers {
         CacheActivity::new(nodes, unreachable)
     }
 
-    async fn ask_one(&self, member: &Member, request: &ActivityRequest) -> Option<NodeActivity> {
+    async fn ask_one(&self, member: &Member, request: ActivityRequest) -> Option<NodeActivity> {
         let mut client = AdminClient::new(self.channel(member)?).max_decoding_message_size(MAX_REPLY_BYTES);
         let failed =
             |error: &_| tracing::debug!(peer = %member.name, %error, "cannot fetch a member's activity statistics");
-        let activity = client.activity(request.clone()).await.inspect_err(failed).ok()?.into_inner();
+        let activity = client.activity(request).await.inspect_err(failed).ok()?.into_inner();
         (activity.member == member.name.as_str()).then_some(activity)
     }
 

@@ -8,9 +8,12 @@ use mizuya_store::{
     commands::{Args, Database, glob},
     resp::Reply,
 };
-use mizuya_wire::activity::{SLOW_LOG_LENGTH, printable};
+use mizuya_wire::{
+    activity::{SLOW_LOG_LENGTH, printable},
+    admin::{ActivityRequest, NodeActivity},
+};
 
-use super::{CommandContext, MAX_PATTERN_BYTES, help, patterns_too_long, subcommand};
+use super::{Answer, CommandContext, MAX_PATTERN_BYTES, help, patterns_too_long, subcommand};
 use crate::client::activity::slow_log::SLOWER_THAN;
 
 const HELP: &[&str] = &[
@@ -22,19 +25,19 @@ const HELP: &[&str] = &[
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
 /// CONFIG subcommand [argument ...]
-pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
+pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Answer {
     match &subcommand(args)[..] {
         "get" => get(&args[2..], context),
-        _ => help("CONFIG", HELP),
+        _ => help("CONFIG", HELP).into(),
     }
 }
 
 /// CONFIG GET pattern [pattern ...]
 ///
 /// A pattern that is a whole name is returned in the caller's upper and lower case.
-fn get(patterns: &[Bytes], context: &CommandContext<'_>) -> Reply {
+fn get(patterns: &[Bytes], context: &CommandContext<'_>) -> Answer {
     if patterns.iter().map(|pattern| 1 + pattern.len()).sum::<usize>() > MAX_PATTERN_BYTES {
-        return patterns_too_long();
+        return patterns_too_long().into();
     }
     let wanted = |name: &'static str| {
         let matches = |pattern: &&Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
@@ -42,8 +45,32 @@ fn get(patterns: &[Bytes], context: &CommandContext<'_>) -> Reply {
         let is_name = pattern.eq_ignore_ascii_case(name.as_bytes());
         Some(if is_name { Reply::Bulk(pattern.clone()) } else { Reply::text(name) })
     };
-    let pairs = parameters(context).into_iter().filter_map(|(name, value)| Some((wanted(name)?, Reply::text(&value))));
-    Reply::Map(pairs.collect())
+    let pairs = parameters(context).into_iter().filter_map(|(name, value)| Some((wanted(name)?, value)));
+    let pairs: Vec<_> = pairs.collect();
+    let needs_nodes = pairs.iter().any(|(_, value)| matches!(value, Value::Sum(_)));
+    let reply = |nodes: &[NodeActivity]| {
+        Reply::Map(pairs.into_iter().map(|(name, value)| (name, Reply::text(&value.text(nodes)))).collect())
+    };
+    if needs_nodes {
+        Answer::of_reachable_nodes(ActivityRequest::default(), |cache| reply(&cache.nodes))
+    } else {
+        reply(&[]).into()
+    }
+}
+
+enum Value {
+    Text(String),
+    /// A limit of the whole cache, as in `INFO`.
+    Sum(fn(&NodeActivity) -> u64),
+}
+
+impl Value {
+    fn text(self, nodes: &[NodeActivity]) -> String {
+        match self {
+            Self::Text(text) => text,
+            Self::Sum(of_node) => nodes.iter().map(of_node).sum::<u64>().to_string(),
+        }
+    }
 }
 
 /// CONFIG SET parameter value
@@ -80,30 +107,30 @@ pub(super) fn policy(eviction: Eviction) -> &'static str {
 }
 
 /// Names and values, sorted by name.
-fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
+fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, Value)> {
     let engine = context.engine;
     let connections = &context.access.connections;
     let settings = engine.settings();
-    let text = |value: &str| value.to_owned();
+    let text = |value: &str| Value::Text(value.to_owned());
     vec![
         ("appendonly", text("no")),
-        ("bind", settings.client_address().ip().to_string()),
+        ("bind", Value::Text(settings.client_address().ip().to_string())),
         ("cluster-enabled", text(if context.is_redis_cluster() { "yes" } else { "no" })),
-        ("databases", Database::COUNT.to_string()),
-        ("maxclients", connections.limit().to_string()),
-        ("maxmemory", engine.node().memory().max_bytes().to_string()),
+        ("databases", Value::Text(Database::COUNT.to_string())),
+        ("maxclients", Value::Sum(|node| node.max_clients)),
+        ("maxmemory", Value::Sum(|node| node.totals.map_or(0, |totals| totals.max_bytes))),
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),
-        (KEYSPACE_EVENTS, KeyspaceFlags(engine.node().events().keyspace_flags()).to_string()),
-        ("port", settings.client_address().port().to_string()),
-        ("proto-max-bulk-len", engine.node().max_value().to_string()),
+        (KEYSPACE_EVENTS, Value::Text(KeyspaceFlags(engine.node().events().keyspace_flags()).to_string())),
+        ("port", Value::Text(settings.client_address().port().to_string())),
+        ("proto-max-bulk-len", Value::Text(engine.node().max_value().to_string())),
         ("replica-read-only", text("yes")),
-        ("requirepass", String::new()),
-        ("save", String::new()),
+        ("requirepass", text("")),
+        ("save", text("")),
         ("slave-read-only", text("yes")),
-        ("slowlog-log-slower-than", SLOWER_THAN.as_micros().to_string()),
-        ("slowlog-max-len", SLOW_LOG_LENGTH.to_string()),
+        ("slowlog-log-slower-than", Value::Text(SLOWER_THAN.as_micros().to_string())),
+        ("slowlog-max-len", Value::Text(SLOW_LOG_LENGTH.to_string())),
         ("tcp-keepalive", text("300")),
-        ("timeout", connections.idle_timeout().unwrap_or_default().as_secs().to_string()),
+        ("timeout", Value::Text(connections.idle_timeout().unwrap_or_default().as_secs().to_string())),
     ]
 }

@@ -1,8 +1,9 @@
 //! `INFO`: statistics in the sections and fields of Redis.
 //!
-//! `server` and `node` are about the node that answers. All other numbers are sums over the nodes.
+//! `node`, and the process and port in `server`, are about the node that answers. All other numbers are sums over the
+//! nodes, and [counters](crate::client::activity::counters) include the nodes that are gone.
 
-use std::{fmt::Write, process};
+use std::{collections::BTreeMap, fmt::Write, process};
 
 use bytes::Bytes;
 use mizuya_cluster::protocol::event::InterestKind;
@@ -12,7 +13,10 @@ use mizuya_wire::admin::{
 };
 
 use super::{Answer, CommandContext, REDIS_VERSION, config};
-use crate::engine::Engine;
+use crate::{
+    client::activity::counters::{COMMANDS, ERRORS, MICROSECONDS},
+    engine::Engine,
+};
 
 type Lines = Vec<(String, String)>;
 
@@ -81,23 +85,32 @@ fn known_here(title: &str, context: &CommandContext<'_>) -> Option<Lines> {
         "Persistence" => persistence(context.engine),
         "Replication" => replication(context.engine),
         "Modules" => Lines::new(),
+        // A node that has not joined lacks the counters, which must not seem to fall.
+        "Stats" | "CPU" | "Commandstats" | "Errorstats"
+            if context.engine.ready().is_err() && is_loading(context.engine) =>
+        {
+            Lines::new()
+        }
         "Cluster" => lines([("cluster_enabled", u8::from(context.is_redis_cluster()))]),
         _ => return None,
     })
 }
 
+/// Without a topology, commands wait and then fail with `LOADING`.
+fn is_loading(engine: &Engine) -> bool {
+    engine.node().routing().topology.is_none()
+}
+
 /// Describes a Redis without RDB and AOF. The nodes' own snapshots have metrics.
 fn persistence(engine: &Engine) -> Lines {
     let clock = engine.clock();
-    // Without a topology, commands wait and then fail with `LOADING`.
-    let is_loading = engine.node().routing().topology.is_none();
     lines([
-        ("loading", if is_loading { "1" } else { "0" }),
+        ("loading", if is_loading(engine) { "1" } else { "0" }),
         ("async_loading", "0"),
         ("rdb_changes_since_last_save", "0"),
         ("rdb_bgsave_in_progress", "0"),
         // A Redis that has never saved reports the time of its start.
-        ("rdb_last_save_time", &(clock.to_unix(engine.started()) / 1000).to_string()),
+        ("rdb_last_save_time", &(clock.wall.saturating_sub(uptime_ms(engine)) / 1000).to_string()),
         ("rdb_last_bgsave_status", "ok"),
         ("rdb_last_bgsave_time_sec", "-1"),
         ("rdb_current_bgsave_time_sec", "-1"),
@@ -113,12 +126,11 @@ fn persistence(engine: &Engine) -> Lines {
 
 /// Describes a Redis without replicas, so that no client looks for one to read from.
 fn replication(engine: &Engine) -> Lines {
-    let cluster = engine.node().routing().topology.as_ref().map_or(0, |topology| topology.cluster.0);
     lines([
         ("role", "master"),
         ("connected_slaves", "0"),
         ("master_failover_state", "no-failover"),
-        ("master_replid", &format!("{cluster:040x}")),
+        ("master_replid", &cluster_id(engine)),
         ("master_replid2", &"0".repeat(40)),
         ("master_repl_offset", "0"),
         ("second_repl_offset", "-1"),
@@ -129,9 +141,18 @@ fn replication(engine: &Engine) -> Lines {
     ])
 }
 
+fn cluster_id(engine: &Engine) -> String {
+    format!("{:040x}", engine.node().routing().topology.as_ref().map_or(0, |topology| topology.cluster.0))
+}
+
+/// Returns the age of the cluster, which outlasts its processes.
+fn uptime_ms(engine: &Engine) -> u64 {
+    engine.node().reports().cluster_age(engine.clock().now)
+}
+
 fn server(context: &CommandContext<'_>) -> Lines {
     let engine = context.engine;
-    let up = engine.clock().now.since(engine.started()) / 1000;
+    let up = uptime_ms(engine) / 1000;
     let identity = engine.identity();
     lines([
         ("redis_version", REDIS_VERSION.to_owned()),
@@ -142,7 +163,7 @@ fn server(context: &CommandContext<'_>) -> Lines {
         ("os", std::env::consts::OS.to_owned()),
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", process::id().to_string()),
-        ("run_id", format!("{:024}{:016x}", 0, identity.generation.0)),
+        ("run_id", cluster_id(engine)),
         ("tcp_port", identity.client_port.to_string()),
         ("server_time_usec", (engine.clock().wall * 1000).to_string()),
         ("uptime_in_seconds", up.to_string()),
@@ -172,9 +193,18 @@ impl Sums {
         self.of_nodes(|node| node.totals.as_ref().map_or(0, number))
     }
 
+    fn counter(&self, name: &str) -> u64 {
+        self.cache.counters.get(name).copied().unwrap_or_default()
+    }
+
+    /// Returns the counters that have a prefix and are above 0, by the rest of their names.
+    fn counters(&self, prefix: &str) -> BTreeMap<&str, u64> {
+        let counters = self.cache.counters.iter().filter(|(_, count)| **count > 0);
+        counters.filter_map(|(name, count)| Some((name.strip_prefix(prefix)?, *count))).collect()
+    }
+
     fn section(&self, title: &str) -> Lines {
         let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
-        let commands = self.traffic.commands.iter();
         match title {
             "Clients" => lines([
                 ("connected_clients", self.traffic.open_connections),
@@ -186,14 +216,14 @@ impl Sums {
             "Memory" => self.memory(),
             "Stats" => self.stats(),
             "CPU" => lines([
-                ("used_cpu_sys", seconds(self.of_nodes(|node| node.system_cpu_us))),
-                ("used_cpu_user", seconds(self.of_nodes(|node| node.user_cpu_us))),
+                ("used_cpu_sys", seconds(self.counter("used_cpu_sys"))),
+                ("used_cpu_user", seconds(self.counter("used_cpu_user"))),
                 ("used_cpu_sys_children", seconds(0)),
                 ("used_cpu_user_children", seconds(0)),
             ]),
-            "Commandstats" => commands.map(command_line).collect(),
+            "Commandstats" => self.commands(),
             "Errorstats" => self.errors(),
-            "Latencystats" => commands.filter_map(latency_line).collect(),
+            "Latencystats" => self.traffic.commands.iter().filter_map(latency_line).collect(),
             "Keyspace" => self.keyspace(),
             _ => self.node(),
         }
@@ -224,7 +254,7 @@ impl Sums {
     }
 
     fn stats(&self) -> Lines {
-        let traffic = &self.traffic;
+        let kept = |name| (name, self.counter(name));
         let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
         let rates = lines([
             ("instantaneous_ops_per_sec", self.of_nodes(|node| node.commands_per_second).to_string()),
@@ -232,38 +262,44 @@ impl Sums {
             ("instantaneous_output_kbps", kib(self.of_nodes(|node| node.sent_bytes_per_second))),
         ]);
         let counters = lines([
-            ("total_connections_received", traffic.accepted_connections),
-            ("total_commands_processed", traffic.calls()),
-            ("total_net_input_bytes", traffic.received_bytes),
-            ("total_net_output_bytes", traffic.sent_bytes),
-            ("rejected_connections", traffic.rejected_connections),
+            kept("total_connections_received"),
+            ("total_commands_processed", self.counters(COMMANDS).values().sum()),
+            kept("total_net_input_bytes"),
+            kept("total_net_output_bytes"),
+            kept("rejected_connections"),
             ("sync_full", 0),
             ("sync_partial_ok", 0),
             ("sync_partial_err", 0),
-            ("expired_keys", self.total(|totals| totals.expirations)),
-            ("evicted_keys", self.total(|totals| totals.evictions)),
-            ("keyspace_hits", self.total(|totals| totals.hits)),
-            ("keyspace_misses", self.total(|totals| totals.misses)),
+            kept("expired_keys"),
+            kept("evicted_keys"),
+            kept("keyspace_hits"),
+            kept("keyspace_misses"),
             ("pubsub_channels", self.subscribed[0]),
             ("pubsub_patterns", self.subscribed[1]),
             ("pubsubshard_channels", self.subscribed[2]),
             ("latest_fork_usec", 0),
             ("total_forks", 0),
-            ("client_output_buffer_limit_disconnections", traffic.closed_slow_subscribers),
-            ("total_error_replies", traffic.errors.values().sum()),
-            ("mizuya_event_gaps", traffic.event_gaps),
+            kept("client_output_buffer_limit_disconnections"),
+            ("total_error_replies", self.counters(ERRORS).values().sum()),
+            kept("mizuya_event_gaps"),
             ("mizuya_nodes", self.cache.nodes.len() as u64),
             ("mizuya_unreachable_nodes", self.cache.unreachable.len() as u64),
         ]);
         [counters, rates].concat()
     }
 
+    fn commands(&self) -> Lines {
+        let line = |(name, calls): (&str, u64)| {
+            let micros = self.counter(&format!("{MICROSECONDS}{name}"));
+            let mean = micros as f64 / calls as f64;
+            (format!("{COMMANDS}{name}"), format!("calls={calls},usec={micros},usec_per_call={mean:.2}"))
+        };
+        self.counters(COMMANDS).into_iter().map(line).collect()
+    }
+
     fn errors(&self) -> Lines {
-        let errors = self.traffic.errors.iter().filter(|(_, count)| **count > 0);
-        let mut lines: Lines =
-            errors.map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}"))).collect();
-        lines.sort();
-        lines
+        let line = |(code, count)| (format!("{ERRORS}{code}"), format!("count={count}"));
+        self.counters(ERRORS).into_iter().map(line).collect()
     }
 
     fn keyspace(&self) -> Lines {
@@ -285,14 +321,6 @@ impl Sums {
             ("node_maxmemory", totals.max_bytes),
         ])
     }
-}
-
-/// `usec` is estimated from the calls that were timed.
-fn command_line(command: &CommandStatistics) -> (String, String) {
-    let latency = command.latency();
-    let mean = latency.sum as f64 / latency.count().max(1) as f64;
-    let CommandStatistics { name, calls, .. } = command;
-    (format!("cmdstat_{name}"), format!("calls={calls},usec={:.0},usec_per_call={mean:.2}", mean * *calls as f64))
 }
 
 fn latency_line(command: &CommandStatistics) -> Option<(String, String)> {

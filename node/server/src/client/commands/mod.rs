@@ -123,6 +123,7 @@ pub(super) fn may_ask_all_nodes(command: &Command, args: &Args<'_>) -> bool {
         | CommandId::Latency
         | CommandId::Slowlog
         | CommandId::Stats => true,
+        CommandId::Config => args[1].eq_ignore_ascii_case(b"get"),
         CommandId::Client => [b"kill", b"list"].iter().any(|name| args[1].eq_ignore_ascii_case(*name)),
         _ => false,
     }
@@ -136,6 +137,7 @@ pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandCon
             client::kill(&args[2..], context).unwrap_or_else(Answer::from)
         }
         CommandId::Client if subcommand(args) == "list" => client::list(&args[2..]).unwrap_or_else(Answer::from),
+        CommandId::Config => config::answer(args, context),
         CommandId::Hotkeys => activity::hot_keys(args, context.engine.clock().wall),
         CommandId::Info => info::answer(args, context),
         CommandId::Latency => activity::latency(args),
@@ -160,7 +162,6 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         CommandId::ClusterMembers => olric::members(context),
         CommandId::ClusterRoutingtable => olric::routing_table(context),
         CommandId::Command => command::answer(args),
-        CommandId::Config => config::answer(args, context),
         CommandId::Echo => Reply::Bulk(args[1].clone()),
         CommandId::Hello => hello::hello(args, context),
         CommandId::Ping => ping(args),

@@ -60,6 +60,7 @@ impl Session {
             || self.is_in_transaction()
             || batch.has_loads
             || batch.has_origins
+            || batch.refusal.is_some()
             || self.gets_pushes();
         if is_special
             && let Some((command, args)) = group.resolve(parsed)
@@ -125,7 +126,7 @@ impl Session {
     }
 
     /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key or
-    /// a key of the HTTP cache, or it was queued in a transaction.
+    /// a key of the HTTP cache, it is a late write, or it was queued in a transaction.
     #[cold]
     fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
         if let Err(reply) = self.admit(batch, command, args) {
@@ -138,6 +139,12 @@ impl Session {
                 self.refuse_transaction();
             }
             self.answer(reply);
+            return true;
+        }
+        // `EXEC` has to end its transaction first.
+        if let Some(error) = batch.refusal.filter(|_| command.access == Access::Write && command.id != CommandId::Exec)
+        {
+            self.answer(Reply::error(error));
             return true;
         }
         if let Some(tracking) = self.pushes.tracking_mut()

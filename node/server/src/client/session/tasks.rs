@@ -71,6 +71,9 @@ impl Session {
 
     /// Starts the task of `EXEC`.
     pub(super) fn start_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Watched) {
+        if let Some(error) = batch.refusal {
+            return self.answer(Reply::error(error));
+        }
         // Permissions may have changed meanwhile.
         if let Err(error) = self.authorizer().check_transaction(batch, self.database, &queue) {
             return self.answer(error);
@@ -130,6 +133,13 @@ impl Session {
     fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
         // Without a task below it, this is a client's command that has not begun.
         if self.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
+            return true;
+        }
+        if let Some(error) = batch.refusal
+            && !self.waits.is_blocked()
+            && matches!(wait, Wait::Begin(_) | Wait::Output(Output::Command(_)))
+        {
+            self.answer(Reply::error(error));
             return true;
         }
         let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {

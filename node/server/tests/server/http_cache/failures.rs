@@ -197,3 +197,21 @@ async fn a_write_without_a_quorum_invalidates_the_response_when_the_quorum_retur
     };
     wait_until_async("the cluster serves the changed URL", read, is_hit).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_has_waited_in_a_paused_node_does_not_reach_the_origin() {
+    let setup = Setup::start(3, Origin::default()).await;
+    setup.cluster.pause(1);
+    let send = || {
+        let client = mizuya_testkit::Client::connect(setup.ports[0].0);
+        client.write(b"PUT /session HTTP/1.1\r\nhost: shop\r\ncontent-length: 3\r\n\r\nold");
+        client
+    };
+    drop(send());
+    let mut waiting = send();
+    setup.cluster.voted_out(1);
+    setup.cluster.resume(1);
+    assert_eq!(waiting.take(12), b"HTTP/1.1 503");
+    setup.cluster.settled();
+    assert_eq!(setup.service.requests("/session"), 0);
+}

@@ -2,8 +2,10 @@
 //!
 //! Redis samples keys to find expired ones; this store uses an ordered set. To stay small, the set doesn't hold keys
 //! but pairs of a tick of 64 ms and an entry's hash, in ten bytes. Entries with the same tick and hash share a pair.
-//! The exact deadline is in the entry.
+//! The exact deadline is in the entry. A value that may be served stale is listed with the end of that time, so the
+//! entries that can be removed are always the first.
 
+mod dead;
 pub(super) mod fields;
 
 use std::collections::BTreeSet;

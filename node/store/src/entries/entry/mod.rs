@@ -519,10 +519,6 @@ impl EntryBox {
         deadline(self.expires())
     }
 
-    pub(super) fn is_live(&self, now: Millis) -> bool {
-        is_live(now, self.expires())
-    }
-
     /// A reference to the entry, unless it has expired.
     #[inline]
     pub(super) fn view(&self, now: Millis) -> Option<Entry<'_>> {

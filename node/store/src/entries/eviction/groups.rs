@@ -1,12 +1,15 @@
 //! Groups of keys that are evicted by rules of their own.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use mizuya_settings::{Eviction, RuleEviction};
 
 use crate::entries::{
-    entry::uses::Protection,
+    entry::{NEVER, uses::Protection},
     map_names::{SCRIPTS, is_hidden, is_invalidation},
 };
 
@@ -18,6 +21,8 @@ pub struct GroupRule {
     /// The group has a memory limit, so its bytes are counted.
     pub is_limited: bool,
     pub eviction: RuleEviction,
+    /// How long an expired value stays, to be served stale.
+    pub serve_stale: Duration,
 }
 
 /// The eviction rules. At most one applies to a key.
@@ -31,6 +36,10 @@ pub struct Groups {
     protects: bool,
     /// A rule has `eviction: never`.
     pins: bool,
+    /// A rule has `serveStale`.
+    serves_stale: bool,
+    /// The prefixes of the HTTP cache's keys, to which `serveStale` doesn't apply.
+    origin_prefixes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -60,7 +69,9 @@ impl Group {
 
 impl PartialEq for Groups {
     fn eq(&self, other: &Self) -> bool {
-        self.is_volatile == other.is_volatile && self.rules().eq(other.rules())
+        self.is_volatile == other.is_volatile
+            && self.rules().eq(other.rules())
+            && self.origin_prefixes == other.origin_prefixes
     }
 }
 
@@ -76,7 +87,29 @@ impl Groups {
         let is_volatile = eviction == Eviction::VolatileLru;
         let protects = is_volatile || all.iter().any(|group| group.rule.eviction != RuleEviction::Normal);
         let pins = all.iter().any(Group::is_pinned);
-        Self { all, is_volatile, protects, pins }
+        let serves_stale = all.iter().any(|group| !group.rule.serve_stale.is_zero());
+        Self { all, is_volatile, protects, pins, serves_stale, origin_prefixes: Vec::new() }
+    }
+
+    pub(crate) fn with_origin_prefixes(self, origin_prefixes: Vec<String>) -> Self {
+        Self { origin_prefixes, ..self }
+    }
+
+    pub(crate) fn serve_stale(&self) -> bool {
+        self.serves_stale
+    }
+
+    /// Returns the time after which an entry that `expires` is removed.
+    #[inline]
+    pub(crate) fn kept_until(&self, map: &[u8], key: &[u8], expires: u64) -> u64 {
+        // A sweep removes an invalidation, after its entries.
+        if expires == NEVER || is_invalidation(map) {
+            return NEVER;
+        }
+        if !self.serves_stale || self.origin_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+            return expires;
+        }
+        expires.saturating_add(self.find(map, key).map_or(0, |group| group.rule.serve_stale.as_millis() as u64))
     }
 
     fn rules(&self) -> impl Iterator<Item = &GroupRule> {

@@ -80,6 +80,15 @@ pub(super) struct Sweep {
     begun: Millis,
 }
 
+/// Which invalidated entries a sweep removes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// Those whose invalidation has been retained long enough. One sweep then serves many invalidations.
+    Routine,
+    /// All that may not be served stale, because their memory is needed.
+    Backlog,
+}
+
 /// Everything that was invalidated in a store.
 #[derive(Default)]
 pub struct Invalidated {
@@ -254,11 +263,11 @@ impl Invalidations {
         lengths.filter_map(|(length, _)| self.by_name.get(&key[..*length]))
     }
 
-    /// Returns the sweep in progress, or a new sweep if there is something to remove.
-    pub(super) fn sweep(&self, now: Millis) -> Option<Sweep> {
+    /// Returns the sweep in progress, or a new sweep if one is due.
+    pub(super) fn sweep(&self, now: Millis, urgency: Urgency) -> Option<Sweep> {
         self.sweep.or_else(|| {
-            let is_due = self.by_name.values().any(|known| known.first() + known.lasts < now);
-            is_due.then_some(Sweep { position: 0, begun: now })
+            let is_due = |known: &Invalidation| urgency == Urgency::Backlog || known.first() + known.lasts < now;
+            self.by_name.values().any(is_due).then_some(Sweep { position: 0, begun: now })
         })
     }
 

@@ -27,6 +27,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let rule = GroupRule {
+            serve_stale: std::time::Duration::ZERO,
             maps: vec![MAP.into()],
             prefix: "page:1".into(),
             is_limited: false,
@@ -61,7 +62,7 @@ impl Node {
 
     fn tick(&mut self) {
         self.now.0 += 20;
-        for (map, key) in self.store.expired(self.now, usize::MAX, |_, _, _| false) {
+        for (map, key) in self.store.expired(self.now, usize::MAX) {
             self.apply(&Change::Remove { map: &map, key: key[..].into(), cause: Cause::Expired });
         }
         let capacity = Capacity { scale: Scale::of(1), factor: 1, bytes: 1 << 30, entries: self.store.len() };

@@ -78,7 +78,7 @@ impl Cache {
     }
 
     fn tick(&mut self, now: Millis) {
-        for (map, key) in self.store.expired(now, usize::MAX, |_, _, _| false) {
+        for (map, key) in self.store.expired(now, usize::MAX) {
             self.store.apply(&Op::Remove { map, key, cause: Cause::Expired }, Version::default());
         }
         self.written += self.store.accounting.take_written();
