@@ -113,6 +113,10 @@ impl Shared {
         self.counters.heartbeat_report.lock().sizes.clone()
     }
 
+    pub(crate) fn set_primary_sizes(&self, sizes: Arc<[(Partition, Size)]>) {
+        self.counters.heartbeat_report.lock().sizes = sizes;
+    }
+
     pub(crate) fn refresh_heartbeat_report(&self, now: Millis) {
         if now >= self.counters.heartbeat_report.lock().expires {
             let report = self.report();

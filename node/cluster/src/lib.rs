@@ -74,7 +74,7 @@ use parking_lot::Mutex;
 
 use crate::{
     api::{AdminApi, MemoryApi, PeersApi, ReportsApi, RequestsApi, SubscriptionsApi, VolumeApi},
-    budget::fullness::{Credit, PinnedReport},
+    budget::pinned_room::Rooms,
     call::{CallContext, Counters, Shared},
     config::Config,
     control::Control,
@@ -82,7 +82,7 @@ use crate::{
     events::Events,
     interest_fence::InterestFence,
     membership::member::MemberName,
-    partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext, pinned::PinnedReplicas},
+    partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
     protocol::message::Path,
@@ -258,15 +258,18 @@ impl Node {
         self.answer_publishers(clock.now, effects);
     }
 
-    /// Passes what the heartbeats say about the members' pinned entries to the partitions (rule W15, pinned
-    /// entries).
-    fn limit_pinned_writes(&self, replicas: PinnedReplicas, incomplete: &[PinnedReport], now: Millis) {
-        let Shared { config, partitions, .. } = &self.shared;
-        let others = status::pinned_reports(&self.shared, &self.control.lock());
-        partitions.set_pinned_replicas(replicas, &others);
-        let own = incomplete.iter().find(|report| Some(report.member) == self.routing().me);
-        partitions.set_pinned_bytes_when_complete(own.map_or(0, |own| own.pinned_bytes));
-        partitions.renew_credit(Credit::of(incomplete, others.len() + 1), now, now + config.timing.lease);
+    /// Exchanges the sizes of pinned entries with the other members (rule W15, pinned entries).
+    fn pinned_rooms(&self, now: Millis) -> Rooms {
+        let partitions = &self.shared.partitions;
+        let topology = self.routing().topology.clone().filter(|_| partitions.protection.rules().pin_keys());
+        let Some(topology) = topology else { return Rooms::default() };
+        let sizes = partitions.primary_sizes();
+        let mut control = self.control.lock();
+        if control.inventory.record_own(&sizes, partitions.max_bytes()) {
+            self.shared.set_primary_sizes(sizes);
+            control.hurry_report(now);
+        }
+        control.inventory.pinned_rooms(&topology, &control.reachability.heartbeats, &self.shared)
     }
 
     /// Resends unconfirmed changes, times out pending requests, removes expired entries, evicts down to the budget, and
@@ -281,11 +284,7 @@ impl Node {
         let mut counted = 0;
         let mut lag = 0;
         let mut primaries = PrimaryLoad::default();
-        let mut pinned_replicas = PinnedReplicas::default();
-        let control = self.control.lock();
-        let quorum_reachable_since = control.reachability.quorum_reachable_since;
-        let incomplete = control.inventory.incomplete_members(&control.reachability.heartbeats, &self.shared);
-        drop(control);
+        let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
         let routing = self.routing();
         for copy in partitions.iter() {
             let mut copy = copy.lock();
@@ -297,15 +296,12 @@ impl Node {
             }
             partitions.charge_incoming(&mut copy);
             let partition = copy.partition();
-            copy.has_incomplete_member =
-                copy.is_primary() && incomplete.iter().any(|it| routing.is_or_will_be_holder(it.member, partition));
             if !copy.is_primary() {
                 if let Some(primary) = copy.report_hits() {
                     outboxes.schedule_send(primary, partition, effects);
                 }
                 continue;
             }
-            pinned_replicas.add(&mut copy);
             primaries.entries += copy.store.len();
             primaries.bytes += copy.store.bytes();
             if let Some(locks) = copy.locks_mut().filter(|locks| !locks.is_empty()) {
@@ -334,7 +330,7 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
-        self.limit_pinned_writes(pinned_replicas, &incomplete, clock.now);
+        partitions.renew_rooms(|| self.pinned_rooms(clock.now));
         self.shared.counters.replication_lag_ms.store(lag, Ordering::Relaxed);
         if let Some(topology) = &self.shared.view.routing().topology {
             let max_nodes = self.sizing.lock().max_nodes();

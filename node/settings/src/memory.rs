@@ -40,8 +40,9 @@ pub fn is_near_collection_limit(bytes: u64, max_bytes: u64) -> bool {
     bytes >= max_collection_bytes(max_bytes) as u64 / 10 * 7
 }
 
-/// Share of a node's budget from which writes to pinned entries are refused. The rest keeps other keys usable.
-pub const PINNED_PERCENT: u64 = 97;
+/// Share of a node's budget that pinned entries may take, without the copies that stand in for an absent node's. The
+/// rest is room for those copies, and for writes in flight (rule W15, pinned entries).
+pub const PINNED_PERCENT: u64 = 45;
 
 /// Compares a predicted budget with a reported one. The kernel rounds a limit to whole pages, so 1 % is tolerated.
 pub fn is_same_budget(predicted: u64, reported: u64) -> bool {

@@ -180,7 +180,8 @@ pub enum Reason {
     ProtectedEntriesEvicted,
     /// Keys were evicted within the last ten minutes, to make room for the copies of a missing node.
     EvictedForCopies,
-    /// Entries with `eviction: never` take 90 % of a node's memory or of their quota. At 97 %, their writes get `OOM`.
+    /// Entries with `eviction: never` have reached 90 % of the limit at which their writes get `OOM`: 45 % of a node's
+    /// `maxMemory`, or their quota.
     PinnedMemoryFull,
     /// A hash, set or list has reached 70 % of the size at which it can't grow further.
     CollectionNearLimit,

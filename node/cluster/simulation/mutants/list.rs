@@ -22,18 +22,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),
     mutant("full_replica_is_ignored", "scenarios::pinned::a_full_replica_stops_the_writes_of_its_primaries"),
-    mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::writes_that_fit_wait_for_a_paused_replica"),
+    mutant("pinned_writes_in_flight_are_unlimited", "scenarios::pinned::a_paused_replica_is_not_sent_more_than_fits"),
     mutant(
         "large_pinned_writes_ignore_each_other",
         "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",
     ),
+    mutant("pinned_growth_is_reported_late", "scenarios::pinned::members_without_a_vote_learn_of_each_others_writes"),
     mutant(
-        "non_voters_learn_pinned_bytes_late",
-        "scenarios::pinned::large_writes_that_would_together_overfill_a_replica_are_refused",
-    ),
-    mutant(
-        "uncommitted_pinned_bytes_dont_count",
-        "scenarios::pinned::a_large_write_to_many_partitions_is_refused_before_its_commit",
+        "stand_ins_take_pinned_memory",
+        "scenarios::pinned::two_nodes_hold_all_copies_of_full_queues_and_take_writes_for_what_is_consumed",
     ),
     mutant("missing_copies_need_no_memory", "scenarios::pinned::a_node_that_returns_has_room_for_its_copies"),
     mutant("copies_exceed_the_pinned_memory", "scenarios::pinned::no_copy_is_built_where_its_pinned_entries_dont_fit"),
@@ -53,14 +50,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant(
         "repeated_chunks_are_progress",
         "replica::tests::chunks_that_a_full_member_declines_count_as_moved_only_once",
-    ),
-    mutant(
-        "overfull_member_does_not_get_its_copies_back",
-        "scenarios::pinned::nodes_beyond_their_reserve_get_all_their_copies_back",
-    ),
-    mutant(
-        "returning_member_counts_as_empty",
-        "scenarios::pinned::a_full_node_takes_no_writes_while_its_copies_are_rebuilt",
     ),
     mutant("missing_member_loses_its_place", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("spare_copies_are_never_dropped", "scenarios::late_pods::writes_drop_spare_copies_before_they_evict"),

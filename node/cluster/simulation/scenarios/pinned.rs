@@ -49,6 +49,15 @@ impl Queues {
         queues
     }
 
+    /// As [`Queues::in_many_partitions`], but the queues alone fill the cache, because their rule came later.
+    fn overfull(seed: u64) -> Self {
+        let spec = ClusterSpec { partitions: 8 * PARTITIONS, ..THREE_NODES };
+        let mut queues = Self::with(spec, Rebuild::IntoFreeMemory, seed, |_, _| true);
+        queues.push_before_the_rule(9);
+        queues.write_pages();
+        queues
+    }
+
     fn with(spec: ClusterSpec, rebuild: Rebuild, seed: u64, is_wanted: impl Fn(usize, usize) -> bool) -> Self {
         let mut cluster = Cluster::seeded(spec, seed);
         let rule = KeyRule { prefix: "queue:".to_owned(), eviction: RuleEviction::Never, ..KeyRule::default() };
@@ -96,6 +105,19 @@ impl Queues {
             }
             assert!(self.most_bytes() < MAX_BYTES * 102 / 100, "{}", self.most_bytes());
         }
+    }
+
+    /// Stores this many items in each queue before the rule pins them, so that they can exceed their limit.
+    fn push_before_the_rule(&mut self, items: usize) {
+        let maps = self.cluster.maps.clone();
+        self.set_rules(&[]);
+        self.push(items);
+        self.set_rules(&maps);
+    }
+
+    /// Returns how much of a node's memory the queues take.
+    fn percent(&self, host: usize) -> u64 {
+        self.totals(host).pinned_bytes * 100 / MAX_BYTES
     }
 
     /// Sends items of `bytes` to the queues in turn, without waiting for replies. Returns how many were accepted.
@@ -184,14 +206,14 @@ impl Queues {
     }
 }
 
-/// The primaries are on two nodes, and each of those is only half full.
+/// The primaries are on two nodes, and each of those has only half of the bytes.
 #[test]
 fn a_full_replica_stops_the_writes_of_its_primaries() {
     let mut queues = Queues::new(900, |_, replica| replica == 2);
     queues.fill();
-    assert!((96..=97).contains(&(queues.most_bytes() * 100 / MAX_BYTES)), "{}", queues.most_bytes());
+    assert!((44..=47).contains(&queues.percent(2)), "{}", queues.percent(2));
     queues.assert_complete();
-    // Only one of the primaries gets a confirmation for these deletions.
+    // Only one of the primaries executes these deletions.
     let cluster = &mut queues.cluster;
     let (of_first, others): (Vec<_>, Vec<_>) = queues
         .lengths
@@ -205,16 +227,13 @@ fn a_full_replica_stops_the_writes_of_its_primaries() {
     assert_eq!(cluster.ask(0, &format!("RPUSH {name} item")), Reply::Integer(length + 1));
 }
 
-/// The primaries have room for all of these writes, and the replica can't report that it has none.
+/// Each primary has room for its own writes, and the replica can't report that it has none.
 #[test]
 fn a_paused_replica_is_not_sent_more_than_fits() {
     let mut queues = Queues::new(904, |_, replica| replica == 2);
-    queues.push(7);
-    queues.cluster.run_for(100);
     queues.cluster.pause(2, 150);
-    queues.burst(256, ITEM_BYTES);
-    let percent = queues.totals(2).pinned_bytes * 100 / MAX_BYTES;
-    assert!((95..=100).contains(&percent), "{percent}");
+    queues.burst(512, ITEM_BYTES);
+    assert!((44..=55).contains(&queues.percent(2)), "{}", queues.percent(2));
     queues.restart_with(2, MAX_BYTES);
     queues.cluster.wait_until_healthy();
 }
@@ -222,38 +241,47 @@ fn a_paused_replica_is_not_sent_more_than_fits() {
 #[test]
 fn writes_that_fit_wait_for_a_paused_replica() {
     let mut queues = Queues::new(908, |_, replica| replica == 2);
-    queues.push(5);
-    queues.cluster.run_for(300);
     queues.cluster.pause(2, 150);
-    assert_eq!(queues.burst(140, ITEM_BYTES), 140);
+    assert_eq!(queues.burst(180, ITEM_BYTES), 180);
 }
 
-/// Each item would fit by itself. The last two nodes have no vote, so they rarely send each other heartbeats.
+/// The last two nodes have no vote, so they rarely send each other heartbeats.
 #[test]
-fn large_writes_that_would_together_overfill_a_replica_are_refused() {
+fn members_without_a_vote_learn_of_each_others_writes() {
     let spec = ClusterSpec { members: 5, variation: Variation::FewVoters, ..THREE_NODES };
     let mut queues = Queues::with(spec, Rebuild::MayEvict, 905, |_, replica| replica == 4);
-    queues.push(6);
-    queues.cluster.run_for(300);
-    assert_eq!(queues.burst(64, MAX_BYTES as usize / 8), 0);
-    assert_eq!(queues.burst(1, MAX_BYTES as usize / 32), 1);
+    queues.burst(1024, ITEM_BYTES);
+    assert!((44..=60).contains(&queues.percent(4)), "{}", queues.percent(4));
 }
 
-/// Each partition's part would fit by itself, and no part is stored before the commit.
+/// Each item would fit by itself.
 #[test]
-fn a_large_write_to_many_partitions_is_refused_before_its_commit() {
-    let mut queues = Queues::new(906, |_, replica| replica == 2);
-    queues.push(6);
-    queues.cluster.run_for(300);
-    let item = "x".repeat(MAX_BYTES as usize / 100);
-    let push_to = |queues: &mut Queues, count| {
-        let pushes: Vec<_> =
-            queues.lengths.iter().take(count).map(|(name, _)| format!("RPUSH {name} {item}")).collect();
-        queues.cluster.ask(0, &format!("MULTI {}", pushes.join(" ; ")))
-    };
-    assert!(push_to(&mut queues, 40).starts_with("OOM "));
+fn large_writes_that_would_together_overfill_a_replica_are_refused() {
+    let spec = ClusterSpec { members: 5, ..THREE_NODES };
+    let mut queues = Queues::with(spec, Rebuild::MayEvict, 906, |_, replica| replica == 4);
+    assert_eq!(queues.burst(16, MAX_BYTES as usize / 3), 0);
+    assert!(queues.burst(16, MAX_BYTES as usize / 6) > 0);
+    assert!(queues.percent(4) < 100, "{}", queues.percent(4));
+}
+
+#[test]
+fn two_nodes_hold_all_copies_of_full_queues_and_take_writes_for_what_is_consumed() {
+    let mut queues = Queues::new(909, |_, _| true);
+    queues.fill();
+    queues.cluster.faults.no_automatic_restarts = true;
+    queues.cluster.crash(2);
+    queues.cluster.run_for(20_000);
+    assert_eq!(queues.under_replicated(), 0);
+    for (name, length) in &mut queues.lengths {
+        assert!(!queues.cluster.ask(0, &format!("LPOP {name}")).is_error());
+        *length -= 1;
+    }
+    queues.cluster.run_for(100);
+    let items = |queues: &Queues| queues.lengths.iter().map(|(_, length)| length).sum::<i64>();
+    let before = items(&queues);
+    queues.fill();
+    assert!((48..=80).contains(&(items(&queues) - before)), "{before}, {}", items(&queues));
     queues.assert_complete();
-    assert!(!push_to(&mut queues, 8).is_error());
 }
 
 #[test]
@@ -280,13 +308,13 @@ fn a_node_that_returns_has_room_for_its_copies() {
     queues.cluster.crash(2);
     queues.cluster.run_for(5000);
     queues.fill();
-    assert!(queues.lengths.iter().map(|(_, length)| length).sum::<i64>() > 300);
     queues.cluster.start(2);
     queues.cluster.wait_until_healthy();
+    assert!((42..=47).contains(&queues.percent(2)), "{}", queues.percent(2));
     queues.assert_complete();
 }
 
-/// The node reports that it is empty, and the primaries are only half full.
+/// The node reports that it is empty, and the primaries have room.
 #[test]
 fn a_full_node_takes_no_writes_while_its_copies_are_rebuilt() {
     let mut queues = Queues::with(THREE_NODES, Rebuild::IntoFreeMemory, 907, |_, replica| replica == 2);
@@ -308,7 +336,7 @@ fn a_full_node_takes_no_writes_while_its_copies_are_rebuilt() {
 #[test]
 fn no_copy_is_built_where_its_pinned_entries_dont_fit() {
     let mut queues = Queues::new(902, |_, _| true);
-    queues.fill();
+    queues.push_before_the_rule(10);
     queues.cluster.run_for(1000);
     queues.cluster.drain(2);
     queues.cluster.run_for(20_000);
@@ -326,8 +354,7 @@ fn no_copy_is_built_where_its_pinned_entries_dont_fit() {
 /// The coordinator plans the first builds with the node's former budget.
 #[test]
 fn copies_that_dont_fit_on_a_smaller_node_keep_no_others_waiting() {
-    let mut queues = Queues::in_many_partitions(910);
-    queues.fill();
+    let mut queues = Queues::overfull(910);
     queues.restart_with(2, MAX_BYTES / 4);
     queues.assert_all_that_fits_is_built();
     assert!(queues.under_replicated() > 0);
@@ -342,7 +369,7 @@ fn copies_that_dont_fit_on_a_smaller_node_keep_no_others_waiting() {
 #[test]
 fn the_copies_of_a_node_that_returns_with_less_memory_go_to_the_others() {
     let mut queues = Queues::in_many_partitions(915);
-    queues.push(5);
+    queues.fill();
     queues.restart_with(2, MAX_BYTES / 4);
     queues.cluster.wait_until_healthy();
     queues.assert_all_that_fits_is_built();
@@ -350,8 +377,7 @@ fn the_copies_of_a_node_that_returns_with_less_memory_go_to_the_others() {
 
 #[test]
 fn a_new_node_takes_the_copies_that_fit_on_no_other() {
-    let mut queues = Queues::in_many_partitions(920);
-    queues.fill();
+    let mut queues = Queues::overfull(920);
     queues.restart_with(2, MAX_BYTES / 2);
     queues.assert_all_that_fits_is_built();
     assert!(queues.under_replicated() > 0);
@@ -385,7 +411,7 @@ fn builds_are_cancelled_when_their_node_loses_its_memory() {
 #[test]
 fn a_node_that_pinned_entries_overfill_builds_copies_without_any() {
     let mut queues = Queues::new(922, |primary, replica| primary != 2 && replica != 2);
-    queues.push(4);
+    queues.fill();
     queues.resize(1, MAX_BYTES / 4);
     queues.cluster.drain(2);
     queues.cluster.wait_until_empty(2);
@@ -395,8 +421,7 @@ fn a_node_that_pinned_entries_overfill_builds_copies_without_any() {
 /// The other nodes have no memory for the node's last copies.
 #[test]
 fn a_handover_ends_when_nothing_more_fits() {
-    let mut queues = Queues::in_many_partitions(923);
-    queues.fill();
+    let mut queues = Queues::overfull(923);
     queues.restart_with(2, MAX_BYTES / 4);
     queues.cluster.run_for(10_000);
     let limits = LeaveLimits {
@@ -414,21 +439,7 @@ fn a_handover_ends_when_nothing_more_fits() {
     assert_eq!(queues.builds(), 0);
 }
 
-/// Writes that are in flight when a replica becomes full take its node that far.
-#[test]
-fn nodes_beyond_their_reserve_get_all_their_copies_back() {
-    let mut queues = Queues::new(924, |_, _| true);
-    queues.push(8);
-    let budgets = [0, 1, 2].map(|host| queues.totals(host).pinned_bytes * 100 / 110);
-    (0..3).for_each(|host| queues.resize(host, budgets[host]));
-    for host in [2, 1] {
-        queues.restart_with(host, budgets[host]);
-        queues.cluster.wait_until_healthy();
-        queues.assert_complete();
-    }
-}
-
-/// Builds are cancelled only above 103 %.
+/// Builds may fill a node to 103 %.
 #[test]
 fn workers_move_items_on_nodes_that_builds_have_filled() {
     let mut queues = Queues::new(926, |_, _| true);
@@ -445,7 +456,7 @@ fn workers_move_items_on_nodes_that_builds_have_filled() {
 fn a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies() {
     let mut queues =
         Queues::with(THREE_NODES, Rebuild::IntoFreeMemory, 925, |primary, replica| primary == 2 || replica == 2);
-    queues.push(6);
+    queues.push(2);
     queues.write_pages();
     let maps = queues.cluster.maps.clone();
     queues.set_rules(&[]);
@@ -455,7 +466,7 @@ fn a_rule_that_comes_while_a_node_is_away_leaves_room_for_its_copies() {
     queues.set_rules(&maps);
     queues.fill();
     let items: i64 = queues.lengths.iter().map(|(_, length)| length).sum();
-    assert!(items as u64 * (ITEM_BYTES as u64) < MAX_BYTES * 110 / 100, "{items}");
+    assert!(items as u64 * (ITEM_BYTES as u64) < MAX_BYTES / 2, "{items}");
     queues.cluster.start(2);
     queues.cluster.wait_until_healthy();
     queues.assert_complete();

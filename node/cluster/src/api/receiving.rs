@@ -153,7 +153,6 @@ pub(crate) fn receive_confirms(
         };
         let Some(copy) = partitions.get(confirm.partition) else { continue };
         let mut copy = copy.lock();
-        partitions.report_fullness(member, confirm.fullness);
         let more = copy.on_confirm(member, &confirm, cx.now(), &mut due);
         if has_chunks_under_way && !copy.awaits_chunk(member) {
             outbox.pace(|pace| {

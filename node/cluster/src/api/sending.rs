@@ -55,7 +55,7 @@ fn take_for(shared: &Shared, peer: &MemberName, path: Path, max_bytes: usize, cl
     while bytes + live.weight() < max_bytes {
         let Some(partition) = outbox.send_queue().take() else { break };
         let limit = FrameLimit { bytes: max_bytes - bytes - live.weight(), chunk: None };
-        let unsent = partitions.lock_to_send(partition).messages_for(peer, limit, clock.now, &mut live);
+        let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut live);
         if unsent.entries {
             outbox.build(partition);
         }
@@ -76,7 +76,7 @@ fn take_for(shared: &Shared, peer: &MemberName, path: Path, max_bytes: usize, cl
     if let Some((partition, chunk_bytes)) = outbox.next_building(frame, floor, clock.now) {
         let limit = FrameLimit { bytes: max_bytes, chunk: Some(chunk_bytes.min(max_bytes)) };
         let mut chunk = Outgoing::default();
-        let unsent = partitions.lock_to_send(partition).messages_for(peer, limit, clock.now, &mut chunk);
+        let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut chunk);
         if unsent.changes {
             outbox.send_queue().add(partition);
         }

@@ -1,8 +1,8 @@
 //! The memory budget for entries, and the choice of entries to evict.
 
 pub(crate) mod account;
-pub mod fullness;
 pub mod headroom;
 pub(crate) mod load_plan;
 pub mod lottery;
+pub(crate) mod pinned_room;
 pub(crate) mod plan;

@@ -20,18 +20,21 @@ pub(super) struct HeartbeatSender {
     next_heartbeat: Millis,
     /// When the next heartbeat goes to all members, even in a large cluster, to deliver this member's report.
     next_report: Millis,
-    /// The pinned bytes in the last such report. Primaries size their writes by them (rule W15, pinned entries).
-    reported_pinned_bytes: u64,
 }
 
 impl HeartbeatSender {
     pub(super) fn new(now: Millis) -> Self {
-        Self { next_heartbeat: now, next_report: now, reported_pinned_bytes: 0 }
+        Self { next_heartbeat: now, next_report: now }
     }
 
     /// Makes the next heartbeat due now.
     pub(super) fn hurry(&mut self, now: Millis) {
         self.next_heartbeat = now;
+    }
+
+    /// Makes a heartbeat to all members due now.
+    pub(super) fn hurry_report(&mut self, now: Millis) {
+        *self = Self::new(now);
     }
 
     pub(super) fn send_if_due(&mut self, voter: &Voter, reachability: &Reachability, cx: &mut CallContext<'_>) {
@@ -52,18 +55,13 @@ impl HeartbeatSender {
         let silent = if hears_all { reachability.silent(topology, cx.now()) } else { Vec::new() };
         // If no voter is reachable, the non-voters must find each other (rule T11, five voters).
         let is_alone = reachability.coordinator(topology, cx.now()).is_none();
-        let pinned_bytes = report.totals.pinned_bytes;
-        let has_new_pinned_bytes = pinned_bytes.abs_diff(self.reported_pinned_bytes) > report.totals.max_bytes / 100
-            && !mutant!("non_voters_learn_pinned_bytes_late");
         let to_all = topology.all_vote()
             || topology.size() <= cx.shared.config.max_voters.0
             || is_alone
-            || has_new_pinned_bytes
             || cx.shared.config.restore.is_some() && topology.is_closing()
             || cx.now() >= self.next_report;
         if to_all {
             self.next_report = cx.now() + REPORT_INTERVAL;
-            self.reported_pinned_bytes = pinned_bytes;
         }
         // A member without a topology sends no heartbeats, so it must be contacted to learn that it lacks one.
         let lacks_topology = |member: &Member| reachability.heartbeats.committed(member) == Epoch::default();

@@ -11,7 +11,7 @@ use mizuya_wire::admin;
 
 use super::heartbeats::Heartbeats;
 use crate::{
-    budget::fullness::PinnedReport,
+    budget::pinned_room::{MemberMemory, Rooms},
     call::Shared,
     membership::member::{Member, MemberName},
     topology::{
@@ -50,6 +50,8 @@ pub(crate) struct Inventory {
     sizes: BTreeMap<Partition, Size>,
     transfer: Option<Transfer>,
     loss: Option<Loss>,
+    /// The pinned bytes of this member's primaries when their growth last caused a heartbeat.
+    reported_pinned_bytes: u64,
 }
 
 impl Inventory {
@@ -79,37 +81,36 @@ impl Inventory {
         MemoryMap::new(sizes, topology.live().filter_map(budget).collect())
     }
 
-    /// Returns the members that lack some of their copies, each with the pinned bytes that all of them will take (rule
-    /// W15, pinned entries). Empty unless a rule pins keys.
-    pub(crate) fn incomplete_members(&self, heartbeats: &Heartbeats, shared: &Shared) -> Vec<PinnedReport> {
-        let routing = shared.view.routing();
-        let pins_keys = shared.partitions.protection.rules().pin_keys();
-        let Some(topology) = routing.topology.as_ref().filter(|_| pins_keys) else { return Vec::new() };
-        let mut incomplete = BTreeMap::new();
-        for assignment in &topology.partitions {
-            let building = assignment.copies.iter().filter(|copy| !copy.in_sync()).map(|copy| copy.member);
-            let building = building.filter(|_| !mutant!("returning_member_counts_as_empty"));
-            incomplete.extend(building.chain(assignment.reserved.iter().copied()).map(|member| (member, 0)));
-        }
-        if incomplete.is_empty() {
-            return Vec::new();
-        }
-        let memory = self.memory_map(topology, heartbeats, shared);
-        for (partition, assignment) in topology.partitions.iter().enumerate() {
-            for member in assignment.present_and_future_holders() {
-                incomplete.entry(member).and_modify(|bytes| *bytes += memory.size(partition).pinned_bytes);
+    /// Returns by how much each partition's pinned entries may grow (rule W15, pinned entries).
+    pub(crate) fn pinned_rooms(&self, topology: &Topology, heartbeats: &Heartbeats, shared: &Shared) -> Rooms {
+        let partitions = &shared.partitions;
+        let memory = |id| {
+            let heartbeat = topology.member(id).and_then(|member| heartbeats.get(&member.name));
+            match heartbeat.map(|it| &it.report.totals).filter(|totals| totals.max_bytes > 0) {
+                Some(totals) => MemberMemory {
+                    max_bytes: totals.max_bytes,
+                    budget: totals.budget_bytes,
+                    pinned_bytes: if topology.is_live(id) { totals.pinned_bytes } else { 0 },
+                },
+                None => {
+                    MemberMemory { max_bytes: partitions.max_bytes(), budget: partitions.budget(), pinned_bytes: 0 }
+                }
             }
+        };
+        let size = |partition| self.sizes.get(&Partition(partition as u16)).map_or(0, |size| size.pinned_bytes);
+        Rooms::new(topology, shared.view.routing().me, size, memory)
+    }
+
+    /// Records the sizes of this member's primaries. Returns whether their pinned bytes have changed by so much that
+    /// the other members must learn it at once.
+    pub(crate) fn record_own(&mut self, sizes: &[(Partition, Size)], max_bytes: u64) -> bool {
+        self.record(sizes);
+        let pinned_bytes: u64 = sizes.iter().map(|(_, size)| size.pinned_bytes).sum();
+        let is_news = pinned_bytes.abs_diff(self.reported_pinned_bytes) > max_bytes / 100;
+        if is_news {
+            self.reported_pinned_bytes = pinned_bytes;
         }
-        let limit = |member| {
-            let reported = heartbeats.get(&topology.member(member)?.name)?.report.totals.max_bytes;
-            (reported > 0).then_some(reported)
-        };
-        let report = |(member, pinned_bytes)| PinnedReport {
-            member,
-            pinned_bytes,
-            limit: limit(member).unwrap_or_else(|| shared.partitions.budget()),
-        };
-        incomplete.into_iter().map(report).collect()
+        is_news && !mutant!("pinned_growth_is_reported_late")
     }
 
     /// Records the copies that a topology completes, and the partitions that it empties. `snapshots` are those of all

@@ -574,6 +574,11 @@ impl Control {
         self.own_requests.add(change, now);
     }
 
+    /// Sends this member's report to all members in the next tick.
+    pub(crate) fn hurry_report(&mut self, now: Millis) {
+        self.heartbeat_sender.hurry_report(now);
+    }
+
     pub(crate) fn report_copies(&mut self, reports: Vec<CopyReports>) {
         self.own_requests.report(reports);
     }

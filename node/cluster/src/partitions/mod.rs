@@ -43,7 +43,7 @@ use crate::{
     replica::{MAX_LOG_BYTES, PartitionCopy},
     topology::{
         Topology,
-        memory_map::{DECLINE_PERCENT, Size, percent_of},
+        memory_map::{RESERVE_END_PERCENT, Size, percent_of},
     },
 };
 
@@ -258,7 +258,7 @@ impl Partitions {
     pub(crate) fn receive_chunk(&self, chunk: &Chunk) -> bool {
         let is_pinned = self.has_pinned_entries(chunk);
         let most_unevictable = match chunk.piece {
-            _ if is_pinned => percent_of(self.budget(), DECLINE_PERCENT),
+            _ if is_pinned => percent_of(self.budget(), RESERVE_END_PERCENT),
             // A collection can't be evicted before its last piece has arrived.
             Some(_) => self.tolerated(self.pinned_bytes()),
             None => u64::MAX,
@@ -339,7 +339,7 @@ impl Partitions {
     /// Whether writes to a partition must wait for its replicas (rule W12, backpressure; rule W15, pinned entries).
     #[inline]
     pub(crate) fn are_replicas_behind(&self, copy: &mut PartitionCopy) -> bool {
-        !copy.has_log_capacity(self.log_limit()) || self.is_pinned_window_full(copy)
+        !copy.has_log_capacity(self.log_limit()) || self.is_pinned_share_used(copy)
     }
 
     /// Locks a partition, changes it, and charges the bytes that this added or freed.

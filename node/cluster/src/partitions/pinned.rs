@@ -1,36 +1,24 @@
 //! Refuses writes to pinned entries, which eviction can't make room for (rule W15, pinned entries).
 //!
-//! A write needs memory on each copy of its partition, and a replica can't refuse a change. So each confirmation says
-//! how full the replica's member is, and the primary refuses for it. One report stops the writes of all partitions with
-//! a copy on that member: otherwise each of them would send one more value.
-//!
-//! A replica that is late reports nothing. So the pinned bytes that a member has not confirmed are limited by a window,
-//! and further writes wait. A single write can be larger than that window, and every member may send one at the same
-//! moment. So a write is refused if it exceeds its member's share of a copy's free memory ([`Credit::for_burst`]).
-//!
-//! A member that is away or still building its copies needs more memory than it reports. So the sizes of its partitions
-//! are added up, and the memory that they leave free is divided among all members, as their [`Credit`].
+//! A write needs memory on each copy of its partition, and a replica can't refuse a change. So the primary refuses for
+//! all copies, by the [`Rooms`] of the last tick. They lack the other members' latest writes, but the limit leaves more
+//! than half of each member free.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicI64, AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use mizuya_settings::memory::PINNED_PERCENT;
 use mizuya_store::{
-    clock::Millis,
     commands::{Changes, command_table::Command},
     entries::Change,
-    partition::Partition,
 };
-use parking_lot::{MutexGuard, RwLock};
+use parking_lot::RwLock;
 
 use super::Partitions;
 use crate::{
-    budget::fullness::{Credit, Fullness, PinnedReport},
-    membership::member::MemberId,
+    budget::pinned_room::{Room, Rooms},
     protocol::message::Chunk,
-    replica::{PartitionCopy, locks::Attempt},
-    topology::memory_map::{IN_FLIGHT_PERCENT, percent_of},
+    replica::PartitionCopy,
+    topology::memory_map::percent_of,
 };
 
 /// Pinned entries are reported as a problem from this percentage of their limit.
@@ -40,73 +28,10 @@ const REPORTED_PERCENT: u64 = 90;
 pub(super) struct PinnedMemory {
     /// Accounted bytes of the pinned entries in all copies on this member.
     bytes: AtomicU64,
-    /// The pinned bytes of all copies that this member holds or will hold. 0 unless a copy is missing or being built.
-    bytes_when_complete: AtomicU64,
     /// Locked after a partition.
-    replicas: RwLock<PinnedReplicas>,
-    /// By how many bytes the pinned entries have grown in the primaries with
-    /// [`has_incomplete_member`](PartitionCopy::has_incomplete_member), since the credit was renewed.
-    unreplicated_growth: AtomicI64,
-    /// The limit of that growth, and when it is renewed. Locked after a partition.
-    credit: RwLock<Option<(Credit, Millis)>>,
-}
-
-/// The pinned entries on the members that have replicas of this member's primaries.
-#[derive(Default)]
-pub(crate) struct PinnedReplicas {
-    members: BTreeMap<MemberId, PinnedReplica>,
-    /// Writes wait while [`PinnedReplica::in_flight`] exceeds this.
-    window: i64,
-    /// The share of this member's own free memory. The other members' writes take from that memory too.
-    own_burst: Option<Credit>,
-    /// The pinned bytes that isolated commands will add to this member's primaries when they commit.
-    uncommitted: u64,
-}
-
-#[derive(Clone, Copy, Default)]
-struct PinnedReplica {
-    fullness: Fullness,
-    /// By how many bytes the changes that the member has not confirmed make its pinned entries grow.
-    in_flight: i64,
-    /// A write is refused if it takes `in_flight` beyond this. `None` until the member has sent a heartbeat.
-    burst: Option<Credit>,
-}
-
-impl PinnedReplicas {
-    /// Adds the replicas of a primary.
-    pub(crate) fn add(&mut self, copy: &mut PartitionCopy) {
-        let in_flight = copy.unconfirmed_pinned_growth();
-        self.charge(copy, in_flight);
-        self.uncommitted += copy.locks_mut().map_or(0, |locks| locks.pinned_growth());
-        copy.full_members().for_each(|(member, fullness)| self.report(member, fullness));
-    }
-
-    fn charge(&mut self, copy: &PartitionCopy, growth: i64) {
-        if growth != 0 {
-            copy.replica_members().for_each(|member| self.members.entry(member).or_default().in_flight += growth);
-        }
-    }
-
-    fn report(&mut self, member: MemberId, fullness: Fullness) {
-        let known = &mut self.members.entry(member).or_default().fullness;
-        *known = mutant!("full_replica_is_ignored", fullness.max(*known), *known);
-    }
-
-    /// Returns how full a partition's copies could be if every member wrote as much as this one, with `more` bytes.
-    fn fullness_after_burst(&self, copy: &PartitionCopy, more: u64) -> Fullness {
-        // A commit can't be refused, so the steps before it count each other.
-        let is_step = copy.is_private() && !mutant!("uncommitted_pinned_bytes_dont_count");
-        let more = if is_step { more + self.uncommitted } else { more };
-        let fullness = self.of(copy).flat_map(|replica| {
-            let credits = replica.burst.into_iter().chain(self.own_burst);
-            credits.map(move |credit| credit.fullness(replica.in_flight + more as i64))
-        });
-        fullness.max().filter(|_| !mutant!("large_pinned_writes_ignore_each_other")).unwrap_or_default()
-    }
-
-    fn of<'a>(&'a self, copy: &'a PartitionCopy) -> impl Iterator<Item = &'a PinnedReplica> {
-        copy.replica_members().filter_map(|member| self.members.get(&member))
-    }
+    rooms: RwLock<Rooms>,
+    /// By how many bytes the pinned entries of this member's primaries have grown since `rooms` was computed.
+    growth: AtomicI64,
 }
 
 /// The memory that a command may use for pinned entries.
@@ -135,7 +60,10 @@ impl Partitions {
         let result = change(copy);
         let after = copy.store.accounting.pinned_bytes();
         if after != before {
-            self.charge_pinned(copy, after as i64 - before as i64);
+            self.pinned.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+            if copy.is_primary() {
+                self.pinned.growth.fetch_add(after as i64 - before as i64, Ordering::Relaxed);
+            }
         }
         if cfg!(debug_assertions) {
             let at = copy.partition();
@@ -148,102 +76,37 @@ impl Partitions {
         result
     }
 
-    fn charge_pinned(&self, copy: &mut PartitionCopy, growth: i64) {
-        self.pinned.bytes.fetch_add(growth as u64, Ordering::Relaxed);
-        if copy.has_incomplete_member {
-            self.pinned.unreplicated_growth.fetch_add(growth, Ordering::Relaxed);
-        }
-        if let Some(unconfirmed) = copy.pinned_growth_mut() {
-            unconfirmed.add(growth);
-            self.pinned.replicas.write().charge(copy, growth);
-        }
+    /// Replaces the rooms by the result of `compute`, which must read the sizes of the primaries itself.
+    pub(crate) fn renew_rooms(&self, compute: impl FnOnce() -> Rooms) {
+        let counted = self.pinned.growth.load(Ordering::Relaxed);
+        let rooms = compute();
+        *self.pinned.rooms.write() = rooms;
+        self.pinned.growth.fetch_sub(counted, Ordering::Relaxed);
     }
 
-    /// Records the pinned bytes that an attempt's commit will add to one partition.
-    pub(crate) fn set_uncommitted_pinned(&self, attempt: &mut Attempt, growth: u64) {
-        let former = std::mem::replace(&mut attempt.pinned_growth, growth);
-        if growth != former {
-            let uncommitted = &mut self.pinned.replicas.write().uncommitted;
-            *uncommitted = (*uncommitted + growth).saturating_sub(former);
-        }
+    /// Returns the room of a partition at the last tick, and the number of other members.
+    fn room_of(&self, copy: &PartitionCopy) -> (Room, i64) {
+        let rooms = self.pinned.rooms.read();
+        (rooms.partitions.get(copy.partition().index()).copied().unwrap_or(Room::UNLIMITED), rooms.others)
     }
 
-    /// Whether a member with a replica of this partition has yet to confirm its whole window of pinned bytes.
+    /// Whether this member has used its share of a partition's room, so that writes wait for the next tick. A share is
+    /// half of an equal one, because the other members' sizes take about two ticks to arrive.
     #[inline]
-    pub(super) fn is_pinned_window_full(&self, copy: &PartitionCopy) -> bool {
-        if self.pinned_bytes() == 0 || mutant!("pinned_writes_in_flight_are_unlimited") {
+    pub(super) fn is_pinned_share_used(&self, copy: &PartitionCopy) -> bool {
+        let growth = self.pinned.growth.load(Ordering::Relaxed);
+        if growth <= 0 || mutant!("pinned_writes_in_flight_are_unlimited") {
             return false;
         }
-        let replicas = self.pinned.replicas.read();
-        replicas.of(copy).any(|replica| replica.in_flight > replicas.window)
-    }
-
-    /// Locks a partition to take its messages, so that a confirmation reports how full this member is now.
-    #[inline]
-    pub(crate) fn lock_to_send(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
-        let mut copy = self.lock(partition);
-        copy.fullness = self.own_fullness(0);
-        copy
-    }
-
-    #[inline]
-    fn own_fullness(&self, more: u64) -> Fullness {
-        let bytes = self.pinned_bytes().max(self.pinned.bytes_when_complete.load(Ordering::Relaxed));
-        Fullness::of(bytes + more, self.budget())
-    }
-
-    pub(crate) fn set_pinned_bytes_when_complete(&self, bytes: u64) {
-        self.pinned.bytes_when_complete.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Records a confirmation's report. Only [`Partitions::set_pinned_replicas`] takes it back.
-    #[inline]
-    pub(crate) fn report_fullness(&self, member: MemberId, fullness: Fullness) {
-        if fullness != Fullness::Free {
-            self.pinned.replicas.write().report(member, fullness);
-        }
-    }
-
-    /// Replaces the reports by the latest ones, and frees what has been confirmed in each window. Call it in each tick.
-    pub(crate) fn set_pinned_replicas(&self, mut replicas: PinnedReplicas, others: &[PinnedReport]) {
-        let members = others.len() + 1;
-        for other in others {
-            replicas.members.entry(other.member).or_default().burst =
-                Some(Credit::for_burst(other.pinned_bytes, other.limit, members));
-        }
-        replicas.own_burst = Some(Credit::for_burst(self.pinned_bytes(), self.budget(), members));
-        replicas.window = (percent_of(self.budget(), IN_FLIGHT_PERCENT) / others.len().max(1) as u64) as i64;
-        *self.pinned.replicas.write() = replicas;
-    }
-
-    /// Updates the credit with the one that the latest sizes allow. Call it in each tick. The credit grows again only
-    /// at `next_renewal`, when the other members' heartbeats have reported how they used theirs.
-    pub(crate) fn renew_credit(&self, latest: Option<Credit>, now: Millis, next_renewal: Millis) {
-        let mut credit = self.pinned.credit.write();
-        let growth = &self.pinned.unreplicated_growth;
-        *credit = if let (Some((current, renewal)), Some(latest)) = (*credit, latest)
-            && now < renewal
-        {
-            Some((current.limited_by(latest, growth.load(Ordering::Relaxed)), renewal))
-        } else {
-            growth.store(0, Ordering::Relaxed);
-            latest.map(|latest| (latest, next_renewal))
-        };
+        let (room, others) = self.room_of(copy);
+        // Consumers need a share too, also where producers have no room.
+        growth * 2 * others > room.normal.max(percent_of(self.budget(), 2) as i64)
     }
 
     pub(super) fn has_pinned_entries(&self, chunk: &Chunk) -> bool {
         let rules = self.protection.rules();
         let mut keys = chunk.entries.iter().filter_map(|record| record.op.entry());
         rules.pin_keys() && keys.any(|(map, key)| rules.is_pinned(map, key))
-    }
-
-    /// Returns how full the missing copies of a partition would be with `more` bytes.
-    fn fullness_of_missing_copies(&self, copy: &PartitionCopy, more: u64) -> Fullness {
-        if !copy.has_incomplete_member || mutant!("missing_copies_need_no_memory") {
-            return Fullness::Free;
-        }
-        let growth = self.pinned.unreplicated_growth.load(Ordering::Relaxed) + more as i64;
-        self.pinned.credit.read().map_or(Fullness::Free, |(credit, _)| credit.fullness(growth))
     }
 
     /// Whether a command's changes must be dropped, because a copy of the partition has no memory for them.
@@ -259,33 +122,33 @@ impl Partitions {
             return false;
         }
         let rules = self.protection.rules();
-        let quotas = self.protection.quotas();
-        let stores = changes.iter().filter(|change| !matches!(change, Change::Remove { .. }));
-        let mut bytes = 0;
-        let mut fullness = Fullness::Free;
-        for change in stores {
-            let Some((map, key)) = change.entry().filter(|(map, key)| rules.is_pinned(map, key)) else { continue };
-            bytes += (key.len() + most_growth(change, copy)) as u64;
-            fullness = fullness.max(quotas.fullness(map, key, bytes));
-        }
-        if bytes == 0 {
-            return false;
-        }
-        let replicas = self.pinned.replicas.read();
         let is_pinned = |change: &Change<'_>| change.entry().is_some_and(|(map, key)| rules.is_pinned(map, key));
-        let is_neutral = is_move && changes.iter().all(is_pinned);
-        let of_burst = if is_neutral { Fullness::Free } else { replicas.fullness_after_burst(copy, bytes) };
-        let of_replicas = replicas.of(copy).map(|replica| replica.fullness);
-        let own = self.own_fullness(bytes);
-        let accepted = if is_move || allowance == Allowance::Reserve { Fullness::Full } else { Fullness::Free };
-        let missing = self.fullness_of_missing_copies(copy, bytes);
-        of_replicas.chain([own, fullness, missing, of_burst]).any(|fullness| fullness > accepted)
+        let mut bytes = 0;
+        let mut own = Room::in_budget(self.pinned_bytes(), self.budget());
+        let mut quota = Room::UNLIMITED;
+        for change in changes.iter().filter(|change| !matches!(change, Change::Remove { .. })) {
+            let Some((map, key)) = change.entry().filter(|_| is_pinned(change)) else { continue };
+            bytes += (key.len() + most_growth(change, copy)) as i64;
+            quota = quota.min(self.protection.quotas().room(map, key));
+        }
+        let (mut room, others) = self.room_of(copy);
+        if is_move && changes.iter().all(is_pinned) {
+            // No member needs more memory for a move within a partition.
+            (own, room) = (Room::UNLIMITED, Room::UNLIMITED);
+        }
+        let uses_reserve = is_move || allowance == Allowance::Reserve;
+        let left = |room: Room| if uses_reserve { room.with_reserve } else { room.normal };
+        // One write can exceed a share, and every member may execute such a write at the same moment.
+        let is_too_large = bytes * others > room.with_reserve && !mutant!("large_pinned_writes_ignore_each_other");
+        let growth = self.pinned.growth.load(Ordering::Relaxed);
+        bytes > 0 && (bytes > left(own.min(quota)) || bytes + growth > left(room) || is_too_large)
     }
 
-    /// Whether pinned entries almost fill this member's budget, or one of their quotas.
+    /// Whether pinned entries almost fill their share of this member's memory, or one of their quotas.
     pub(crate) fn is_pinned_memory_short(&self) -> bool {
-        let is_short = |bytes: u64, limit: u64| bytes > limit / 100 * REPORTED_PERCENT;
-        is_short(self.pinned_bytes(), self.budget())
+        let is_short = |bytes: u64, limit: u64| bytes > percent_of(limit, REPORTED_PERCENT);
+        is_short(self.pinned.rooms.read().own_bytes, percent_of(self.max_bytes(), PINNED_PERCENT))
+            || is_short(self.pinned_bytes(), self.budget())
             || self.protection.quotas().pinned_accounts().any(|account| is_short(account.bytes(), account.budget()))
     }
 }

@@ -11,7 +11,7 @@ use mizuya_store::{
 use smallvec::SmallVec;
 
 use crate::{
-    budget::{account::Account, fullness::Fullness},
+    budget::{account::Account, pinned_room::Room},
     protocol::message::MatchedRules,
     replica::PartitionCopy,
 };
@@ -114,10 +114,10 @@ impl Quotas {
         accounts.filter_map(|(account, is_pinned)| is_pinned.then_some(account))
     }
 
-    /// Returns how full a pinned key's quota would be with `more` bytes.
-    pub(crate) fn fullness(&self, map: &[u8], key: &[u8], more: u64) -> Fullness {
+    /// Returns the room in a pinned key's quota.
+    pub(crate) fn room(&self, map: &[u8], key: &[u8]) -> Room {
         let account = self.groups.of(map, key).map(|group| &self.accounts[group]);
-        account.map_or(Fullness::Free, |account| Fullness::of(account.bytes() + more, account.budget()))
+        account.map_or(Room::UNLIMITED, |account| Room::in_budget(account.bytes(), account.budget()))
     }
 
     /// Returns the bytes that a partition must free in each group, as one of `nonempty_partitions` partitions on this

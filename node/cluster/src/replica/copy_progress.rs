@@ -10,7 +10,6 @@ use super::{
     send_queue::SendQueue,
 };
 use crate::{
-    budget::fullness::Fullness,
     membership::member::{MemberId, MemberName},
     protocol::replication::{Confirm, ReadGrant},
     topology::{
@@ -39,9 +38,6 @@ pub(super) struct CopyProgress {
     pub(super) compared_at: Millis,
     /// A pending request to evict, because the replica's member is over its memory budget.
     pub(super) eviction_request: Option<Victims>,
-    /// The latest report about the pinned entries on the replica's member, and when it arrived.
-    pub(super) fullness: Fullness,
-    pub(super) reported_at: Millis,
     /// The send queue of the replica's member, cached by the first write so that later writes take no node-wide lock.
     pub(super) send_queue: Option<Arc<SendQueue>>,
 }
@@ -162,8 +158,6 @@ impl CopyProgress {
             last_sent: None,
             compared_at: now,
             eviction_request: None,
-            fullness: Fullness::Free,
-            reported_at: now,
             send_queue: None,
         }
     }

@@ -172,7 +172,6 @@ impl PartitionCopy {
             differs: following.missing.is_some_and(|missing| missing.differs),
             read_barrier: following.confirmation.read_barrier,
             eviction_request,
-            fullness: self.fullness,
         })
     }
 

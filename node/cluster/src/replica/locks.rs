@@ -59,8 +59,6 @@ pub(crate) struct Attempt {
     changes: Vec<Op>,
     /// Events to send after the commit.
     pub(super) events: Vec<AddressedEvent>,
-    /// By how many bytes the commit will make the pinned entries grow.
-    pub(crate) pinned_growth: u64,
     /// Bytes of `changes`, which are part of `uncommitted`.
     counted: usize,
     /// Uncommitted bytes of all attempts on this node.
@@ -113,10 +111,6 @@ impl Locks {
     /// Whether an attempt is within its lease.
     pub(super) fn have_leases(&self, now: Millis) -> bool {
         self.attempts.values().any(|attempt| now < attempt.until && !attempt.is_given_up)
-    }
-
-    pub(crate) fn pinned_growth(&self) -> u64 {
-        self.attempts.values().map(|attempt| attempt.pinned_growth).sum()
     }
 
     pub(crate) fn are_held(&self, now: Millis) -> bool {
@@ -183,7 +177,6 @@ impl Attempt {
             copies: BTreeMap::new(),
             changes: Vec::new(),
             events: Vec::new(),
-            pinned_growth: 0,
             counted: 0,
             uncommitted,
         }

@@ -78,7 +78,7 @@ use self::{
     following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PartitionEvents,
     primary::Primary, undo::Undo,
 };
-use crate::{budget::fullness::Fullness, events::Events, protocol::origin::Origin};
+use crate::{events::Events, protocol::origin::Origin};
 
 /// Maximum bytes of unconfirmed changes in a partition's log. Beyond that, writes wait.
 pub const MAX_LOG_BYTES: usize = 8 << 20;
@@ -128,10 +128,6 @@ pub struct PartitionCopy {
     recovered: Option<Recovered>,
     /// The bytes of an incomplete collection that are charged to the member's account.
     incoming_bytes: u64,
-    /// What the next confirmation reports about this member.
-    pub(crate) fullness: Fullness,
-    /// This is the primary, and a member that has or will have a copy lacks one of this or another partition.
-    pub(crate) has_incomplete_member: bool,
     /// Entries that were sent to build copies, and their size.
     pub moved_keys: u64,
     pub moved_bytes: u64,
@@ -188,8 +184,6 @@ impl PartitionCopy {
             topology: 0,
             undo: None,
             incoming_bytes: 0,
-            fullness: Fullness::Free,
-            has_incomplete_member: false,
             recovered: None,
             moved_keys: 0,
             moved_bytes: 0,

@@ -9,7 +9,7 @@ use mizuya_store::{
 };
 
 use super::{copy_progress::CopyProgress, copy_state::CopyState, locks::Locks};
-use crate::{budget::fullness::UnconfirmedGrowth, protocol::origin::Origin};
+use crate::protocol::origin::Origin;
 
 pub(super) struct Primary {
     pub(super) epoch: PartitionEpoch,
@@ -37,7 +37,6 @@ pub(super) struct Primary {
     /// Since when the primary is frozen for a handover, because it has accepted a topology that moves its role.
     pub(super) frozen_since: Option<Millis>,
     pub(super) locks: Locks,
-    pub(super) pinned_growth: UnconfirmedGrowth,
     /// The sequence after the last commit of an isolated command in this epoch.
     pub(super) last_commit: Option<u64>,
     /// The epoch whose primary has handed over to this one, with all its commits (rule X9, handovers).

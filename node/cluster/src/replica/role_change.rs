@@ -23,7 +23,6 @@ use super::{
     primary::Primary,
 };
 use crate::{
-    budget::fullness::UnconfirmedGrowth,
     config::SILENCE_LIMIT,
     membership::member::{MemberId, MemberName},
     protocol::origin::Origin,
@@ -224,7 +223,6 @@ impl PartitionCopy {
                 suspended_until: now,
                 frozen_since: None,
                 locks: Locks::default(),
-                pinned_growth: UnconfirmedGrowth::default(),
                 last_commit: None,
                 inherited_epoch: None,
             }));

@@ -21,7 +21,6 @@ use super::{
     send_queue::SendQueue,
 };
 use crate::{
-    budget::fullness::{Fullness, UnconfirmedGrowth},
     effects::Effects,
     membership::member::{MemberId, MemberName},
     protocol::{
@@ -30,9 +29,6 @@ use crate::{
     },
     topology::copy_report::{CopyId, Demotion},
 };
-
-/// Interval of the probes to a replica whose member is full of pinned entries.
-const ASK_FULL_REPLICA_EVERY: Duration = Duration::from_millis(100);
 
 /// The state of a primary's replicas, as found by one tick.
 #[derive(Debug, Default)]
@@ -224,8 +220,6 @@ impl PartitionCopy {
         }
         copy.flow.heard_at = now;
         copy.eviction_request = confirm.eviction_request.or(copy.eviction_request);
-        copy.fullness = confirm.fullness;
-        copy.reported_at = now;
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
         if copy.state.holds_high_watermark() {
@@ -303,10 +297,6 @@ impl PartitionCopy {
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state {
                 *is_comparison_due |= now >= copy.compared_at + COMPARE_EVERY;
             }
-            // While writes are refused, no other confirmation would report that the member has memory again.
-            copy.flow.is_probe_due |= copy.fullness != Fullness::Free
-                && copy.flow.requested_at.is_none()
-                && now >= copy.reported_at + ASK_FULL_REPLICA_EVERY;
             let waits = copy.flow.requested_at.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
             if !waits {
                 copy.flow.heard_at = now;
@@ -338,29 +328,6 @@ impl PartitionCopy {
 
     fn copies(&self) -> &[CopyProgress] {
         if let Role::Primary(primary) = &self.role { &primary.copies } else { &[] }
-    }
-
-    /// Returns the members that get this primary's changes.
-    pub(crate) fn replica_members(&self) -> impl Iterator<Item = MemberId> {
-        self.copies().iter().map(|copy| copy.copy_id.member)
-    }
-
-    /// Returns the members whose replicas have reported that pinned entries fill their memory.
-    pub(crate) fn full_members(&self) -> impl Iterator<Item = (MemberId, Fullness)> {
-        let full = self.copies().iter().filter(|copy| copy.fullness != Fullness::Free);
-        full.map(|copy| (copy.copy_id.member, copy.fullness))
-    }
-
-    /// Returns `None` if this member is not the primary.
-    pub(crate) fn pinned_growth_mut(&mut self) -> Option<&mut UnconfirmedGrowth> {
-        if let Role::Primary(primary) = &mut self.role { Some(&mut primary.pinned_growth) } else { None }
-    }
-
-    /// Returns the pinned bytes that the replicas which writes wait for have yet to confirm.
-    pub(crate) fn unconfirmed_pinned_growth(&mut self) -> i64 {
-        let last = self.last.sequence;
-        let confirmed = last - self.unconfirmed();
-        self.pinned_growth_mut().map_or(0, |growth| growth.after(confirmed, last))
     }
 
     /// Returns the replicas that are not in sync and have been silent for `time`.

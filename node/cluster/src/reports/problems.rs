@@ -106,8 +106,8 @@ fn of_the_memory(name: &str, shared: &Shared, now: Millis) -> Vec<Problem> {
         problems.push(Problem::new(Reason::EvictedForCopies, name, message));
     }
     if partitions.is_pinned_memory_short() {
-        let message = "entries with eviction: never take more than 90 % of a node's memory or of their rule's quota, \
-                       and their writes get OOM at 97 %; consume or delete them, or raise the memory or the quota";
+        let message = "entries with eviction: never are near their limit, at which their writes get OOM: 45 % of a \
+                       node's maxMemory, or their rule's quota; consume or delete them, or add nodes, memory or quota";
         problems.push(Problem::new(Reason::PinnedMemoryFull, name, message));
     }
     if is_near_collection_limit(shared.heartbeat_report().totals.largest_collection_bytes, partitions.max_bytes()) {

@@ -8,7 +8,6 @@ use mizuya_wire::admin;
 
 use super::problems;
 use crate::{
-    budget::fullness::PinnedReport,
     call::Shared,
     control::{Control, bootstrap::Bootstrap},
     membership::member::{Intent, Member, MemberName, MemberState},
@@ -170,18 +169,6 @@ pub(crate) fn client_connections(shared: &Shared, control: &Control, now: Millis
         since: Millis::default(),
     };
     ClientConnections { own, others: reached.filter_map(of_other).collect() }
-}
-
-/// Returns the last report of each other member, or nothing unless a rule pins keys (rule W15, pinned entries).
-pub(crate) fn pinned_reports(shared: &Shared, control: &Control) -> Vec<PinnedReport> {
-    let routing = shared.view.routing();
-    let topology = routing.topology.iter().filter(|_| shared.partitions.protection.rules().pin_keys());
-    let others = topology.flat_map(|it| &it.members).filter(|member| member.name != shared.config.identity.name);
-    let report = |member: &Member| {
-        let totals = &control.reachability.heartbeats.get(&member.name)?.report.totals;
-        Some(PinnedReport { member: member.id, pinned_bytes: totals.pinned_bytes, limit: totals.max_bytes })
-    };
-    others.filter_map(report).filter(|report| report.limit > 0).collect()
 }
 
 /// The admin service's view of this node and its cluster.

@@ -10,21 +10,9 @@ use mizuya_store::{entries::Store, partition::Partition};
 
 use crate::membership::member::MemberId;
 
-/// How far new copies may fill a member with pinned entries, in percent of its limit.
-pub(crate) const PINNED_BUILD_PERCENT: u64 = 101;
-/// Where the reserve for pinned entries ends. Builds leave a part of it, although their partitions grow meanwhile.
-pub(crate) const RESERVE_END_PERCENT: u64 = 105;
-/// How far simultaneous writes that may use the reserve can take a member.
-pub(crate) const RESERVE_BURST_PERCENT: u64 = 110;
-/// By how much the writes that a member has not confirmed may make its pinned entries grow, for all primaries together.
-pub(crate) const IN_FLIGHT_PERCENT: u64 = 3;
-/// Writes in flight can take a member beyond the reserve. So it gets its own copies back up to this percentage, if they
-/// fit nowhere else.
-pub(crate) const TAKE_BACK_PERCENT: u64 = 112;
-/// Builds are cancelled above this percentage, and the member declines their chunks above the next. The gaps keep a
-/// copy from being built and cancelled in turn, or from waiting although it is not cancelled.
-pub(crate) const CANCEL_PERCENT: u64 = 114;
-pub(crate) const DECLINE_PERCENT: u64 = 120;
+/// The percentage of a budget at which pinned entries get no further: consumers' writes are refused, builds are
+/// cancelled, and chunks are declined. Builds start only well below it, so that none is built and cancelled in turn.
+pub(crate) const RESERVE_END_PERCENT: u64 = 110;
 /// In percent of a member's budget.
 pub(crate) const BUILD_BELOW: u64 = 85;
 pub(crate) const FOR_REDUNDANCY: Watermarks = Watermarks { shed_above: 95, shed_to: 90 };

@@ -87,11 +87,6 @@ impl Routing {
         self.roles.get(partition.index()) == Some(&LocalRole::ReadableReplica)
     }
 
-    pub(crate) fn is_or_will_be_holder(&self, member: MemberId, partition: Partition) -> bool {
-        let mut holders = self.topology.iter().flat_map(|it| it.assignment(partition).present_and_future_holders());
-        holders.any(|holder| holder == member)
-    }
-
     /// Returns the name of a partition's primary, or `None` if it has none or there is no topology yet.
     pub fn primary(&self, partition: Partition) -> Option<&MemberName> {
         let topology = self.topology.as_ref()?;

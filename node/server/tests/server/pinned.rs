@@ -65,8 +65,8 @@ fn a_node_above_its_lowered_memory_answers_like_redis_with_noeviction() {
     let mut cluster = cluster(1, 16).started();
     let client = &mut cluster.client(1);
     let items = fill(client, "queue:");
-    cluster.configure(|settings| Settings { max_memory: Some(8 * MIB), ..settings });
-    cluster.until(1, "the lower limit", |status| status.totals.unwrap().max_bytes == 8 * MIB);
+    cluster.configure(|settings| Settings { max_memory: Some(4 * MIB), ..settings });
+    cluster.until(1, "the lower limit", |status| status.totals.unwrap().max_bytes == 4 * MIB);
     PAGES.write(client, 0..1000);
     assert_eq!(count(client, "queue:"), items);
     // Neither one partition nor several lose the item that they can't store.
@@ -85,7 +85,7 @@ fn full_queues_displace_other_keys_refuse_producers_and_serve_consumers() {
     let client = &mut cluster.client(1);
     PAGES.write(client, 0..2000);
     let items = fill(client, "queue:");
-    assert!(items * ITEM_BYTES > 8 << 20, "{items}");
+    assert!((4 << 20..6 << 20).contains(&(items * ITEM_BYTES)), "{items}");
     PAGES.write(client, 0..2000);
     assert_eq!(count(client, "queue:"), items);
     let is_reported = |member| cluster.status(member).problems.iter().any(|it| it.code == "PinnedMemoryFull");
@@ -126,9 +126,9 @@ fn a_script_that_deletes_first_gets_only_the_reserve() {
     let client = &mut cluster.client(1);
     fill(client, "queue:");
     let script = "redis.call('DEL', KEYS[2]) return redis.call('RPUSH', KEYS[1], string.rep('x', 2000))";
-    let mut replies = (0..1000).map(|_| client.ask(&format!("EVAL \"{script}\" 2 queue:0 {{queue:0}}other")));
+    let mut replies = (0..5000).map(|n| client.ask(&format!("EVAL \"{script}\" 2 queue:{{a}}{} {{a}}other", n % 99)));
     assert!(replies.position(|reply| reply.starts_with(OOM)).unwrap() > 50);
-    assert!(cluster.status(1).totals.unwrap().pinned_bytes < 8 * MIB * 106 / 100);
+    assert!(cluster.status(1).totals.unwrap().pinned_bytes < 8 * MIB * 111 / 100);
     client.expect(&[("LPOP queue:0", "$2000")]);
 }
 
@@ -175,7 +175,9 @@ fn full_queues_survive_a_roll_and_the_loss_of_a_node() {
         cluster.restart(member);
     }
     cluster.kill(3);
-    cluster.until_problem(1, "NoMemoryForCopies", "");
+    cluster.until(1, "two nodes have all copies", |status| {
+        status.members.iter().filter(|member| member.primaries + member.replicas == status.partitions).count() == 2
+    });
     assert_eq!(count(&mut cluster.client(1), "queue:"), items);
     cluster.start(3);
     cluster.settled();
@@ -186,9 +188,14 @@ fn full_queues_survive_a_roll_and_the_loss_of_a_node() {
 fn copies_that_dont_fit_on_a_smaller_node_wait_only_until_memory_is_raised() {
     let mut cluster = cluster(3, 8).started();
     let items = fill(&mut cluster.client(1), "queue:");
+    // With half of their memory, the other nodes have no room for stand-ins.
+    cluster.configure(|settings| Settings { max_memory: Some(4 * MIB), ..settings });
+    for member in 1..=3 {
+        cluster.until(member, "the lower limit", |status| status.totals.unwrap().max_bytes == 4 * MIB);
+    }
     cluster.stop(3);
     let small = cluster.settings_of(3).name;
-    cluster.configure(move |it| if it.name == small { Settings { max_memory: Some(3 * MIB), ..it } } else { it });
+    cluster.configure(move |it| if it.name == small { Settings { max_memory: Some(2 * MIB), ..it } } else { it });
     cluster.start(3);
     cluster.until_ready(3);
     cluster.until(1, "all copies that fit are built", |status| {
@@ -204,7 +211,7 @@ fn copies_that_dont_fit_on_a_smaller_node_wait_only_until_memory_is_raised() {
 fn a_snapshot_is_loaded_with_all_pinned_entries_or_not_at_all() {
     const JOBS: Keys = Keys::new("queue:", 100_000);
     let single = |settings| Settings { mode: Mode::Single, ..settings };
-    let mut cluster = cluster(1, 160).with(single).with_volumes().started();
+    let mut cluster = cluster(1, 320).with(single).with_volumes().started();
     JOBS.write(&mut cluster.client(1), 0..1100);
     PAGES.write(&mut cluster.client(1), 0..1000);
     cluster.stop(1);

@@ -8,7 +8,6 @@ use mizuya_store::{
 };
 
 use super::varint::{Malformed, Reader, flag, put_number};
-use crate::budget::fullness::Fullness;
 
 /// Two bits for [`Confirm::eviction_request`].
 const EVICTION_REQUEST: u8 = 0b11;
@@ -16,9 +15,6 @@ const GAP: u8 = 1 << 2;
 const HAS_ENTRIES: u8 = 1 << 3;
 const DIFFERS: u8 = 1 << 4;
 const NEEDS_ENTRIES: u8 = 1 << 5;
-/// For [`Confirm::fullness`].
-const FULL: u8 = 1 << 6;
-const RESERVE_USED: u8 = 1 << 7;
 /// The first allocation of a message: enough for some dozen confirmations.
 const FIRST_CAPACITY: usize = 512;
 
@@ -48,8 +44,6 @@ pub struct Confirm {
     /// The replica's member is over its memory budget, and asks the primary to evict this kind of entry (rule W4,
     /// expiry and eviction).
     pub eviction_request: Option<Victims>,
-    /// Which writes to pinned entries the replica's member has memory for (rule W15, pinned entries).
-    pub fullness: Fullness,
 }
 
 /// Encoded confirmations.
@@ -70,7 +64,7 @@ impl Confirms {
 /// Reads one confirmation. `epoch` is that of the previous confirmation, and is updated.
 #[inline]
 fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
-    let flags = input.flags(EVICTION_REQUEST | GAP | HAS_ENTRIES | DIFFERS | NEEDS_ENTRIES | FULL | RESERVE_USED)?;
+    let flags = input.flags(EVICTION_REQUEST | GAP | HAS_ENTRIES | DIFFERS | NEEDS_ENTRIES)?;
     let partition = input.partition()?;
     *epoch ^= input.number()?;
     Ok(Confirm {
@@ -89,11 +83,6 @@ fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
             1 => Some(Victims::Old),
             2 => Some(Victims::Unprotected),
             _ => Some(Victims::Any),
-        },
-        fullness: match flags & (FULL | RESERVE_USED) {
-            0 => Fullness::Free,
-            FULL => Fullness::Full,
-            _ => Fullness::ReserveUsed,
         },
     })
 }
@@ -120,8 +109,6 @@ impl ConfirmsWriter {
         let out = &mut self.encoded;
         out.push(
             eviction_request
-                | flag(FULL, confirm.fullness == Fullness::Full)
-                | flag(RESERVE_USED, confirm.fullness == Fullness::ReserveUsed)
                 | flag(GAP, confirm.gap)
                 | flag(HAS_ENTRIES, confirm.has_entries)
                 | flag(DIFFERS, confirm.differs)

@@ -12,7 +12,6 @@ use mizuya_store::{
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
 use super::*;
-use crate::budget::fullness::Fullness;
 
 const NOW: Millis = Millis(1_000_000);
 
@@ -79,10 +78,9 @@ fn append() -> impl Strategy<Value = Sent> {
 
 fn confirm() -> impl Strategy<Value = Confirm> {
     let numbers = [number(), number(), number(), number()];
-    let fullness = select(&[Fullness::Free, Fullness::Full, Fullness::ReserveUsed][..]);
     let eviction_request = option::of(select(&Victims::ALL[..]));
-    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), eviction_request, fullness).prop_map(
-        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, eviction_request, fullness)| {
+    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), eviction_request).prop_map(
+        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, eviction_request)| {
             let [epoch, since, needs_piece, read_barrier] = numbers;
             Confirm {
                 partition: Partition(partition),
@@ -96,7 +94,6 @@ fn confirm() -> impl Strategy<Value = Confirm> {
                 differs,
                 read_barrier,
                 eviction_request,
-                fullness,
             }
         },
     )

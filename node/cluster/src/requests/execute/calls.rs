@@ -141,11 +141,8 @@ impl RoutedCall<'_> {
         let present = cx.clock;
         cx.clock = *attempt.clock.get_or_insert(present);
         let visible = (copy.last(), copy.store.digest());
-        let committed = copy.store.accounting.pinned_bytes();
-        partitions.set_uncommitted_pinned(&mut attempt, 0);
         partitions.accounted(copy, |copy| copy.begin_private(&attempt));
         let result = execute_steps(copy, self.scope, commands, cx);
-        partitions.set_uncommitted_pinned(&mut attempt, copy.store.accounting.pinned_bytes().saturating_sub(committed));
         if mutant!("run_writes_to_the_store") {
             copy.keep_changes();
             cx.schedule_replication(copy);

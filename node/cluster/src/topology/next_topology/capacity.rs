@@ -6,7 +6,7 @@ use crate::{
     membership::member::{MemberId, MemberState},
     topology::{
         Topology,
-        memory_map::{BUILD_BELOW, MemoryMap, PINNED_BUILD_PERCENT, Size, percent_of},
+        memory_map::{BUILD_BELOW, MemoryMap, Size, percent_of},
     },
 };
 
@@ -147,9 +147,8 @@ impl<'a> Capacity<'a> {
         let size = self.load(member).size + self.memory.size(partition);
         let budget = self.memory.budget(member);
         let pinned = self.memory.size(partition).pinned_bytes;
-        let pinned_fit = pinned == 0
-            || self.pins_at_most(member, pinned, PINNED_BUILD_PERCENT)
-            || mutant!("copies_exceed_the_pinned_memory");
+        let pinned_fit =
+            pinned == 0 || self.pins_at_most(member, pinned, FULL) || mutant!("copies_exceed_the_pinned_memory");
         match limit {
             Limit::None => true,
             _ if !pinned_fit => false,

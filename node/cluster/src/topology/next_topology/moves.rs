@@ -9,14 +9,14 @@ use mizuya_store::{partition::Partition, version::PartitionEpoch};
 
 use super::{
     Next, Overdue,
-    capacity::{Capacity, FULL, Limit},
+    capacity::{Capacity, Limit},
     copies_to_stay,
 };
 use crate::{
     membership::member::{Intent, Member, MemberId, MemberState},
     topology::{
         Assignment, Copy, Purpose, SyncState, Topology,
-        memory_map::{BUILD_BELOW, CANCEL_PERCENT, FOR_WRITE_QUORUM, TAKE_BACK_PERCENT},
+        memory_map::{BUILD_BELOW, FOR_WRITE_QUORUM, RESERVE_END_PERCENT},
         placement::{Seat, place_and_adjust},
     },
 };
@@ -36,15 +36,13 @@ impl Next<'_> {
         }
         let mut capacity = Capacity::new(&self.topology, &self.input.memory);
         for partition in partitions {
-            let copies = self.topology.partitions[partition].copies.clone();
-            let holders: Vec<MemberId> = copies.iter().map(|copy| copy.member).collect();
-            for member in copies.iter().filter(|copy| !copy.has_all()).map(|copy| copy.member) {
-                let other = capacity.choose(&self.topology, partition, &holders, Limit::ProtectedEntries(BUILD_BELOW));
-                if !capacity.pins_at_most(member, 0, if other.is_some() { FULL } else { CANCEL_PERCENT }) {
-                    capacity.remove_pinned(member, partition);
-                    self.topology.partitions[partition].copies.retain(|copy| copy.member != member);
+            self.topology.partitions[partition].copies.retain(|copy| {
+                let stays = copy.has_all() || capacity.pins_at_most(copy.member, 0, RESERVE_END_PERCENT);
+                if !stays {
+                    capacity.remove_pinned(copy.member, partition);
                 }
-            }
+                stays
+            });
         }
     }
 
@@ -190,7 +188,7 @@ impl Next<'_> {
             if let Some(copy) = self.topology.partitions[partition].copies.iter_mut().find(|copy| copy.member == home) {
                 copy.purpose = Purpose::Home;
                 wanted.push(home);
-            } else if stays && self.may_build_on(partition, home, homes, capacity) {
+            } else if stays && capacity.fits(home, partition, self.limit_for_home(partition, home, homes, capacity)) {
                 self.start_build(partition, home, Purpose::Home, capacity);
                 wanted.push(home);
             } else {
@@ -201,14 +199,6 @@ impl Next<'_> {
         wanted.extend(departing.filter(|_| *lacks_memory));
         reserved.retain(|id| homes.contains(id) && copies.iter().all(|copy| copy.member != *id));
         wanted
-    }
-
-    fn may_build_on(&self, partition: usize, home: MemberId, homes: &[MemberId], capacity: &Capacity<'_>) -> bool {
-        let had_the_copy = self.topology.partitions[partition].reserved.contains(&home)
-            && !mutant!("overfull_member_does_not_get_its_copies_back");
-        capacity.fits(home, partition, self.limit_for_home(partition, home, homes, capacity))
-            || had_the_copy
-                && capacity.pins_at_most(home, self.input.memory.size(partition).pinned_bytes, TAKE_BACK_PERCENT)
     }
 
     /// Returns how full a new copy may make `home`. A returning member had the copy before, and `fit` has checked a

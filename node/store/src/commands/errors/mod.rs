@@ -16,7 +16,7 @@ pub(super) const TOO_MUCH_AT_ONCE: &str = "ERR a command can change";
 const VALUE_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 /// Begins with Redis' text.
 const PINNED_MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'. Keys with eviction: never \
-                                  fill a node or their quota, or leave too little room for a write of this size";
+                                  fill their share of a node or their quota, or leave no room for this write";
 // Clients recognise these starts of errors, and fall back to other commands.
 const UNKNOWN_COMMAND: &str = "ERR unknown command";
 const UNKNOWN_SUBCOMMAND: &str = "ERR unknown subcommand";

@@ -58,7 +58,7 @@ pub struct Usage<'a> {
     /// Capacity that each node adds, in bytes.
     pub node_capacity: u64,
     pub bytes: u64,
-    /// Bytes of entries with `eviction: last` or `never`.
+    /// Bytes that the entries with `eviction: last` or `never` need. The latter may use only a share of the memory.
     pub protected_bytes: u64,
     /// Number of nodes whose own memory is full.
     pub full_nodes: u32,

@@ -91,6 +91,16 @@ impl fmt::Display for Shortfall {
 
 /// Checks whether the cache may change to `cluster_size`.
 pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Shortfall> {
+    check_with(observed, cluster_size, PINNED_PERCENT)
+}
+
+/// Checks whether the cache may have `cluster_size` until a node returns. Pinned entries leave room for that (rule W15,
+/// pinned entries).
+pub fn check_absence(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Shortfall> {
+    check_with(observed, cluster_size, 100)
+}
+
+fn check_with(observed: &Observed, cluster_size: ClusterSize, pinned_percent: u64) -> Result<(), Shortfall> {
     let entries = entry_bytes(observed);
     let capacity = cluster_size.capacity(observed);
     let shortfall = |capacity, cost| Shortfall {
@@ -103,13 +113,15 @@ pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Short
     };
     let pinned = measured_bytes(observed, |totals| totals.pinned_bytes).min(entries);
     let pinned_capacity =
-        if loses_no_capacity(observed, capacity) { capacity } else { capacity / 100 * PINNED_PERCENT };
+        if loses_no_capacity(observed, capacity) { capacity } else { capacity / 100 * pinned_percent };
     if pinned > pinned_capacity {
         let cost = format!(
-            "entries with eviction: never alone take {}, which scaleDown.allowEviction doesn't evict either",
+            "entries with eviction: never alone take {}, but may use only {pinned_percent} % of the memory, even \
+             with scaleDown.allowEviction",
             human_readable(pinned)
         );
-        return Err(Shortfall { remedy: "Raise the memory or replicas", ..shortfall(pinned_capacity, cost) });
+        let remedy = "Raise the memory or replicas";
+        return Err(Shortfall { entries: pinned, remedy, ..shortfall(pinned_capacity, cost) });
     }
     if entries <= capacity || is_exempt(observed, capacity) {
         return Ok(());
@@ -135,7 +147,11 @@ pub fn awaited_start(observed: &Observed, budget: u64) -> Option<ClusterProgress
     let kubernetes = &observed.kubernetes;
     let is_stopped = kubernetes.stopped_replicas().is_some() && kubernetes.cluster.spec.storage.is_some();
     let pins = rule_evictions(observed).any(|eviction| eviction == RuleEviction::Never);
-    if !is_stopped || !pins || observed.nodes.serve_every_key() || entry_bytes(observed) <= budget {
+    if !is_stopped
+        || !pins
+        || observed.nodes.serve_every_key()
+        || entry_bytes(observed) <= budget / 100 * PINNED_PERCENT
+    {
         return None;
     }
     let cause = "only running nodes can tell whether the entries with eviction: never fit";

@@ -81,7 +81,7 @@ pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), Wai
     let Some(cluster_size) = ClusterSize::of(observed, &left) else { return Ok(()) };
     let budget =
         observed.kubernetes.template_memory_budget().map_or(cluster_size.budget, |new| new.min(cluster_size.budget));
-    capacity::check(observed, ClusterSize { budget, ..cluster_size }).map_err(|shortfall| {
+    capacity::check_absence(observed, ClusterSize { budget, ..cluster_size }).map_err(|shortfall| {
         format!(
             "{} is not ready, and taking down a second pod would leave too little memory: {shortfall}; set \
              scaleDown.allowEviction to continue anyway",

@@ -95,7 +95,7 @@ pub fn refused_restart(observed: &Observed) -> Option<ClusterProgress> {
         return None;
     }
     let size = ClusterSize::of(observed, &(0..current).collect::<Vec<_>>())?;
-    let shortfall = capacity::check(observed, ClusterSize { nodes: current - 1, ..size }).err()?;
+    let shortfall = capacity::check_absence(observed, ClusterSize { nodes: current - 1, ..size }).err()?;
     let message = format!(
         "no pod can restart before the scale-down: {shortfall}. Apply the other changes with {current} replicas \
          first, or allow evictions with scaleDown.allowEviction"

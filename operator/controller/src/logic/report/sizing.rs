@@ -1,6 +1,7 @@
 //! Computes `status.sizing` and `status.unmatchedRules` from the nodes' statistics.
 
 use mizuya_settings::KeyRule;
+use mizuya_settings::memory::PINNED_PERCENT;
 use mizuya_wire::{
     admin::{MemberState, MemberSummary, StatusReply, Totals},
     sizing::verdict::Occupancy,
@@ -76,7 +77,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
         nodes,
         node_capacity: cluster_size.capacity(observed) / u64::from(nodes),
         bytes: once(|totals| totals.bytes),
-        protected_bytes: once(|totals| totals.protected_bytes),
+        protected_bytes: once(|totals| totals.protected_bytes.max(totals.pinned_bytes / PINNED_PERCENT * 100)),
         full_nodes: Occupancy::of(reply.members.iter().filter_map(|member| member.totals.as_ref())).full_nodes,
         windows: &reply.sizing_windows,
         cpu: (per_node > 0).then_some(CpuUsage { per_node, used: reply.cpu_millicores }),

@@ -45,14 +45,14 @@ fn a_scale_down_that_costs_many_misses_in_the_end_does_not_begin_and_says_how_ma
 fn allow_eviction_lets_no_scale_down_evict_pinned_entries() {
     let mut world = full(4, |_| 0.2);
     world.nodes.protected_percent = 80;
-    world.nodes.pinned_percent = 80;
+    world.nodes.pinned_percent = 40;
     world.edit(|spec| spec.scale_down.allow_eviction = true);
     world.edit(|spec| spec.replicas = 3);
     let (reason, message) = first_progress(&mut world);
     assert_eq!(reason, "ScaleInBlocked");
     assert!(message.contains("entries with eviction: never alone take"), "{message}");
     assert!(message.ends_with("Raise the memory or replicas"), "{message}");
-    world.nodes.pinned_percent = 50;
+    world.nodes.pinned_percent = 30;
     world.run_until_rest(120);
     assert_eq!(world.kubernetes.replicas(), 3);
 }
