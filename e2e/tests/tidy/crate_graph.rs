@@ -9,10 +9,11 @@ const TESTKIT: &str = "mizuya-testkit";
 const ALLOWED: &[(&str, &[&str])] = &[
     ("node/wire/Cargo.toml", &[]),
     ("node/settings/Cargo.toml", &[]),
+    ("node/limits/Cargo.toml", &[]),
     ("node/pki/Cargo.toml", &[]),
     ("node/store/Cargo.toml", &["mizuya-wire", "mizuya-settings"]),
     ("node/script/Cargo.toml", &["mizuya-store"]),
-    ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script"]),
+    ("node/cluster/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script"]),
     ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
     ("node/postgres/connection/Cargo.toml", &["mizuya-pki"]),
@@ -20,11 +21,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "node/postgres/invalidation/Cargo.toml",
         &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-postgres", "mizuya-http-port"],
     ),
-    ("node/postgres/loader/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-postgres"]),
-    ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
+    (
+        "node/postgres/loader/Cargo.toml",
+        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-postgres"],
+    ),
+    ("node/http-cache/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     (
         "node/server/Cargo.toml",
         &[
+            "mizuya-limits",
             "mizuya-wire",
             "mizuya-settings",
             "mizuya-pki",
@@ -37,7 +42,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mizuya-http-port",
         ],
     ),
-    ("node/library/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-node"]),
+    ("node/library/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-node"]),
     (
         "node/fuzz/Cargo.toml",
         &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],

@@ -1,13 +1,14 @@
 //! Limits the memory of bodies in transit between origin, cluster and client.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Body as _, Incoming};
+use mizuya_limits::Pool;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    sync::Mutex,
+    time::{sleep, timeout},
 };
 
 use super::origin::{Body, BufferedBody, Error, SOCKET_BUFFER, collect, collect_while, passed_on};
@@ -18,31 +19,52 @@ pub(crate) const MAX_BODY: usize = 8 << 20;
 pub(crate) const SHORT_BODY: usize = SOCKET_BUFFER / 2;
 /// Copies of a body that may exist while it is passed between nodes.
 const COPIES: usize = 3;
-/// The minimum budget in KiB: enough for one body of the maximum size.
-pub const MIN_MEMORY: usize = ((MAX_BODY * COPIES) >> 10) + 1;
-/// The KiB that uploads leave free, because a slow client holds its memory for long.
-const KEPT_FROM_UPLOADS: usize = MIN_MEMORY / 3;
+/// The bytes that uploads leave free, because a slow client holds its memory for long.
+const KEPT_FROM_UPLOADS: usize = MAX_BODY;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Poll interval of the first request that waits for memory.
+const RETRY: Duration = Duration::from_millis(5);
 
-/// The memory budget, with one permit per KiB.
-pub(crate) struct BodyMemory(pub(crate) Arc<Semaphore>);
+/// The memory for the bodies of all origins.
+pub struct BodyMemory {
+    pool: Pool,
+    limit: Box<dyn Fn() -> usize + Send + Sync>,
+    /// Requests get memory in their order, so that short bodies don't starve a long one.
+    queue: Mutex<()>,
+}
 
 /// Reserved body memory. Empty for a short body.
 #[derive(Default)]
-pub(crate) struct Reservation(Option<OwnedSemaphorePermit>);
+pub(crate) struct Reservation(Option<mizuya_limits::Reservation>);
 
 impl BodyMemory {
+    /// `limit` returns the current limit in bytes: at least 24 MiB, for the copies of the longest body.
+    pub fn new(limit: impl Fn() -> usize + Send + Sync + 'static) -> Self {
+        Self { pool: Pool::default(), limit: Box::new(limit), queue: Mutex::default() }
+    }
+
+    /// Returns the bytes that are in use.
+    pub fn reserved(&self) -> usize {
+        self.pool.reserved()
+    }
+
     /// Reserves memory for a body, or returns `None` if none is free in time. A request that already has memory
     /// (`held`) doesn't wait for more, because such requests could deadlock.
     pub(crate) async fn reserve(&self, bytes: usize, held: &Reservation) -> Option<Reservation> {
         if bytes <= SHORT_BODY {
             return Some(Reservation::default());
         }
-        let permit = match held.0 {
-            Some(_) => self.0.clone().try_acquire_many_owned(kib(bytes)).ok()?,
-            None => timeout(RESERVE_TIMEOUT, self.0.clone().acquire_many_owned(kib(bytes))).await.ok()?.ok()?,
+        let mut reservation = Reservation::default();
+        if held.0.as_ref().is_some_and(|held| held.amount() > 0) {
+            return self.try_grow(&mut reservation, with_copies(bytes), 0).then_some(reservation);
+        }
+        let wait = async {
+            let _turn = self.queue.lock().await;
+            while !self.try_grow(&mut reservation, with_copies(bytes), 0) {
+                sleep(RETRY).await;
+            }
         };
-        Some(Reservation(Some(permit)))
+        timeout(RESERVE_TIMEOUT, wait).await.ok().map(|()| reservation)
     }
 
     /// Reads a body of at most `limit` bytes. If no memory is free, a shorter one is returned as [`BufferedBody::Long`]
@@ -63,7 +85,9 @@ impl BodyMemory {
         let Some(mut reservation) = self.reserve(content_length.max(SHORT_BODY + 1), held).await else {
             return Ok((BufferedBody::Long(rest), Reservation::default()));
         };
-        let body = collect_while(rest, |length| length <= limit && reservation.try_grow(length), idle_timeout).await?;
+        // Growing bodies don't wait, because they could deadlock.
+        let fits = |length| length <= limit && self.try_grow(&mut reservation, with_copies(length), 0);
+        let body = collect_while(rest, fits, idle_timeout).await?;
         Ok((body, reservation))
     }
 
@@ -78,39 +102,25 @@ impl BodyMemory {
             return Ok((BufferedBody::Long(passed_on(body)), Reservation::default()));
         }
         let mut reservation = Reservation::default();
-        let fits = |length| length <= SHORT_BODY || length <= MAX_BODY && self.try_spare(&mut reservation, length);
+        let fits = |length| {
+            length <= SHORT_BODY || length <= MAX_BODY && self.try_grow(&mut reservation, length, KEPT_FROM_UPLOADS)
+        };
         // The stream hides the announced length, which would be allocated at once.
         let body = collect_while(StreamBody::new(BodyStream::new(body)), fits, idle_timeout).await?;
         Ok((body, reservation))
     }
 
-    /// Grows a reservation to one copy of `bytes`, if enough memory stays free.
-    fn try_spare(&self, reservation: &mut Reservation, bytes: usize) -> bool {
-        let missing = bytes.div_ceil(1 << 10) - reservation.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        if self.0.available_permits() < missing + KEPT_FROM_UPLOADS {
-            return false;
-        }
-        let Ok(more) = self.0.clone().try_acquire_many_owned(missing as u32) else { return false };
-        match &mut reservation.0 {
-            Some(permit) => permit.merge(more),
-            none => *none = Some(more),
-        }
-        true
+    /// Grows a reservation to `bytes` in total, if `kept` bytes stay free.
+    fn try_grow(&self, reservation: &mut Reservation, bytes: usize, kept: usize) -> bool {
+        reservation.0.get_or_insert_with(|| self.pool.empty()).try_grow(bytes, (self.limit)().saturating_sub(kept))
     }
 }
 
 impl Reservation {
-    /// Grows the reservation without waiting, because growing bodies could deadlock.
-    fn try_grow(&mut self, bytes: usize) -> bool {
-        let Some(permit) = &mut self.0 else { return false };
-        let missing = kib(bytes).saturating_sub(permit.num_permits() as u32);
-        permit.semaphore().clone().try_acquire_many_owned(missing).map(|more| permit.merge(more)).is_ok()
-    }
-
     /// Releases the memory of the copies that existed while the body was passed between nodes.
     pub(crate) fn shrink_to_one_copy(&mut self) {
-        if let Some(permit) = &mut self.0 {
-            drop(permit.split(permit.num_permits() / COPIES * (COPIES - 1)));
+        if let Some(reserved) = &mut self.0 {
+            reserved.shrink(reserved.amount() / COPIES);
         }
     }
 
@@ -118,7 +128,7 @@ impl Reservation {
     pub(crate) fn attach_to(mut self, body: Body) -> Body {
         let body = body.map_frame(move |frame| {
             frame.map_data(|data| match self.0.take() {
-                Some(permit) => Bytes::from_owner(ReservedBytes { data, _permit: permit }),
+                Some(reserved) => Bytes::from_owner(ReservedBytes { data, _reserved: reserved }),
                 None => data,
             })
         });
@@ -128,7 +138,7 @@ impl Reservation {
 
 struct ReservedBytes {
     data: Bytes,
-    _permit: OwnedSemaphorePermit,
+    _reserved: mizuya_limits::Reservation,
 }
 
 impl AsRef<[u8]> for ReservedBytes {
@@ -137,6 +147,6 @@ impl AsRef<[u8]> for ReservedBytes {
     }
 }
 
-fn kib(bytes: usize) -> u32 {
-    ((bytes.min(MAX_BODY) * COPIES) >> 10) as u32 + 1
+fn with_copies(bytes: usize) -> usize {
+    bytes.min(MAX_BODY) * COPIES
 }

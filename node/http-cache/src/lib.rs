@@ -21,7 +21,7 @@
 //! | [`invalidations`] | deletes responses after a write, also when the cluster returns later |
 //! | [`tags`] | invalidates all responses that have a tag |
 //! | [`body_memory`] | limits the memory of bodies in transit |
-//! | [`load`], [`latency_estimate`] | limits concurrent requests, and notices when an origin hangs |
+//! | [`load`] | limits concurrent requests, and notices when an origin hangs |
 //! | [`origin`] | the HTTP client |
 //! | [`warm`] | tells other caches what to prefetch |
 
@@ -37,7 +37,6 @@ mod freshness;
 mod hop_by_hop;
 mod invalidations;
 mod json_hash;
-mod latency_estimate;
 mod load;
 mod origin;
 mod proxy;
@@ -52,7 +51,7 @@ mod upstream;
 mod warm;
 
 pub use self::{
-    body_memory::MIN_MEMORY,
+    body_memory::BodyMemory,
     connection::{refuse_connection, serve_connection},
     fallback::FallbackCache,
     origin::SOCKET_BUFFER,

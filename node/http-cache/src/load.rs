@@ -7,13 +7,12 @@ use std::{
 };
 
 use hyper::{HeaderMap, StatusCode, header};
+use mizuya_limits::AdaptiveTimeout;
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
-
-use super::latency_estimate::LatencyEstimate;
 
 /// How long optional requests pause after an overload: the default without `Retry-After`, and the maximum.
 const REST: Duration = Duration::from_secs(1);
@@ -25,8 +24,8 @@ pub(crate) const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
 const AFTER_OVERLOAD: f64 = 0.5;
 const AFTER_RESPONSE: f64 = 0.005;
 
-/// Minimum latency at which an origin counts as hung.
-const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// An origin counts as hung when its latency exceeds this multiple of its p99, and a second.
+const HUNG_FACTOR: u32 = 3;
 
 /// This node's in-flight requests to an origin. Each node may use its share of the limit.
 pub(crate) struct Load {
@@ -46,8 +45,8 @@ struct LoadState {
     halved: Option<Instant>,
     /// Optional requests are paused until this time, after an overload.
     rests_until: Option<Instant>,
-    /// The estimated p99 of the time until a response begins.
-    latency: LatencyEstimate,
+    /// For the time until a response begins.
+    timeout: AdaptiveTimeout,
 }
 
 impl LoadState {
@@ -81,7 +80,7 @@ impl Load {
             accepts: 1.0,
             halved: None,
             rests_until: None,
-            latency: LatencyEstimate::default(),
+            timeout: AdaptiveTimeout::new(0.99, HUNG_FACTOR, Duration::from_secs(1)),
         };
         Arc::new(Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default(), freed: Notify::new() })
     }
@@ -124,12 +123,12 @@ impl Load {
     /// Returns how long to wait before serving a stale response instead. `old_took` is that response's latency in
     /// milliseconds.
     pub(crate) fn response_timeout(&self, old_took: u64) -> Duration {
-        self.state.lock().latency.response_timeout(Duration::from_millis(old_took)).max(MIN_RESPONSE_TIMEOUT)
+        self.state.lock().timeout.current().max(Duration::from_millis(old_took) * HUNG_FACTOR)
     }
 
     /// Records the time until a response began.
     pub(crate) fn took(&self, time: Duration) {
-        self.state.lock().latency.took(time);
+        self.state.lock().timeout.record(time);
     }
 
     /// Adjusts the effective limit to a response's status.

@@ -12,7 +12,7 @@ use std::{
 use hyper::{HeaderMap, Response, body::Incoming, http::request};
 use mizuya_settings::Origin as Settings;
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     base_url::BaseUrl,
@@ -33,8 +33,7 @@ use super::{
 /// Memory that all origins of a node share.
 #[derive(Clone)]
 pub struct Resources {
-    /// One permit for each KiB of bodies in transit; at least [`MIN_MEMORY`](crate::MIN_MEMORY).
-    pub body_memory: Arc<Semaphore>,
+    pub body_memory: Arc<BodyMemory>,
     pub fallback: Arc<FallbackCache>,
 }
 
@@ -50,7 +49,7 @@ pub(crate) struct Upstream {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) fallback: Arc<FallbackCache>,
     pub(crate) invalidations: Invalidations,
-    pub(crate) memory: BodyMemory,
+    pub(crate) memory: Arc<BodyMemory>,
     pub(crate) load: Arc<Load>,
     pub(crate) warm_caches: Vec<Arc<OtherCache>>,
     pub(crate) connect_failures: Mutex<ConnectFailures>,
@@ -66,7 +65,7 @@ impl Upstream {
             header_rules: HeaderRules::new(&settings.ignore_headers),
             invalidations: Invalidations::new(&settings.name, cluster.clone()),
             load: Load::new(settings.max_concurrent_requests),
-            memory: BodyMemory(resources.body_memory),
+            memory: resources.body_memory,
             fallback: resources.fallback,
             connect_failures: Mutex::default(),
             sent: AtomicU64::new(0),

@@ -13,8 +13,9 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use mizuya_http_cache::{
-    Cluster, Comparison, FallbackCache, MIN_MEMORY, Proxy, Resources, Storage, StorageResult, serve_connection,
+    BodyMemory, Cluster, Comparison, FallbackCache, Proxy, Resources, Storage, StorageResult, serve_connection,
 };
+use mizuya_settings::memory::HTTP_BODIES;
 use mizuya_settings::{Origin, RequestBodies};
 use mizuya_wire::fill::{Fetched, LeaseCommand};
 use tokio::{
@@ -135,7 +136,8 @@ async fn a_response_that_is_stored_just_after_a_change_does_not_stay() {
     let url = format!("http://127.0.0.1:{}", serve_product().await);
     let origin = Origin { name: "shop".to_owned(), url, ..Origin::default() };
     let storage = Arc::new(SlowStorage::default());
-    let resources = Resources { body_memory: Arc::new(Semaphore::new(MIN_MEMORY)), fallback: Arc::default() };
+    let resources =
+        Resources { body_memory: Arc::new(BodyMemory::new(|| HTTP_BODIES.of(0))), fallback: Arc::default() };
     let proxy = Arc::new(Proxy::new(origin, storage.clone(), resources).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -162,7 +164,7 @@ async fn a_request_keeps_its_permit_and_its_memory_after_its_client_has_disconne
         let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", service.local_addr().unwrap());
         let origin = Origin { url, request_bodies: Some(RequestBodies::default()), ..Origin::default() };
-        let memory = Arc::new(Semaphore::new(MIN_MEMORY));
+        let memory = Arc::new(BodyMemory::new(|| HTTP_BODIES.of(0)));
         let resources = Resources { body_memory: memory.clone(), fallback: Arc::default() };
         let proxy = Arc::new(Proxy::new(origin, Arc::new(SlowStorage::default()), resources).unwrap());
         let connections = Arc::new(Semaphore::new(1));
@@ -175,10 +177,15 @@ async fn a_request_keeps_its_permit_and_its_memory_after_its_client_has_disconne
         drop(client);
         timeout(LIMIT, serving).await.unwrap().unwrap();
         assert_eq!(connections.available_permits(), 0);
-        assert!(memory.available_permits() <= MIN_MEMORY - body.len() / 1024);
+        assert!(memory.reserved() >= body.len());
 
         drop(unanswered);
         assert!(timeout(LIMIT, connections.acquire()).await.is_ok());
-        assert!(timeout(LIMIT, memory.acquire_many(MIN_MEMORY as u32)).await.is_ok());
+        let released = async {
+            while memory.reserved() > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        assert!(timeout(LIMIT, released).await.is_ok());
     }
 }

@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt;
+use mizuya_limits::AdaptiveTimeout;
 use mizuya_settings::Settings;
 use mizuya_wire::fill::{FetchReply, Fetched, LeaseCommand, encode_fetch};
 use parking_lot::Mutex;
@@ -21,12 +22,16 @@ use tokio::{
 };
 
 use crate::{
-    adaptive_timeout::AdaptiveTimeout,
     connection::Connection,
     interface::{Cache, CacheError, CacheFuture, Item, Stats},
     near_cache::Ticket,
 };
 
+/// A fixed timeout is either so short that many reads go to the database, or so long that it does nothing for the tail
+/// latency. Below 5 ms, timer resolution and scheduling dominate.
+const READ_TIMEOUT: AdaptiveTimeout = AdaptiveTimeout::new(0.9999, 1, Duration::from_millis(5));
+/// The first reads have no timeout, because it has yet to rise to their latency.
+const MIN_SAMPLES: u64 = 200;
 /// Maximum TTL in the fallback cache, which never sees the writes of other processes.
 const LOCAL_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of timed-out reads still in flight. Further reads wait instead of bypassing the cache, so that a
@@ -68,7 +73,7 @@ impl Client {
         let connection = Arc::new(Connection::new(settings)?);
         let fetcher = Arc::new(Fetcher {
             connection: connection.clone(),
-            timeout: Mutex::new(AdaptiveTimeout::new(Instant::now())),
+            timeout: Mutex::new(READ_TIMEOUT),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             timeouts: AtomicU64::new(0),
@@ -108,7 +113,7 @@ impl Fetcher {
             return self.connection.local.fetch(key, lease).await;
         };
         let now = Instant::now();
-        self.timeout.lock().record(now - begun, now);
+        self.timeout.lock().record(now - begun);
         let parts = <[Option<Vec<u8>>; 4]>::from_redis_value_ref(&reply).ok();
         let fetched =
             parts.and_then(|parts| FetchReply::decode(parts.map(|part| part.map(Bytes::from)))?.into_fetched());
@@ -284,7 +289,11 @@ impl Cache for Client {
 
     fn fetch_or_bypass<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         async move {
-            let Some(limit) = self.fetcher.timeout.lock().current() else { return self.fetch(key, lease).await };
+            let adaptive = *self.fetcher.timeout.lock();
+            if adaptive.samples() < MIN_SAMPLES {
+                return self.fetch(key, lease).await;
+            }
+            let limit = adaptive.current();
             // The call owns its arguments, because it continues in a task of its own if it is too slow.
             let fetcher = self.fetcher.clone();
             let owned_key = key.to_owned();

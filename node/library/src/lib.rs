@@ -11,11 +11,10 @@
 //! commands `FETCH` and `FILL` of `mizuya_store` decide who loads a key.
 //!
 //! A call enters through the trait in `interface`, or through `read_through`. A client then tries its `near_cache`, and
-//! sends the command over its `connection`, with an `adaptive_timeout`. Mode `single` keeps its `local_leases` itself.
+//! sends the command over its `connection`, with an adaptive timeout. Mode `single` keeps its `local_leases` itself.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
-mod adaptive_timeout;
 mod client;
 mod connection;
 mod disabled;

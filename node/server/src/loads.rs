@@ -160,8 +160,8 @@ impl Host for LoaderHost {
         self.client.invalidate_prefix(prefix).boxed()
     }
 
-    fn max_value(&self) -> usize {
-        self.engine.node().max_value()
+    fn max_memory(&self) -> u64 {
+        self.engine.node().memory().max_bytes()
     }
 
     fn members(&self) -> usize {

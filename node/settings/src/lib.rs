@@ -11,7 +11,7 @@
 //! |---|---|
 //! | [`credentials`], [`permissions`] | logins in Secrets, and their ACL rules |
 //! | [`quorum`] | how many members must agree, and what a combination of quorums guarantees |
-//! | [`memory`] | the share of a container's memory that entries may take |
+//! | [`memory`] | the limits that follow from a container's memory |
 //! | [`keyspace_flags`] | which keyspace events are published |
 //! | [`loads`], [`invalidation`] | which rows are read from PostgreSQL, and which changes invalidate keys |
 
@@ -29,6 +29,7 @@ mod origin;
 pub mod permissions;
 mod protected_mode;
 pub mod quorum;
+mod units;
 mod unknown;
 
 use std::{
@@ -54,6 +55,7 @@ use crate::{
     keyspace_flags::KeyspaceFlags,
     quorum::{MemberQuorum, Quorums},
 };
+pub use units::{parse_bytes, parse_duration, parse_quantity};
 
 /// The newest version of the file's format that this program reads.
 pub const FORMAT_VERSION: u32 = 1;
@@ -827,39 +829,8 @@ pub fn domain_of(host: &str) -> Option<&str> {
     host.split_once('.').map(|(_, domain)| domain)
 }
 
-/// Parses a number of bytes: `1000`, `64Ki`, `256Mi`, `2Gi`, `1k`, `1M`, `1G` (as Kubernetes quantities).
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(split);
-    let factor: u64 = match unit {
-        "" => 1,
-        "k" => 1000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(factor)
-}
-
-/// Parses a duration: `5s`, `500ms`, `2m`, or a number of seconds.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(split);
-    let n: u64 = digits.parse().ok()?;
-    match unit {
-        "ms" => Some(Duration::from_millis(n)),
-        "s" | "" => Some(Duration::from_secs(n)),
-        "m" => n.checked_mul(60).map(Duration::from_secs),
-        "h" => n.checked_mul(3600).map(Duration::from_secs),
-        _ => None,
-    }
-}
-
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a whole number, or a number with its unit, such as 1.5Gi or 90s")]
 enum NumberOrText {
     Number(u64),
     Text(String),

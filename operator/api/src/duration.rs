@@ -2,10 +2,8 @@
 
 use std::{borrow::Cow, fmt, str::FromStr, time};
 
-use k8s_openapi::jiff::{
-    Span, SpanRelativeTo,
-    fmt::friendly::{Spacing, SpanParser, SpanPrinter},
-};
+use k8s_openapi::jiff::fmt::friendly::{Spacing, SpanPrinter};
+use mizuya_settings::parse_duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -48,9 +46,7 @@ impl FromStr for Duration {
     type Err = InvalidDuration;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let length = |span: Span| span.to_duration(SpanRelativeTo::days_are_24_hours());
-        let parsed = SpanParser::new().parse_span(text).and_then(length).and_then(time::Duration::try_from);
-        parsed.map(Self).map_err(|_| InvalidDuration(text.to_owned()))
+        parse_duration(text).map(Self).ok_or_else(|| InvalidDuration(text.to_owned()))
     }
 }
 
@@ -127,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_error_shows_examples() {
-        for text in ["", "5", "soon", "-1s", "30m1h", "1y"] {
+        for text in ["", "soon", "-1s", "30m1h", "1y"] {
             assert_eq!(text.parse::<Duration>().unwrap_err().to_string(), format!("'{text}' {NOT_A_DURATION}"));
         }
     }

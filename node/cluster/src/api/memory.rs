@@ -43,7 +43,7 @@ impl MemoryApi<'_> {
     /// A lower value cuts the budget immediately. After a higher one, the caller raises it with [`Self::set_budget`].
     pub fn resize(self, max_bytes: u64, total_reply_credit: u64) {
         self.node.shared.partitions.set_max_bytes(max_bytes);
-        self.node.shared.task_resources.set_max_value(self.node.max_value());
+        self.node.shared.task_resources.set_max_bytes(max_bytes);
         self.node.requests.set_total_reply_credit(total_reply_credit);
     }
 

@@ -24,6 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use mizuya_settings::memory::INTERESTS;
 use mizuya_store::{clock::Millis, partition::Partition, resp::Reply};
 use parking_lot::{Mutex, RwLock};
 
@@ -52,10 +53,6 @@ pub(crate) const MAX_PUBLISH_BACKLOG: usize = 4 << 20;
 const MAX_PACING: Duration = Duration::from_secs(1);
 /// Maximum number of patterns of one member, and of its prefixes. Each event is compared with all of them.
 const MAX_PATTERNS: usize = 1024;
-/// The interests of all members together may take `max_memory` divided by this.
-const INTERESTS_SHARE: u64 = 64;
-/// Lower and upper bound of the byte limit for one member's interests.
-const INTEREST_BYTES: (u64, u64) = (2 << 20, 16 << 20);
 
 // Bits of `Events::wanted`.
 const CHANGES: u8 = 1;
@@ -219,7 +216,7 @@ impl Events {
         max_bytes: u64,
         effects: &mut Effects,
     ) -> Result<InterestTicket, Reply> {
-        let max_bytes = (max_bytes / INTERESTS_SHARE).clamp(INTEREST_BYTES.0, INTEREST_BYTES.1) as usize;
+        let max_bytes = INTERESTS.of(max_bytes);
         let mut state = self.state.write();
         let table = &mut state.interests;
         let bytes_before = table.bytes();

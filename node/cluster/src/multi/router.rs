@@ -7,7 +7,9 @@
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use mizuya_limits::Reservation;
 use mizuya_settings::Isolation;
+use mizuya_settings::memory::TASKS;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
@@ -34,7 +36,7 @@ use crate::{
     task_resources::{
         TaskResources,
         attempts::{Commit, CommitOutcome},
-        memory::{MemoryWait, Reservation},
+        memory::MemoryWait,
         stepwise::StepwiseOperation,
     },
 };
@@ -99,7 +101,7 @@ impl Router {
     pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
         let TaskContext { task_resources, rules, random, permissions, isolation, has_keyspace_events, id, .. } =
             context;
-        let memory = Reservation::new(task_resources.memory.clone());
+        let memory = task_resources.memory.pool.empty();
         Self {
             task_resources,
             mailbox,
@@ -408,13 +410,13 @@ impl Router {
     /// with locks).
     pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
         let mut wait = None;
-        while !self.memory.try_grow(bytes) {
+        while !self.task_resources.memory.try_grow(&mut self.memory, bytes, self.task_resources.limit(TASKS)) {
             if self.attempt.is_some() {
                 self.fail(Failure::NeedsMemory(bytes));
                 return Err(ABORTED);
             }
             let now = self.clock().now;
-            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.task_resources.memory, now) {
+            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.task_resources.memory.pool, now) {
                 return Err(Reply::error(
                     "OVERLOADED not executed: timed out waiting for memory that other commands use for large values; \
                      try again later",
@@ -469,14 +471,14 @@ impl Router {
     /// Emits output and waits until the connection can take more. That may depend on the client, so the task's memory
     /// is accounted to the connection.
     pub(super) async fn emit(&mut self, output: Output) {
-        self.memory.release();
+        self.memory.shrink(0);
         self.suspend(Intent::Emit(output)).await;
     }
 
     /// Resets `has_written` and releases the reserved memory, before a command that had no effect runs again.
     pub(super) fn start_over(&mut self) {
         self.has_written = false;
-        self.memory.release();
+        self.memory.shrink(0);
     }
 
     async fn suspend(&self, intent: Intent) {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
+use mizuya_settings::memory::EVAL_SCRIPTS;
 use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
@@ -45,8 +46,6 @@ const SCAN_COUNT: [Bytes; 2] = [Bytes::from_static(b"count"), Bytes::from_static
 /// TTL in seconds of a script that `EVAL` stores in the hidden map. Some applications generate a new script for each
 /// call.
 const EVAL_TTL: &[u8] = b"3600";
-/// The scripts that one node stores for `EVAL` take at most the maximum value size divided by this.
-const EVAL_SHARE: usize = 8;
 
 /// Finds the script of `EVAL`, `EVALSHA` or their `_RO` variants, on this node or in the hidden map. A new script is
 /// stored there, so that `EVALSHA` works through every node.
@@ -66,7 +65,7 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     let stored = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
     if stored != Ok(Reply::Nil) {
         let resources = &router.task_resources;
-        let oldest = resources.stored_scripts.add(&script, resources.max_value() / EVAL_SHARE);
+        let oldest = resources.stored_scripts.add(&script, resources.limit(EVAL_SCRIPTS));
         // A script that `SCRIPT LOAD` has stored since then has no TTL, and stays.
         let remove = |sha: &Bytes| router.part(Database::SCRIPTS, &[b"expire", sha, b"0", b"xx"]).ok();
         let removals: Vec<_> = oldest.iter().filter_map(remove).collect();

@@ -18,9 +18,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use mizuya_settings::memory::{COLLECTION, LOGS, VALUE};
 use mizuya_store::{
     clock::Millis,
-    commands::{Args, Database, command_table::Command, max_collection_bytes, max_value_bytes},
+    commands::{Args, Database, command_table::Command},
     entries::{
         Discarded, HashOrder, Key, LookupHint, Victims,
         statistics::{
@@ -47,9 +48,6 @@ use crate::{
     },
 };
 
-/// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
-const LOGS_SHARE: u64 = 16;
-const MIN_LOGS_BYTES: usize = 4 << 20;
 /// The limit of each partition's log while the logs together exceed their share.
 const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
@@ -230,12 +228,12 @@ impl Partitions {
 
     #[inline]
     pub(crate) fn max_value(&self) -> usize {
-        max_value_bytes(self.max_bytes())
+        VALUE.of(self.max_bytes())
     }
 
     #[inline]
     pub(crate) fn max_collection(&self) -> usize {
-        max_collection_bytes(self.max_bytes())
+        COLLECTION.of(self.max_bytes())
     }
 
     /// Whether the budget is exceeded by so much that protected entries are evicted if there are no others. If entries
@@ -322,7 +320,7 @@ impl Partitions {
     }
 
     fn max_log_bytes(&self) -> usize {
-        usize::try_from(self.max_bytes() / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES)
+        LOGS.of(self.max_bytes())
     }
 
     pub(crate) fn log_bytes(&self) -> usize {

@@ -10,8 +10,8 @@ pub(crate) mod stepwise;
 
 use std::{
     sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering},
+        OnceLock,
+        atomic::{AtomicU8, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -19,16 +19,17 @@ use std::{
 use bytes::Bytes;
 use mizuya_script::Interrupt;
 use mizuya_settings::Isolation;
+use mizuya_settings::memory::{Limit, VALUE};
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, command_table::Command, max_value_bytes, request::AttemptId, script::Authorize},
+    commands::{Args, command_table::Command, request::AttemptId, script::Authorize},
 };
 use parking_lot::Mutex;
 
 use self::{
     attempts::OpenAttempts,
     known_scripts::{KnownScripts, StoredScripts},
-    memory::MemoryPool,
+    memory::TaskMemory,
     report::Report,
     running_scripts::RunningScripts,
     stepwise::StepwiseOperations,
@@ -50,7 +51,7 @@ pub struct ScriptHost {
 
 pub struct TaskResources {
     pub(crate) partitions: u16,
-    max_value: AtomicUsize,
+    max_bytes: AtomicU64,
     pub(crate) default_map: Bytes,
     /// The discriminant of an [`Isolation`].
     isolation: AtomicU8,
@@ -62,7 +63,7 @@ pub struct TaskResources {
     pub(crate) stored_scripts: StoredScripts,
     pub(crate) running_scripts: RunningScripts,
     pub(crate) stepwise: StepwiseOperations,
-    pub(crate) memory: Arc<MemoryPool>,
+    pub(crate) memory: TaskMemory,
     pub(crate) attempts: OpenAttempts,
     pub report: Report,
     /// Requested while a change of the topology needs the locks of partitions (rule T13, heartbeats first).
@@ -76,10 +77,9 @@ pub struct TaskResources {
 
 impl TaskResources {
     pub(crate) fn new(config: &Config) -> Self {
-        let max_value = max_value_bytes(config.max_bytes);
         Self {
             partitions: config.partitions,
-            max_value: AtomicUsize::new(max_value),
+            max_bytes: AtomicU64::new(config.max_bytes),
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
             isolation: AtomicU8::new(config.isolation as u8),
             is_disabled: config.is_disabled,
@@ -88,7 +88,7 @@ impl TaskResources {
             stored_scripts: StoredScripts::default(),
             running_scripts: RunningScripts::default(),
             stepwise: StepwiseOperations::default(),
-            memory: Arc::new(MemoryPool::new(max_value)),
+            memory: TaskMemory::default(),
             attempts: OpenAttempts::default(),
             report: Report::default(),
             interrupt: Interrupt::default(),
@@ -100,7 +100,11 @@ impl TaskResources {
     }
 
     pub(crate) fn max_value(&self) -> usize {
-        self.max_value.load(Ordering::Relaxed)
+        self.limit(VALUE)
+    }
+
+    pub(crate) fn limit(&self, limit: Limit) -> usize {
+        limit.of(self.max_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns the level for commands that start now (rule X11, levels).
@@ -130,9 +134,8 @@ impl TaskResources {
         self.misses_without_store.fetch_add(misses.into(), Ordering::Relaxed);
     }
 
-    pub(crate) fn set_max_value(&self, bytes: usize) {
-        self.max_value.store(bytes, Ordering::Relaxed);
-        self.memory.set_capacity(bytes);
+    pub(crate) fn set_max_bytes(&self, bytes: u64) {
+        self.max_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets the callbacks. Only the first call has an effect. Without a host, scripts of users with restricted
@@ -143,7 +146,7 @@ impl TaskResources {
 
     /// While the process is near its memory limit, tasks with large values run one at a time.
     pub fn set_short_of_memory(&self, is_short: bool) {
-        self.memory.set_short(is_short);
+        self.memory.is_short.store(is_short, Ordering::Relaxed);
     }
 
     pub(crate) fn authorize(&self) -> Option<Authorize> {

@@ -10,6 +10,7 @@ mod table;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use mizuya_settings::memory::TRACKED_KEYS;
 use mizuya_store::{
     clock::Millis,
     commands::Database,
@@ -31,9 +32,6 @@ use crate::{
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest prefix of `BCAST`.
 pub const MAX_PREFIX_BYTES: usize = 256;
-/// The table may take `max_memory` divided by this, up to [`MAX_TABLE_BYTES`], because it is cleared in one step.
-const MEMORY_SHARE: u64 = 64;
-const MAX_TABLE_BYTES: u64 = 64 << 20;
 /// If one batch of invalidations has more bytes of key names than this, the connection gets an invalidation of all keys
 /// instead.
 const MAX_INVALIDATED_BYTES: usize = 32 << 10;
@@ -153,7 +151,7 @@ impl Tracking {
     /// tracked reads).
     pub fn read(&mut self, connection: u64, key: &[u8], node: &Node, out: &mut Invalidations) {
         self.table.add(partition_of(key, node.config().partitions), key, connection);
-        while self.table.bytes() as u64 > (node.memory().max_bytes() / MEMORY_SHARE).min(MAX_TABLE_BYTES)
+        while self.table.bytes() > TRACKED_KEYS.of(node.memory().max_bytes())
             && let Some((partition, key)) = self.table.oldest()
         {
             self.invalidate(partition, &key, out);

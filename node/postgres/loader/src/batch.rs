@@ -6,6 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use mizuya_settings::loads::Rows;
+use mizuya_settings::memory::VALUE;
 use mizuya_store::{
     commands::loaded::{LoaderReply, LoaderStep},
     resp::Reply,
@@ -152,7 +153,7 @@ impl Batch {
         let database = self.secret.clone().map_err(QueryError::Secret)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(&database, counters.connections.hold()).await?,
+            None => Connection::open(&database, counters.connections.count_one()).await?,
         };
         let connection = self.connection.insert(connection);
         let statement = match self.statement.take() {
@@ -161,7 +162,7 @@ impl Batch {
         };
         let statement = &**self.statement.insert(statement);
         let parameters: Vec<&str> = values.iter().filter_map(|value| statement.parameter(value)).collect();
-        let max_bytes = cache.host.max_value();
+        let max_bytes = VALUE.of(cache.host.max_memory());
         let mut found = Found::new();
         let take = |value: &str, json: Option<&str>| {
             let row =

@@ -4,6 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use mizuya_limits::{Pool, Reservation};
+use mizuya_settings::memory::{LOADED_ROWS, WAITING_KEYS};
 use mizuya_store::{
     commands::{
         loaded::{LoaderReply, LoaderStep, MAX_SMALL_ROW},
@@ -14,15 +16,10 @@ use mizuya_store::{
 use mizuya_wire::fill::LeaseCommand;
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::{
-    errors,
-    memory::{Account, Reservation},
-};
+use crate::errors;
 
 /// Bounds how long a partition without a primary delays the other keys of a batch.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
-/// Lower limit of [`Cache::budget`].
-const MIN_BUDGET: usize = 4 << 20;
 /// Estimated bytes per waiting key, in addition to its name.
 const KEY_OVERHEAD: usize = 300;
 
@@ -34,8 +31,8 @@ pub trait Host: Send + Sync {
     /// Executes `INVALIDATEPREFIX` on all partitions.
     fn invalidate_prefix<'a>(&'a self, prefix: &'a [u8]) -> BoxFuture<'a, Reply>;
 
-    /// Returns the maximum size of a value, in bytes.
-    fn max_value(&self) -> usize;
+    /// Returns the budget of the node's entries in bytes, from which all limits follow.
+    fn max_memory(&self) -> u64;
 
     /// Returns the number of members, or 0 until the node has joined its cluster.
     fn members(&self) -> usize;
@@ -46,8 +43,8 @@ pub trait Host: Send + Sync {
 
 pub(crate) struct Cache {
     pub(crate) host: Arc<dyn Host>,
-    key_bytes: Account,
-    row_bytes: Account,
+    key_bytes: Pool,
+    row_bytes: Pool,
     /// A large row is in memory before it can be charged, so only one is read at a time.
     large_read: Semaphore,
 }
@@ -65,22 +62,19 @@ impl AsRef<[u8]> for ChargedRow {
 
 impl Cache {
     pub(crate) fn new(host: Arc<dyn Host>) -> Self {
-        Self { host, key_bytes: Account::default(), row_bytes: Account::default(), large_read: Semaphore::new(1) }
-    }
-
-    /// Returns the memory budget for waiting keys, in bytes. Rows get twice as much.
-    fn budget(&self) -> usize {
-        self.host.max_value().max(MIN_BUDGET)
+        Self { host, key_bytes: Pool::default(), row_bytes: Pool::default(), large_read: Semaphore::new(1) }
     }
 
     pub(crate) fn reserve_key(&self, key: &[u8]) -> Result<Reservation, Reply> {
-        self.key_bytes.reserve(key.len() + KEY_OVERHEAD, self.budget()).ok_or_else(errors::out_of_memory)
+        self.key_bytes
+            .reserve(key.len() + KEY_OVERHEAD, WAITING_KEYS.of(self.host.max_memory()))
+            .ok_or_else(errors::out_of_memory)
     }
 
     /// Charges a row to the budget until its last clone is dropped. Large rows can't use the last quarter, because they
     /// stay until their clients have read them.
     pub(crate) fn charge_row(&self, row: Bytes) -> Result<Bytes, Reply> {
-        let all = 2 * self.budget();
+        let all = LOADED_ROWS.of(self.host.max_memory());
         let limit = if row.len() > MAX_SMALL_ROW { all / 4 * 3 } else { all };
         let memory = self.row_bytes.reserve(row.len(), limit).ok_or_else(errors::out_of_memory)?;
         Ok(Bytes::from_owner(ChargedRow { row, _memory: memory }))

@@ -6,6 +6,7 @@
 use std::{error::Error as _, pin::pin, time::Duration};
 
 use futures::{TryStreamExt, future::join3};
+use mizuya_limits::Reservation;
 use mizuya_postgres::{Database, Login};
 use mizuya_settings::{invalidation::quoted_table, loads::Rows};
 use tokio::{task::AbortHandle, time::Instant};
@@ -16,10 +17,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use crate::{
-    memory::Reservation,
-    statement::{DESCRIBE, Description, Statement},
-};
+use crate::statement::{DESCRIBE, Description, Statement};
 
 /// The server cancels a query after this time, so that queries of closed connections don't pile up there.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);

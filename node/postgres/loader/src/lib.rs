@@ -19,7 +19,6 @@ mod connection;
 mod database_secret;
 mod dispatcher;
 mod errors;
-mod memory;
 mod queue;
 mod same_database;
 mod shared;
@@ -129,7 +128,7 @@ impl Loader {
         for key in keys {
             let memory = self.shared.cache.reserve_key(key)?;
             let (sender, receiver) = oneshot::channel();
-            let counted = self.shared.counters.waiting_keys.hold();
+            let counted = self.shared.counters.waiting_keys.count_one();
             pending.push(PendingKey::new(
                 key.clone(),
                 Waiter { purpose, deadline, sender, _memory: memory, _counted: counted },

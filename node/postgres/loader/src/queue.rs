@@ -6,10 +6,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use mizuya_limits::Reservation;
 use mizuya_store::resp::Reply;
 use tokio::{sync::oneshot, time::Instant};
-
-use crate::memory::Reservation;
 
 /// Maximum number of keys per query.
 const MAX_BATCH: usize = 256;
@@ -126,13 +125,18 @@ impl KeyQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Account;
+    use mizuya_limits::Pool;
 
     fn pending(key: usize, deadline: Instant) -> PendingKey {
-        let account = Account::default();
+        let pool = Pool::default();
         let (sender, _) = oneshot::channel();
-        let waiter =
-            Waiter { purpose: LoadReason::Read, deadline, sender, _memory: account.hold(), _counted: account.hold() };
+        let waiter = Waiter {
+            purpose: LoadReason::Read,
+            deadline,
+            sender,
+            _memory: pool.count_one(),
+            _counted: pool.count_one(),
+        };
         PendingKey::new(key.to_string().into(), waiter)
     }
 

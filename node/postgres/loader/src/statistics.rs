@@ -5,16 +5,18 @@ use std::{
     time::Duration,
 };
 
+use mizuya_limits::{AdaptiveTimeout, Pool};
 use parking_lot::Mutex;
 
-use crate::memory::Account;
+/// A query is slow once it takes three times the median (rule G10, nil and failures). Delays below 100 ms are
+/// scheduling noise, and no reason to serve a stale row.
+struct SlowQuery(AdaptiveTimeout);
 
-/// A query is slow once it takes this many times the average (rule G10, nil and failures).
-const SLOW_FACTOR: u32 = 3;
-/// Lower bound for a slow query. Shorter delays are scheduling noise, and no reason to serve a stale row.
-const MIN_SLOW_TIME: Duration = Duration::from_millis(100);
-/// Approximate window of the moving average of query times, in queries.
-const AVERAGE_OVER: u64 = 32;
+impl Default for SlowQuery {
+    fn default() -> Self {
+        Self(AdaptiveTimeout::new(0.5, 3, Duration::from_millis(100)))
+    }
+}
 
 /// A snapshot of the statistics. Counters start when the node does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,8 +62,8 @@ impl Counter {
 
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) connections: Account,
-    pub(crate) waiting_keys: Account,
+    pub(crate) connections: Pool,
+    pub(crate) waiting_keys: Pool,
     pub(crate) failed_queries: Counter,
     pub(crate) waits: Counter,
     pub(crate) timeouts: Counter,
@@ -71,7 +73,7 @@ pub(crate) struct Counters {
     queries: Counter,
     queried_keys: Counter,
     query_micros: Counter,
-    average_micros: AtomicU64,
+    slow_query: Mutex<SlowQuery>,
 }
 
 impl Counters {
@@ -81,19 +83,18 @@ impl Counters {
         self.queries.add(1);
         self.queried_keys.add(keys);
         self.query_micros.add(micros as usize);
-        let average = self.average_micros.load(Ordering::Relaxed);
-        self.average_micros.store((average * (AVERAGE_OVER - 1) + micros) / AVERAGE_OVER, Ordering::Relaxed);
+        self.slow_query.lock().0.record(took);
     }
 
     pub(crate) fn slow_query_time(&self) -> Duration {
-        (Duration::from_micros(self.average_micros.load(Ordering::Relaxed)) * SLOW_FACTOR).max(MIN_SLOW_TIME)
+        self.slow_query.lock().0.current()
     }
 
     pub(crate) fn read(&self, max_connections: usize) -> Statistics {
         Statistics {
-            open_connections: self.connections.total(),
+            open_connections: self.connections.reserved(),
             max_connections,
-            waiting_keys: self.waiting_keys.total(),
+            waiting_keys: self.waiting_keys.reserved(),
             queries: self.queries.get(),
             queried_keys: self.queried_keys.get(),
             query_time: Duration::from_micros(self.query_micros.get()),

@@ -26,6 +26,7 @@ use mizuya_cluster::{
     effects::{Effects, Level, Notice, Restart},
     protocol::{message::Lane, origin::RequestId},
 };
+use mizuya_settings::memory::REPLY_CREDIT;
 use mizuya_settings::{Mode, Origin, Settings, Timing};
 use mizuya_store::{
     clock::{Clock, Millis},
@@ -64,18 +65,9 @@ pub struct Engine {
     has_events: Notify,
     /// This process can't rejoin its cluster.
     must_restart: watch::Sender<Option<Restart>>,
-    /// The current `max_memory`, for tasks that size their own buffers by it.
-    max_bytes: watch::Sender<u64>,
     started: Millis,
     last_control_tick: AtomicU64,
     last_data_tick: AtomicU64,
-}
-
-/// Returns the bytes to reserve for replies from other members, given `max_bytes` of memory for entries.
-pub(crate) fn total_reply_credit(max_bytes: u64) -> u64 {
-    const SHARE: u64 = 16;
-    const MAX_BYTES: u64 = 64 << 20;
-    (max_bytes / SHARE).min(MAX_BYTES)
 }
 
 /// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are
@@ -100,7 +92,6 @@ impl Engine {
         set_rules(&node, &settings, &settings.dmap_name);
         node.admin().set_sizing(settings.sizing);
         Self {
-            max_bytes: watch::Sender::new(node.memory().max_bytes()),
             node,
             settings,
             replies: ReplyRouter::default(),
@@ -134,12 +125,7 @@ impl Engine {
 
     /// Changes `max_memory`, and the limits that are derived from it.
     pub(crate) fn resize(&self, max_bytes: u64) {
-        self.node.memory().resize(max_bytes, total_reply_credit(max_bytes));
-        self.max_bytes.send_replace(max_bytes);
-    }
-
-    pub(crate) fn watch_max_bytes(&self) -> watch::Receiver<u64> {
-        self.max_bytes.subscribe()
+        self.node.memory().resize(max_bytes, REPLY_CREDIT.of(max_bytes) as u64);
     }
 
     /// Name, ports and generation of this member.

@@ -5,14 +5,15 @@ mod storage;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use mizuya_http_cache::{MIN_MEMORY, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
+use mizuya_http_cache::{BodyMemory, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
+use mizuya_settings::memory::HTTP_BODIES;
 use mizuya_settings::{DataPort, Origin, Settings};
 use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, watch},
+    sync::watch,
     task::{AbortHandle, JoinSet},
     time::{sleep, timeout},
 };
@@ -33,9 +34,6 @@ use crate::{
 
 /// How long a client above the connection limit may take to send the request that gets the error.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The fraction of the entries' budget that in-flight bodies may use, and its bounds in KiB.
-const MEMORY_SHARE: u64 = 16;
-const MEMORY: (u64, u64) = (MIN_MEMORY as u64, 128 << 10);
 /// The kernel closes a connection whose client accepts no data for this long, and probes an idle one.
 const SILENCE: Duration = Duration::from_mins(1);
 /// Pause after a bind or accept error.
@@ -88,11 +86,12 @@ pub(crate) async fn run(
     origins: Arc<Origins>,
     mut settings: watch::Receiver<Settings>,
 ) {
-    let resources = Resources { body_memory: Arc::new(Semaphore::new(0)), fallback: Arc::default() };
+    let node = engine.clone();
+    let body_memory = BodyMemory::new(move || HTTP_BODIES.of(node.node().memory().max_bytes()));
+    let resources = Resources { body_memory: Arc::new(body_memory), fallback: Arc::default() };
     let ports = OriginPorts { engine, threads, access, origins: origins.clone(), resources };
     let mut running: Vec<(Origin, AbortHandle)> = Vec::new();
     let mut tasks = JoinSet::new();
-    tasks.spawn(size_body_memory(ports.resources.body_memory.clone(), ports.engine.watch_max_bytes()));
     loop {
         while tasks.try_join_next().is_some() {}
         let now = settings.borrow_and_update().origins.clone();
@@ -116,23 +115,6 @@ pub(crate) async fn run(
         if settings.changed().await.is_err() {
             // The settings are never reloaded.
             std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Keeps the permits of `memory`, one for each KiB, at their share of `max_memory`.
-async fn size_body_memory(memory: Arc<Semaphore>, mut max_bytes: watch::Receiver<u64>) {
-    let mut permits = 0;
-    loop {
-        let wanted = (*max_bytes.borrow_and_update() / MEMORY_SHARE / 1024).clamp(MEMORY.0, MEMORY.1) as u32;
-        if wanted >= permits {
-            memory.add_permits((wanted - permits) as usize);
-        } else if let Ok(surplus) = memory.acquire_many(permits - wanted).await {
-            surplus.forget();
-        }
-        permits = wanted;
-        if max_bytes.changed().await.is_err() {
-            return;
         }
     }
 }

@@ -6,11 +6,10 @@
 //!
 //! Commands are counted as their bytes arrive, not by their announced length. A connection may hold as many bytes as
 //! remain free, so a few clients never take everything: one alone gets half, and three get a quarter each, leaving a
-//! quarter. One connection at a time may exceed that, which prevents a deadlock when all holders need more. A client
-//! that holds memory that others wait for must keep sending or reading, or it is disconnected.
+//! quarter. One connection at a time may overdraw the pool. A client that holds memory that others wait for must keep
+//! sending or reading, or it is disconnected.
 
 use std::{
-    mem,
     pin::pin,
     sync::{
         Arc,
@@ -19,14 +18,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
-};
+use mizuya_limits::{Pool, Reservation};
+use mizuya_settings::memory::CLIENTS;
+use tokio::time::{Instant, timeout};
 
-/// Each account gets 1/16 of the entries' budget, clamped to `LIMITS`.
-const SHARE: u64 = 16;
-const LIMITS: (u64, u64) = (4 << 20, 256 << 20);
 /// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
 /// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
@@ -108,13 +103,11 @@ pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
-    /// Bytes received and not yet answered, excluding the overdraft of the one connection that exceeds the limit.
-    received: AtomicUsize,
-    /// The permit for the one connection that may exceed the limit.
-    beyond: Arc<Semaphore>,
-    waiting: AtomicUsize,
-    /// The sum of all [`WatchReservation`]s.
-    watched: AtomicUsize,
+    /// Bytes received and not yet answered.
+    received: Pool,
+    /// Counts the connections that wait for `received`.
+    waiting: Pool,
+    watched: Pool,
 }
 
 impl ClientMemory {
@@ -123,10 +116,9 @@ impl ClientMemory {
         let memory = Self {
             replies: Account::new(MAX_UNREAD_WHEN_FULL),
             requests: Account::new(MAX_SENT_WHEN_FULL),
-            received: AtomicUsize::new(0),
-            beyond: Arc::new(Semaphore::new(1)),
-            waiting: AtomicUsize::new(0),
-            watched: AtomicUsize::new(0),
+            received: Pool::default(),
+            waiting: Pool::default(),
+            watched: Pool::default(),
         };
         memory.resize(max_bytes);
         memory
@@ -134,7 +126,7 @@ impl ClientMemory {
 
     /// Derives the limits from a new `max_memory`. Connections keep what they already hold.
     pub(super) fn resize(&self, max_bytes: u64) {
-        let limit = (max_bytes / SHARE).clamp(LIMITS.0, LIMITS.1) as usize;
+        let limit = CLIENTS.of(max_bytes);
         self.replies.resize(limit, MAX_UNREAD);
         self.requests.resize(limit, MAX_UNREAD.min(limit / SENT_SHARE));
     }
@@ -147,7 +139,7 @@ impl ClientMemory {
     /// Returns the bytes of requests in flight, which are short-lived.
     pub(super) fn sent(&self) -> usize {
         // A request may be in both accounts.
-        self.requests.bytes.load(Ordering::Relaxed).max(self.received.load(Ordering::Relaxed))
+        self.requests.bytes.load(Ordering::Relaxed).max(self.received.reserved())
     }
 
     /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
@@ -161,81 +153,34 @@ impl ClientMemory {
         let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
         (free / 64).clamp(WINDOW.0, WINDOW.1)
     }
-}
 
-/// Memory reserved for a connection's watched keys beyond [`SMALL_WATCH`]. Released on drop.
-pub(crate) struct WatchReservation {
-    memory: Arc<ClientMemory>,
-    counted: usize,
-}
-
-impl WatchReservation {
-    pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
-        Self { memory, counted: 0 }
+    /// Returns an empty reservation for [`ClientMemory::try_watch`].
+    pub(crate) fn watch_reservation(&self) -> Reservation {
+        self.watched.empty()
     }
 
-    /// Tries to grow the reservation for `bytes` of keys in total. Waiting wouldn't help: a client may watch forever.
-    pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
-        let more = bytes.saturating_sub(SMALL_WATCH + self.counted);
-        let grow = |watched| Some(watched + more).filter(|total| *total <= self.memory.limit());
-        let fits = more == 0 || self.memory.watched.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok();
-        if fits {
-            self.counted += more;
-        }
-        fits
-    }
-}
-
-impl Drop for WatchReservation {
-    fn drop(&mut self) {
-        self.memory.watched.fetch_sub(self.counted, Ordering::Relaxed);
-    }
-}
-
-/// A guard that counts a waiter, also if the wait is cancelled.
-struct Waiting<'a>(&'a AtomicUsize);
-
-impl<'a> Waiting<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    /// Tries to grow a reservation for `bytes` of watched keys. Waiting wouldn't help: a client may watch forever.
+    pub(crate) fn try_watch(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        reservation.try_grow(bytes.saturating_sub(SMALL_WATCH), self.limit())
     }
 }
 
 /// Memory reserved for a connection's commands beyond [`SMALL_COMMAND`]. Released on drop.
 pub(crate) struct InputReservation {
     memory: Arc<ClientMemory>,
-    counted: usize,
-    /// Held while the connection uses more than `counted`.
-    beyond: Option<OwnedSemaphorePermit>,
+    reserved: Reservation,
     /// The deadline for the client to make progress.
     until: Instant,
 }
 
 impl InputReservation {
     pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
-        Self { memory, counted: 0, beyond: None, until: Instant::now() + MAX_STALL }
+        Self { reserved: memory.received.empty(), memory, until: Instant::now() + MAX_STALL }
     }
 
     /// Tries to grow the reservation to `bytes` in total, without waiting.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
-        let more = bytes.saturating_sub(self.counted);
-        if more == 0 {
-            return true;
-        }
-        let received = self.memory.received.fetch_add(more, Ordering::Relaxed) + more;
-        if bytes <= self.memory.limit().saturating_sub(received) {
-            self.counted = bytes;
-            return true;
-        }
-        self.memory.received.fetch_sub(more, Ordering::Relaxed);
-        self.beyond.is_some()
+        self.reserved.try_grow(bytes, self.memory.limit().saturating_sub(bytes))
     }
 
     /// Grows the reservation to `bytes` in total, waiting for memory if necessary.
@@ -244,12 +189,11 @@ impl InputReservation {
             return;
         }
         let memory = self.memory.clone();
-        let _waiting = Waiting::new(&memory.waiting);
-        let mut beyond = pin!(memory.beyond.clone().acquire_owned());
+        let _waiting = memory.waiting.count_one();
+        let mut overdraft = pin!(memory.received.overdraft());
         loop {
-            if let Ok(permit) = timeout(RETRY, &mut beyond).await {
-                // The semaphore is never closed, so there always is a permit.
-                self.beyond = permit.ok();
+            if let Ok(overdraft) = timeout(RETRY, &mut overdraft).await {
+                self.reserved.overdraw(overdraft);
                 break;
             }
             if self.try_grow(bytes) {
@@ -261,11 +205,7 @@ impl InputReservation {
 
     /// Shrinks the reservation to `bytes`.
     pub(crate) fn shrink(&mut self, bytes: usize) {
-        if bytes < self.counted {
-            let before = mem::replace(&mut self.counted, bytes);
-            self.memory.received.fetch_sub(before - bytes, Ordering::Relaxed);
-            self.beyond = None;
-        }
+        self.reserved.shrink(bytes);
     }
 
     /// Extends the deadline after the client has sent or read `bytes`.
@@ -286,13 +226,7 @@ impl InputReservation {
 
     /// Whether other connections wait for memory.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.memory.waiting.load(Ordering::Relaxed) > 0
-    }
-}
-
-impl Drop for InputReservation {
-    fn drop(&mut self) {
-        self.memory.received.fetch_sub(self.counted, Ordering::Relaxed);
+        self.memory.waiting.reserved() > 0
     }
 }
 
@@ -302,8 +236,8 @@ mod tests {
 
     use super::*;
 
-    const MAX_BYTES: u64 = LIMITS.0 * SHARE;
-    const LIMIT: usize = LIMITS.0 as usize;
+    const MAX_BYTES: u64 = 64 << 20;
+    const LIMIT: usize = CLIENTS.of(MAX_BYTES);
 
     #[test]
     fn while_the_account_is_full_each_client_may_hold_only_a_little() {

@@ -8,9 +8,10 @@ use mizuya_cluster::{
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
+use mizuya_settings::memory::REPLY_CREDIT;
 use mizuya_settings::{Mode, Settings, quorum::MemberQuorum};
 
-use crate::{engine::total_reply_credit, memory::limit::MemoryLimits, threads::usable_cores};
+use crate::{memory::limit::MemoryLimits, threads::usable_cores};
 
 /// Bytes per second and core that transfers get on a busy node: about a quarter of what a core can send.
 const MIN_TRANSFER_RATE_PER_CORE: f64 = 48e6;
@@ -64,7 +65,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         isolation: settings.isolation,
         is_disabled: settings.mode == Mode::Disabled,
         near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
-        total_reply_credit: total_reply_credit(max_bytes),
+        total_reply_credit: REPLY_CREDIT.of(max_bytes) as u64,
         min_transfer_rate: ((usable_cores(1) * MIN_TRANSFER_RATE_PER_CORE) as u64).max(max_bytes / LONGEST_TRANSFER),
     }
 }

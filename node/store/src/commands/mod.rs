@@ -37,7 +37,7 @@ pub mod script;
 pub mod transaction;
 
 use bytes::Bytes;
-pub use mizuya_settings::memory::{MAX_VALUE_BYTES, max_collection_bytes, max_value_bytes};
+pub use mizuya_settings::memory::MAX_VALUE_BYTES;
 use smallvec::SmallVec;
 
 use self::{

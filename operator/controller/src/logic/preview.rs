@@ -83,7 +83,7 @@ pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
 
 /// Returns the size of the largest value that a node with this memory for entries accepts.
 pub fn max_value_bytes(max_bytes: u64) -> u64 {
-    max_bytes.min(memory::max_value_bytes(max_bytes) as u64)
+    max_bytes.min(memory::VALUE.of(max_bytes) as u64)
 }
 
 fn change(kind: ChangeKind, message: impl Into<String>) -> PlannedChange {
@@ -217,7 +217,7 @@ impl Preview<'_> {
         let largest = Diff { old, new: self.memory_budget() }.map(max_value_bytes);
         let text = format!("values above {} are refused", human_readable(largest.new));
         risks.of(ChangeKind::Resize).breaks(largest.new < largest.old, &text);
-        let collection = Diff { old, new: self.memory_budget() }.map(|it| memory::max_collection_bytes(it) as u64);
+        let collection = Diff { old, new: self.memory_budget() }.map(|it| memory::COLLECTION.of(it) as u64);
         let text = format!("hashes, sets and lists can't grow beyond {}", human_readable(collection.new));
         let is_lower = collection.new < collection.old && collection.old > largest.old;
         risks.of(ChangeKind::Resize).breaks(is_lower, &text);

@@ -1,26 +1,27 @@
 //! Quantities of Kubernetes, such as `500m` CPUs or `1.5Gi` of memory.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use mizuya_settings::parse_quantity;
 use mizuya_wire::admin::Transfer;
 use serde_json::Value;
 
 /// Parses a quantity in a manifest, in thousandths.
 pub fn thousandths(value: &Value) -> Option<i128> {
     match value {
-        Value::String(text) => parse(text),
-        Value::Number(number) => parse(&number.to_string()),
+        Value::String(text) => parse_quantity(text),
+        Value::Number(number) => parse_quantity(&number.to_string()),
         _ => None,
     }
 }
 
 /// Parses a size, in bytes.
 pub fn bytes(quantity: &Quantity) -> Option<u64> {
-    u64::try_from(parse(&quantity.0)? / 1000).ok()
+    u64::try_from(parse_quantity(&quantity.0)? / 1000).ok()
 }
 
 /// Parses a number of CPUs, in millicores.
 pub fn millicores(quantity: &Quantity) -> Option<u64> {
-    u64::try_from(parse(&quantity.0)?).ok()
+    u64::try_from(parse_quantity(&quantity.0)?).ok()
 }
 
 /// Describes a transfer, such as `1.5Gi moved, 6Gi left, about 40 s`.
@@ -47,47 +48,6 @@ pub fn human_readable(bytes: u64) -> String {
         format!("{}{unit}", tenths / 10)
     } else {
         format!("{}.{}{unit}", tenths / 10, tenths % 10)
-    }
-}
-
-fn parse(text: &str) -> Option<i128> {
-    let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.' || c == '-' || c == '+')).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if fraction.len() > 9 {
-        return None;
-    }
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let scale = 10_i128.pow(fraction.len() as u32);
-    let (numerator, denominator) = multiplier(unit)?;
-    Some(digits.checked_mul(numerator)?.checked_mul(1000)? / (scale * denominator))
-}
-
-fn multiplier(unit: &str) -> Option<(i128, i128)> {
-    let binary = |power: u32| Some((1_i128 << (10 * power), 1));
-    let decimal = |power: u32| Some((10_i128.pow(power), 1));
-    match unit {
-        "" => Some((1, 1)),
-        "n" => Some((1, 1_000_000_000)),
-        "u" => Some((1, 1_000_000)),
-        "m" => Some((1, 1000)),
-        "k" => decimal(3),
-        "M" => decimal(6),
-        "G" => decimal(9),
-        "T" => decimal(12),
-        "P" => decimal(15),
-        "E" => decimal(18),
-        "Ki" => binary(1),
-        "Mi" => binary(2),
-        "Gi" => binary(3),
-        "Ti" => binary(4),
-        "Pi" => binary(5),
-        "Ei" => binary(6),
-        _ => match unit.strip_prefix(['e', 'E'])?.parse::<i32>().ok()? {
-            power @ 0..=18 => decimal(power as u32),
-            power @ -9..=-1 => Some((1, 10_i128.pow(power.unsigned_abs()))),
-            _ => None,
-        },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_api::{CacheClusterSpec, Mode};
-use mizuya_settings::memory::{MAX_COLLECTION_BYTES, is_near_collection_limit, max_collection_bytes};
+use mizuya_settings::memory::{COLLECTION, MAX_COLLECTION_BYTES, is_near_collection_limit};
 use mizuya_wire::{
     admin::{BigKey, CacheActivity, KeyActivity, PrefixStatistics},
     wording::counted,
@@ -197,7 +197,7 @@ fn hot_key(keys: &KeyActivity, spec: &CacheClusterSpec) -> Option<Finding> {
 /// Names the keys behind the problem `CollectionNearLimit`. A key can move, so the smallest node counts.
 fn collections_near_limit(keys: &KeyActivity, snapshot: &Snapshot) -> Vec<Finding> {
     let Some(max_bytes) = snapshot.stats().map(|stats| stats.totals.max_bytes).min() else { return Vec::new() };
-    let limit = max_collection_bytes(max_bytes);
+    let limit = COLLECTION.of(max_bytes);
     let fix = if limit < MAX_COLLECTION_BYTES {
         "trim or split it, or raise spec.resources.limits.memory and, if it is set, spec.memory.maxMemory: a \
          collection may take an eighth of a node's memory for entries"

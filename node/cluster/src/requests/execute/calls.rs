@@ -4,6 +4,7 @@
 //! Only `Lock` ever waits. Every other call is executed or declined immediately, because its attempt may hold locks
 //! that others wait for.
 
+use mizuya_settings::memory::UNCOMMITTED;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
@@ -213,7 +214,7 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
     let partitions = &cx.shared.partitions;
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
-        || attempt.uncommitted_by_others() > partitions.max_value();
+        || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());
     (copy.refuse_write(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))

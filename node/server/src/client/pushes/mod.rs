@@ -17,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::protocol::event::{Interest, InterestKind, InterestTicket};
+use mizuya_settings::memory::SUBSCRIPTIONS;
 use mizuya_store::resp::Reply;
 use parking_lot::Mutex;
 
@@ -25,10 +26,6 @@ use self::{monitors::Monitors, trackers::Trackers};
 
 /// Memory of a subscription beside its name.
 const SUBSCRIPTION_OVERHEAD: usize = 192;
-/// All subscriptions of a node may take `max_memory` divided by this.
-const SUBSCRIPTIONS_SHARE: u64 = 32;
-/// Lower and upper bound of the memory limit for a node's subscriptions.
-const SUBSCRIPTION_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 
 /// The connections of this node that wait for events or for a confirmation.
 #[derive(Default)]
@@ -65,7 +62,7 @@ impl Pushes {
         interests: &[Interest],
         max_bytes: u64,
     ) -> Result<(), Reply> {
-        let limit = (max_bytes / SUBSCRIPTIONS_SHARE).clamp(SUBSCRIPTION_BYTES.0, SUBSCRIPTION_BYTES.1) as usize;
+        let limit = SUBSCRIPTIONS.of(max_bytes);
         let mut subscriptions = self.subscriptions.lock();
         if subscriptions.bytes + bytes_of(interests) > limit {
             return Err(Reply::error(format!(

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mizuya_cluster::{BatchContext, MIN_PREFETCH_BATCH};
+use mizuya_settings::memory::REQUEST;
 use mizuya_store::{
     commands::{
         self, Args,
@@ -25,8 +26,6 @@ const GROUP: usize = 16;
 const GROUP_BYTES: usize = 64 << 10;
 /// The parser's limits for unauthenticated clients.
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
-/// Lower bound of the request size limit for authenticated clients.
-const MIN_MAX_REQUEST: usize = 16 << 20;
 /// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
 /// memory overhead.
 const BYTES_PER_ARG: usize = 12;
@@ -37,9 +36,8 @@ pub(super) fn limits(login: &Login, port: &PortContext) -> Limits {
         return BEFORE_LOGIN;
     }
     let arg = port.engine.node().max_value();
-    let most = Limits::default();
-    let request = (2 * arg).clamp(MIN_MAX_REQUEST, most.request);
-    Limits { arg, args: (request / BYTES_PER_ARG).min(MAX_ARGS), request, ..most }
+    let request = REQUEST.of(port.engine.node().memory().max_bytes());
+    Limits { arg, args: (request / BYTES_PER_ARG).min(MAX_ARGS), request, ..Limits::default() }
 }
 
 /// A group of commands that were parsed and are not executed yet.

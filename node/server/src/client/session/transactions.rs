@@ -4,9 +4,8 @@
 //!
 //! [`Task`]: mizuya_cluster::multi::Task
 
-use std::sync::Arc;
-
 use mizuya_cluster::multi::Watched;
+use mizuya_limits::Reservation;
 use mizuya_store::{
     commands::{
         Args, Database,
@@ -16,7 +15,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::memory::client_memory::{ClientMemory, WatchReservation};
+use crate::memory::client_memory::ClientMemory;
 
 /// Limit on queued bytes, so that the whole transaction fits into one frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -34,7 +33,7 @@ pub(super) struct TransactionState {
 /// Keys that must not change before `EXEC`.
 struct Watch {
     keys: Watched,
-    reservation: WatchReservation,
+    reservation: Reservation,
     /// Some `WATCH` was refused, so `EXEC` fails.
     is_incomplete: bool,
 }
@@ -104,19 +103,19 @@ impl TransactionState {
     }
 
     /// Reserves memory for the keys of a `WATCH`, or refuses the command.
-    pub(super) fn check_watch(&mut self, args: &Args<'_>, memory: &Arc<ClientMemory>) -> Result<(), Reply> {
+    pub(super) fn check_watch(&mut self, args: &Args<'_>, memory: &ClientMemory) -> Result<(), Reply> {
         if self.open.is_some() {
             return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
         }
         let watch = self.watched.get_or_insert_with(|| {
-            let reservation = WatchReservation::new(memory.clone());
+            let reservation = memory.watch_reservation();
             Box::new(Watch { keys: Watched::new(), reservation, is_incomplete: false })
         });
         let known = watch.keys.iter().map(|watched| &watched.key[..]);
         let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
         let error = if bytes > MAX_WATCHED_BYTES {
             "ERR too many keys are watched; send UNWATCH, and watch fewer"
-        } else if watch.reservation.try_grow(bytes) {
+        } else if memory.try_watch(&mut watch.reservation, bytes) {
             return Ok(());
         } else {
             "OVERLOADED not executed: the clients of this node watch too many keys; send UNWATCH, and try again later"
