@@ -41,11 +41,8 @@ pub(crate) struct ClusterSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Variation {
     None,
-    /// Nodes put remote keys into their near cache after the first read. Invalidation messages may be lost, so that
-    /// only the TTL removes an entry.
-    NearCache {
-        lose_invalidations: bool,
-    },
+    /// Nodes put remote keys into their near cache after the first read.
+    NearCache,
     /// Clients send commands without waiting for answers.
     Pipelines,
     /// Blocked links may carry streams but no datagrams, or the other way round, and may stay blocked for longer.
@@ -121,7 +118,7 @@ impl ClusterSpec {
     pub(crate) fn vary(&mut self, seed: u64, fault_model: FaultModel) {
         let keeps_all = matches!(fault_model, FaultModel::PlannedOnly | FaultModel::Linearizable);
         self.variation = match seed % 5 {
-            0 => Variation::NearCache { lose_invalidations: seed.is_multiple_of(2) },
+            0 => Variation::NearCache,
             1 if keeps_all && !self.evicts() => Variation::Pipelines,
             2 => Variation::PartialCuts,
             3 => Variation::HashSeed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -170,7 +167,7 @@ impl ClusterSpec {
 
     /// Whether the near cache may answer reads, with slightly stale values.
     pub(crate) fn uses_near_cache(&self) -> bool {
-        matches!(self.variation, Variation::NearCache { .. }) && self.read_quorum == 1
+        self.variation == Variation::NearCache && self.read_quorum == 1
     }
 }
 

@@ -212,7 +212,7 @@ impl<'a> CallContext<'a> {
 
     #[inline]
     pub(crate) fn schedule_replication(&mut self, copy: &mut PartitionCopy) {
-        self.shared.outboxes.schedule_replication(copy, self.clock.now, self.effects);
+        self.shared.outboxes.schedule_replication(copy, self.effects);
     }
 
     pub(crate) fn reply(&mut self, origin: Origin, reply: Reply) {

@@ -180,8 +180,7 @@ pub enum Reason {
     ProtectedEntriesEvicted,
     /// Keys were evicted within the last ten minutes, to make room for the copies of a missing node.
     EvictedForCopies,
-    /// Entries with `eviction: never` have reached 90 % of the limit at which their writes get `OOM`: 45 % of a node's
-    /// `maxMemory`, or their quota.
+    /// Entries with `eviction: never` take 90 % of what they may: 45 % of a node's `maxMemory`, or their quota.
     PinnedMemoryFull,
     /// A hash, set or list has reached 70 % of the size at which it can't grow further.
     CollectionNearLimit,

@@ -88,10 +88,6 @@ impl Cluster {
         for mut message in messages {
             convert_deadlines(&mut message, |left| Millis(clock.now.0.wrapping_add(left.0)));
             let random = self.world.rng.random();
-            let loses_invalidations = self.spec.variation == Variation::NearCache { lose_invalidations: true };
-            if loses_invalidations && matches!(message, Message::NearCacheInvalidation { .. }) {
-                continue;
-            }
             let is_answer = matches!(message, Message::Forwarded { .. } | Message::Replies(_));
             let replies = effects.replies.len();
             let mut rest = Some(message);

@@ -78,7 +78,7 @@ impl Cluster {
 
     fn config(&self, host: usize, generation: Generation) -> Config {
         let spec = &self.spec;
-        let near_cache_ttl = if matches!(spec.variation, Variation::NearCache { .. }) { NEAR_CACHE_TTL } else { 0 };
+        let near_cache_ttl = if spec.variation == Variation::NearCache { NEAR_CACHE_TTL } else { 0 };
         Config {
             identity: Identity {
                 cluster_name: "sim".to_owned(),

@@ -215,9 +215,6 @@ impl PeersApi<'_> {
             Message::Forward(forward) => self.node.requests.receive_forward(from, forward, cx),
             Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, cx),
             Message::ReadReply { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
-            Message::NearCacheInvalidation { partition, key } => {
-                self.node.requests.invalidate_near_cache(partition, key.as_ref(), cx)
-            }
             Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, cx),
             Message::Interests(update) => {
                 let from = (from.clone(), generation);

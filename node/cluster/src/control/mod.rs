@@ -295,7 +295,6 @@ impl Control {
             | Message::Forward(_)
             | Message::Forwarded { .. }
             | Message::ReadReply { .. }
-            | Message::NearCacheInvalidation { .. }
             | Message::Inquiry { .. }
             | Message::Interests(_)
             | Message::Events(_)

@@ -92,7 +92,7 @@ impl Partitions {
                 }
                 let removed = self.remove_entries(&mut copy, &dead) + self.remove_fields(&mut copy, now);
                 if removed > 0 {
-                    cx.outboxes.schedule_replication(&mut copy, now, cx.effects);
+                    cx.outboxes.schedule_replication(&mut copy, cx.effects);
                 }
                 limit = limit.saturating_sub(removed.max(least_cost));
                 if limit == 0 {

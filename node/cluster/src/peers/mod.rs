@@ -153,20 +153,10 @@ impl Outboxes {
         }
     }
 
-    /// Schedules a primary's changes for all its replicas, and sends due near-cache invalidations and events.
-    pub(crate) fn schedule_replication(&self, copy: &mut PartitionCopy, now: Millis, effects: &mut Effects) {
+    /// Schedules a primary's changes for all its replicas, and sends due events.
+    pub(crate) fn schedule_replication(&self, copy: &mut PartitionCopy, effects: &mut Effects) {
         copy.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
-        if !copy.near_cache_grants.is_empty() {
-            self.invalidate_near_caches(copy, now, effects);
-        }
         copy.release_events(effects);
-    }
-
-    #[cold]
-    fn invalidate_near_caches(&self, copy: &mut PartitionCopy, now: Millis, effects: &mut Effects) {
-        for (to, key) in copy.near_cache_grants.take_due(now) {
-            self.send(&to, Message::NearCacheInvalidation { partition: copy.partition(), key }, effects);
-        }
     }
 
     /// Sends each reply to its own origin. Short replies for the same peer are batched into one message.

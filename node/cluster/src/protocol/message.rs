@@ -13,7 +13,7 @@
 //! | requests to the coordinator | `Request` |
 //! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | access statistics for a primary | `Usage`, `Hits` |
-//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply`, `NearCacheInvalidation` |
+//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply` |
 //! | ending an isolated command | `Inquiry` |
 //! | pub/sub and other events | `Interests`, `Events` |
 //! | passing a broken link | `RelayWanted`, `RelayOffered`, [`Relayed`] |
@@ -309,13 +309,6 @@ pub enum Message {
         id: u64,
         bytes: u64,
     },
-    /// From a primary: the value of a key has changed, or those of all keys. Near caches should drop those values
-    /// (rule C4, near cache).
-    NearCacheInvalidation {
-        partition: Partition,
-        /// `None` stands for all keys of the partition.
-        key: Option<Bytes>,
-    },
     /// From a primary to the owner of an attempt whose lease has run out. The owner sends `Release`, unless it is
     /// committing (rule X8, leases).
     Inquiry {
@@ -413,7 +406,6 @@ impl Message {
             | Self::Replies(ReplyBatch(bytes))
             | Self::Confirms(Confirms(bytes))
             | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
-            Self::NearCacheInvalidation { key: Some(key), .. } => key.len(),
             Self::Interests(update) => update.weight(),
             Self::Events(batch) => batch.weight(),
             Self::Relayed(relayed) => relayed.message.weight(),

@@ -20,7 +20,7 @@
 //! | [`following`] | the replica's side: applies changes, chunks and digests |
 //! | [`readers`], [`hits`] | which replicas may answer reads, which entries they may return, and their reports |
 //! | [`role_change`] | a topology makes this member primary, copy or neither |
-//! | [`observe`], [`key_events`], [`near_cache_grants`] | changes become events, and invalidate near caches |
+//! | [`observe`], [`key_events`] | changes become events |
 //! | [`undo`] | rolls back a script's changes |
 //! | [`locks`] | locks and private copies of isolated commands |
 //! | [`snapshot_cursor`], [`recovered`] | entries on their way into a snapshot, and from one until they get a role |
@@ -34,7 +34,6 @@ mod hits;
 mod key_events;
 pub(crate) mod locks;
 mod log;
-pub(crate) mod near_cache_grants;
 mod observe;
 mod outgoing;
 mod primary;
@@ -74,10 +73,7 @@ pub use self::{
     errors::{not_a_member, not_begun, outcome_unknown},
     primary::ServeFrom,
 };
-use self::{
-    following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PartitionEvents,
-    primary::Primary, undo::Undo,
-};
+use self::{following::Following, locks::Locks, log::Log, observe::PartitionEvents, primary::Primary, undo::Undo};
 use crate::{events::Events, protocol::origin::Origin};
 
 /// Maximum bytes of unconfirmed changes in a partition's log. Beyond that, writes wait.
@@ -133,7 +129,6 @@ pub struct PartitionCopy {
     pub moved_bytes: u64,
     pub counts: CommandCounts,
     pub(crate) events: PartitionEvents,
-    pub(crate) near_cache_grants: NearCacheGrants,
 }
 
 /// Counts executed commands under the partition's lock. A counter that all threads share would cost more than the
@@ -189,7 +184,6 @@ impl PartitionCopy {
             moved_bytes: 0,
             counts: CommandCounts::default(),
             events: PartitionEvents::default(),
-            near_cache_grants: NearCacheGrants::default(),
         }
     }
 

@@ -1,5 +1,5 @@
-//! The one place where changes become events and invalidate near caches: commands, commits, expiry and eviction all
-//! pass through it (rules E3 and E4, events).
+//! The one place where changes become events: commands, commits, expiry and eviction all pass through it (rules E3 and
+//! E4, events).
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -82,29 +82,22 @@ impl PartitionCopy {
         Announcer { events: &mut self.events, store: &self.store, sequence: self.last.sequence }
     }
 
-    /// Whether a change may need an event or a near-cache invalidation, which [`PartitionCopy::observe`] creates.
+    /// Whether a change may need an event, which [`PartitionCopy::observe`] creates.
     #[inline]
     pub(super) fn is_observed(&self) -> bool {
-        self.events.interests.watches_changes() || !self.near_cache_grants.is_empty()
+        self.events.interests.watches_changes()
     }
 
-    /// Records the near-cache invalidations of a change, and queues its events for client-side caching and evictions.
-    /// Called when the change has its version, and before the store changes. For an eviction, the entry is already
-    /// removed.
+    /// Queues a change's events for client-side caching and evictions. Called when the change has its version, and
+    /// before the store changes. For an eviction, the entry is already removed.
     #[cold]
     pub(super) fn observe(&mut self, change: &Change<'_>) {
-        if !self.is_private() {
-            self.near_cache_grants.note_change(change.entry().map(|(_, key)| key));
-        }
-        if self.events.interests.watches_changes() {
-            self.announcer().announce_change(change);
-        }
+        self.announcer().announce_change(change);
     }
 
     /// Reports that any key may have changed, for commands without a change per key, such as `INVALIDATEPREFIX`.
     #[cold]
     pub(crate) fn observe_all_keys(&mut self) {
-        self.near_cache_grants.note_change(None);
         if self.events.interests.has_prefixes() {
             let event = Event::PartitionChanged(self.partition);
             self.announcer().queue_event(event);

@@ -140,15 +140,6 @@ impl Requests {
         }
     }
 
-    /// Handles a primary's notice that a key has changed, or all keys for `None` (rule C4, near cache).
-    pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
-        if cx.shared.partitions.get(partition).is_some() {
-            // Reads that are already in flight may have been executed before the change.
-            let next = self.forwards.lock().sent() + 1;
-            self.near_cache.end(partition, key.map(|key| &key[..]), next);
-        }
-    }
-
     /// Handles the loss of the stream to a peer.
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         self.outcomes().stream_broke(peer, cx);

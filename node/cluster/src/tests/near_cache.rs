@@ -71,47 +71,12 @@ fn a_hot_key_is_cached_for_a_ttl_that_starts_with_its_forward() {
     assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
     net.send(2, partition, &["SET", "key", "new"]);
     net.later(LIFE - 60 - 1);
-    assert_eq!(
-        net.near_cache_reply(0, partition),
-        Some(value("old")),
-        "what the primary says of another's write is on its way"
-    );
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
     assert_eq!(net.nodes[0].0.reports().near_cache_hits(), 2);
     net.later(1);
     assert_eq!(net.near_cache_reply(0, partition), None);
     net.deliver();
     assert_eq!(net.get(0, partition), value("new"));
-}
-
-#[test]
-fn the_primary_invalidates_keys_that_change_through_another_node() {
-    let commands: [&[&str]; 6] = [
-        &["SET", "key", "new"],
-        &["APPEND", "key", "er"],
-        &["DEL", "other", "key"],
-        &["MSET", "other", "1", "key", "2"],
-        &["EXPIRE", "key", "100"],
-        &["FLUSHALL"],
-    ];
-    for args in commands {
-        for through in [1, 2] {
-            let (mut net, partition) = cached_after(0, &["SET", "key", "old"]);
-            assert_eq!(net.near_cache_reply(0, partition), Some(value("old")), "{args:?}");
-            net.send(through, partition, args);
-            net.deliver();
-            let hits = net.nodes[0].0.reports().near_cache_hits();
-            assert_eq!(net.get(0, partition), net.get(2, partition), "{args:?} through {through}");
-            assert_eq!(net.nodes[0].0.reports().near_cache_hits(), hits, "{args:?} through {through}");
-        }
-    }
-}
-
-#[test]
-fn a_change_of_another_key_invalidates_nothing() {
-    let (net, partition) = cached_after(0, &["SET", "key", "old"]);
-    net.send(2, partition, &["SET", "other", "new"]);
-    net.deliver();
-    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
 }
 
 #[test]
@@ -205,8 +170,6 @@ fn a_read_through_a_node_finds_nothing_older_than_one_before_it() {
     assert!(net.carry_from(2, 0, &mut Effects::default()) > 0);
     assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
     net.send(2, partition, &["SET", "key", "new"]);
-    net.deliver();
-    assert_eq!(net.near_cache_reply(0, partition), None, "it was sent before the primary spoke of the write");
     net.deliver();
     assert_eq!(net.near_cache_reply(0, partition), Some(value("new")));
 }

@@ -215,7 +215,7 @@ impl Partitions {
         debug_assert!(victims == Victims::Any || evicted.protected == 0, "rule W4: {evicted:?} instead of {victims:?}");
         self.eviction.count_protected(evicted, cx.clock.now);
         if evicted.entries > 0 {
-            cx.outboxes.schedule_replication(copy, cx.clock.now, cx.effects);
+            cx.outboxes.schedule_replication(copy, cx.effects);
         }
         evicted.entries
     }
@@ -339,7 +339,7 @@ impl Partitions {
             let evicted = self.accounted(&mut copy, evict);
             if evicted.entries > 0 {
                 self.eviction.count(evicted, before - copy.store.bytes());
-                cx.outboxes.schedule_replication(&mut copy, cx.clock.now, cx.effects);
+                cx.outboxes.schedule_replication(&mut copy, cx.effects);
             }
         }
     }

@@ -114,9 +114,6 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
             partition: u32::from(partition.0),
             attempt: Some(requests::attempt_out(attempt)),
         }),
-        Message::NearCacheInvalidation { partition, key } => {
-            Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: u32::from(partition.0), key })
-        }
     };
     wire::Message { kind: Some(kind) }
 }
@@ -191,9 +188,6 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::ReadReply(wire::ReadReply { id, bytes }) => Message::ReadReply { id, bytes },
         Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
             Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }
-        }
-        Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition, key }) => {
-            Message::NearCacheInvalidation { partition: partition_in(partition)?, key }
         }
     }))
 }

@@ -357,8 +357,6 @@ fn data() -> impl Strategy<Value = Message> {
         }),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::ReadReply { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
-        (partition(), option::of(bytes()))
-            .prop_map(|(partition, key)| Message::NearCacheInvalidation { partition, key }),
     ]
 }
 
@@ -477,7 +475,7 @@ fn a_deadline_travels_as_time_left_between_different_clocks() {
 fn a_kind_from_a_newer_version_is_ignored_and_a_malformed_message_is_an_error() {
     let newer = wire::Message::decode(&[0xfa, 0x07, 0x02, 0x08, 0x01][..]).unwrap();
     assert_eq!(from_wire(newer, NOW), Ok(None));
-    let wide = Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: 70_000, key: None });
+    let wide = Kind::Digests(wire::Digests { partition: 70_000, ..Default::default() });
     assert_eq!(from_wire(wire::Message { kind: Some(wide) }, NOW), Err(Malformed::Range("partition", 70_000)));
     let empty = wire::Message { kind: Some(Kind::Heartbeat(Box::default())) };
     assert_eq!(from_wire(empty, NOW), Err(Malformed::Missing("accepted")));

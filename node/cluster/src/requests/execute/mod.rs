@@ -84,7 +84,7 @@ pub(super) fn execute(
         return Execution::Locked(keys);
     }
     let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
-    let near_cache_ms = if wants_near_cache { near_cache.allow(&mut copy, routed, origin, cx) } else { 0 };
+    let near_cache_ms = if wants_near_cache { near_cache.allow(&copy, routed, cx) } else { 0 };
     let reply = execute_locked(origin, &mut copy, routed, writer, cx);
     reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
 }

@@ -12,9 +12,6 @@
 //!   monotonic.
 //! - A cached value belongs to one epoch of its partition. A read quorum above 1 disables the near cache.
 //!
-//! The primary briefly remembers which member caches which key, and sends at most one invalidation per TTL. That makes
-//! changes of rarely written keys visible immediately, but correctness doesn't depend on it.
-//!
 //! The cache is set-associative. Each tracked key counts its reads in the last two windows, and the coldest key of a
 //! set is replaced. A cache library would read its own clock; here time is an argument, so that the simulation can
 //! drive it.
@@ -34,6 +31,7 @@ use mizuya_store::{
         Access,
         command_table::{Command, CommandId},
     },
+    entries::mix,
     loaded_keys::Template,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -45,8 +43,7 @@ use super::{Envelope, ReadSource, RoutedCommand, queue::Queues};
 use crate::{
     call::{CallContext, Shared},
     config::NearCacheConfig,
-    protocol::origin::Origin,
-    replica::{PartitionCopy, near_cache_grants::hash_key},
+    replica::PartitionCopy,
     topology::Routing,
 };
 
@@ -272,7 +269,7 @@ impl NearCache {
     }
 
     /// Invalidates the values of a key, or of the whole partition, that were requested before this forward number.
-    pub(super) fn end(&self, partition: Partition, key: Option<&[u8]>, number: u64) {
+    fn end(&self, partition: Partition, key: Option<&[u8]>, number: u64) {
         match key {
             _ if !self.is_on() => {}
             Some(key) => self.learn(key, number, None),
@@ -358,17 +355,10 @@ impl NearCache {
 
 /// The primary's side.
 impl NearCache {
-    /// Returns the milliseconds for which the requesting member may cache the value, possibly 0, and records the grant.
-    /// Call this before the partition changes.
-    pub(super) fn allow(
-        &self,
-        copy: &mut PartitionCopy,
-        routed: RoutedCommand<'_>,
-        origin: &Origin,
-        cx: &CallContext<'_>,
-    ) -> u64 {
+    /// Returns the milliseconds for which the requesting member may cache the value, possibly 0. Call this before the
+    /// partition changes.
+    pub(super) fn allow(&self, copy: &PartitionCopy, routed: RoutedCommand<'_>, cx: &CallContext<'_>) -> u64 {
         let [_, key] = routed.args else { return 0 };
-        let Origin::Peer { name, .. } = origin else { return 0 };
         if !self.is_on() || routed.command.id != CommandId::Get || !copy.can_read_locally() {
             return 0;
         }
@@ -379,9 +369,7 @@ impl NearCache {
         // A cached copy of a loaded row must not outlive the promise about its age (rule G11, maximum age).
         let usable_until = cx.shared.partitions.protection.rules().loads().find(key).map(Template::usable_until);
         let left = entry.expires().into_iter().chain(usable_until).min().map_or(u64::MAX, |at| at.since(cx.now()));
-        let millis = left.min(self.config.ttl.as_millis() as u64);
-        copy.near_cache_grants.add(key, name, cx.now() + Duration::from_millis(millis), self.config.ttl);
-        millis
+        left.min(self.config.ttl.as_millis() as u64)
     }
 }
 
@@ -389,4 +377,9 @@ pub(crate) fn reply(value: Bytes, writer: Option<ReplyWriter<'_>>) -> Reply {
     let Some(mut writer) = writer else { return Reply::Bulk(value) };
     writer.shared_bulk(&value);
     Reply::Written
+}
+
+fn hash_key(key: &[u8]) -> u64 {
+    let word = |part: &[u8]| part.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    key.chunks(8).fold(mix(key.len() as u64), |hash, part| mix(hash ^ word(part)))
 }
