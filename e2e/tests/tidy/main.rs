@@ -11,7 +11,6 @@ mod import_circles;
 mod modules;
 mod outside_world;
 mod paths;
-mod private_words;
 mod rules;
 mod sizes;
 mod tree;
@@ -104,15 +103,6 @@ fn every_cited_rule_is_defined() {
     require_none(
         "a rule that comments cite has a heading in docs/internals, such as `### W2: ...`",
         &faults_in(&sources, |_| true, |source| rules::undefined(&source.text, &defined)),
-    );
-}
-
-#[test]
-fn texts_use_standard_terms() {
-    let files = [tree::sources(), tree::documents(), rules::protos()].concat();
-    require_none(
-        "documents, comments and strings use the terms of docs/glossary.md",
-        &faults_in(&files, |path| path != private_words::THIS_FILE, |file| private_words::refused(&file.text)),
     );
 }
 

@@ -1,6 +1,6 @@
 //! The node's settings file. Most settings are read once at startup; [`Settings::with_live`] lists the others.
 //!
-//! The names are those of cc-relay's cache settings (requirements A10 to A17), whose nested layout is accepted too. In
+//! The names are those of cc-relay's cache settings, whose nested layout is accepted too. In
 //! a handwritten file, an unknown setting is an error, because it is probably a typo. A file from the operator has
 //! `generated_by`; there an unknown setting only causes a warning, so that an older node starts under a newer operator
 //! (rule O2, images).
@@ -772,8 +772,7 @@ impl Settings {
     /// Returns the configured memory for a node's entries: `max_memory`, or in mode `single` also `max_cost` if that is
     /// lower.
     pub fn entries_limit(&self) -> Option<u64> {
-        // Older operators write the default `max_cost` into every file.
-        let max_cost = self.single.max_cost.filter(|_| self.mode == Mode::Single && !self.is_from_operator());
+        let max_cost = self.single.max_cost.filter(|_| self.mode == Mode::Single);
         self.max_memory.into_iter().chain(max_cost).min()
     }
 

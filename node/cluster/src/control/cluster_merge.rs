@@ -94,8 +94,7 @@ impl ClusterMerge {
         if own.cluster == theirs {
             return self.learn_age(hello.cluster_age, now);
         }
-        let is_older_program = hello.cluster_age == 0;
-        if is_older_program || departure.has_begun() {
+        if departure.has_begun() {
             return;
         }
         let this = (self.served_lately(now), self.age(now), own.cluster);

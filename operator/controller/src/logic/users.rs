@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::crd::{Auth, CacheClusterSpec};
 
 /// Returns the users that are locked out, because the spec has ACL rules but none for them.
-pub fn without_permissions<'a>(auth: &Auth, users: &'a BTreeSet<String>) -> Vec<&'a String> {
+fn without_permissions<'a>(auth: &Auth, users: &'a BTreeSet<String>) -> Vec<&'a String> {
     let has_rules = |user: &&String| auth.permissions.is_empty() || auth.permissions.contains_key(*user);
     users.iter().filter(|user| !has_rules(user)).collect()
 }

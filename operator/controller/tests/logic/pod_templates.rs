@@ -49,7 +49,6 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
         assigns_groups: false,
-        users: &BTreeSet::new(),
         load_servers: &BTreeSet::new(),
         operator: &operator,
     };

@@ -7,10 +7,7 @@
 //! | `former_size`, `hash_seed`, `settings_generation`, `generated_by` | not at all: only a starting node needs them |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use mizuya_settings::{
@@ -21,7 +18,7 @@ use mizuya_settings::{
 use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};
 use crate::{
     crd::{self, CacheClusterSpec, LogLevel, TlsMode},
-    logic::{autoscale, drift, names::Child, users},
+    logic::{autoscale, drift, names::Child},
 };
 
 /// Key of the file in the `ConfigMap`.
@@ -111,7 +108,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         },
         near_cache_ttl: spec.hot_keys.near_cache_ttl.map_or(Settings::default().near_cache_ttl, Duration::from),
         security: Security { dir: Some(SECURITY_FOLDER.to_owned()), insecure: false },
-        auth: auth(spec.auth.as_ref(), desired.users)?,
+        auth: auth(spec.auth.as_ref())?,
         tls: tls(spec.tls.as_ref()),
         clients: client_settings(desired)?,
         maps,
@@ -144,17 +141,13 @@ fn log_filter(level: LogLevel) -> &'static str {
     }
 }
 
-fn auth(spec: Option<&crd::Auth>, users: &BTreeSet<String>) -> Result<Auth, RenderError> {
+fn auth(spec: Option<&crd::Auth>) -> Result<Auth, RenderError> {
     let Some(spec) = spec else { return Ok(Auth::default()) };
     let rules = |(user, rules): (&String, &String)| match permissions::parse(user, rules) {
         Ok(rules) => Ok((user.clone(), permissions::to_text(&rules))),
         Err(error) => Err(RenderError::Settings(format!("auth.permissions: {user}: {error}"))),
     };
-    let mut permissions = spec.permissions.iter().map(rules).collect::<Result<BTreeMap<_, _>, _>>()?;
-    // Deny explicitly: older nodes give all permissions to users without an entry.
-    for user in users::without_permissions(spec, users) {
-        permissions.insert(user.clone(), permissions::NOTHING.to_owned());
-    }
+    let permissions = spec.permissions.iter().map(rules).collect::<Result<BTreeMap<_, _>, _>>()?;
     Ok(Auth { dir: Some(USERS_FOLDER.to_owned()), anonymous: spec.allow_anonymous, permissions })
 }
 
@@ -275,7 +268,7 @@ fn map_settings(
 }
 
 /// Hashes the settings that need a restart (see the table above). Settings at their default are omitted, so that a
-/// release that adds a setting restarts nothing (feature F8).
+/// release that adds a setting restarts nothing.
 pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
     let constant = Settings { bind_addr: Some(Settings::default().client_address()), ..Settings::default() };
     let current = settings(desired)?;

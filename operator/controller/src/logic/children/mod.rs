@@ -62,8 +62,6 @@ pub struct DesiredState<'a> {
     pub volume_size: Quantity,
     /// The platform gives the pods their `fsGroup` (rule O38, user IDs).
     pub assigns_groups: bool,
-    /// Names of all users that can log in.
-    pub users: &'a BTreeSet<String>,
     /// `host:port` of the database and of the other caches that `spec.postgres.loads` connects to.
     pub load_servers: &'a BTreeSet<String>,
     /// How the operator was installed.

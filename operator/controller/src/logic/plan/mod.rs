@@ -408,7 +408,6 @@ impl Plan {
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
             assigns_groups: kubernetes.assigns_groups,
-            users: &observed.credentials.users,
             load_servers: &observed.credentials.load_servers,
             operator: &observed.operator,
         }

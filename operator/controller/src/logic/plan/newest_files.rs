@@ -19,9 +19,9 @@ use crate::logic::{drift, names::Child, observed::Observed};
 /// Delay before the annotation is updated a second time.
 const REPEAT_AFTER_SECONDS: i64 = 15;
 
-/// Returns the nodes whose settings differ from `revision`. Older nodes, which report no revision, are skipped.
+/// Returns the nodes whose settings differ from `revision`.
 pub fn nodes_behind(observed: &Observed, revision: &str) -> BTreeSet<u32> {
-    let is_behind = |reply: &StatusReply| !reply.settings_revision.is_empty() && reply.settings_revision != revision;
+    let is_behind = |reply: &StatusReply| reply.settings_revision != revision;
     observed.nodes.successful().filter(|(_, reply)| is_behind(reply)).map(|(ordinal, _)| ordinal).collect()
 }
 

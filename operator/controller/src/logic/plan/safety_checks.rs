@@ -1,4 +1,4 @@
-//! The preconditions for taking a pod down (feature F3). Scale-downs and restarts wait for these checks.
+//! The preconditions for taking a pod down. Scale-downs and restarts wait for these checks.
 //!
 //! 1. [`others_are_healthy`]: every other pod is ready, all agree on the topology, and no partition lacks a copy.
 //! 2. [`is_drained`]: every other member confirms that the leaving member has nothing left to hand over.

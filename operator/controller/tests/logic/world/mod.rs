@@ -242,9 +242,9 @@ impl World {
         };
         let to_read = kubernetes.revisions_to_read();
         kubernetes.revisions.retain(|name, _| to_read.contains(name));
-        let first = self.ask(kubernetes.nodes_to_poll(random));
+        let first = self.ask(&kubernetes, kubernetes.nodes_to_poll(random));
         let mut nodes = NodeReplies::new(Identity::of(&self.cluster), first);
-        nodes.extend(self.ask(kubernetes.more_nodes_to_poll(&nodes, &self.credentials)));
+        nodes.extend(self.ask(&kubernetes, kubernetes.more_nodes_to_poll(&nodes, &self.credentials)));
         let now = Timestamp::from_second(self.now).unwrap();
         let mut exited = exited_processes::unreachable_incarnations(&nodes);
         exited.retain(|incarnation| exited_processes::cannot_have_a_process(kubernetes.pods.get(&incarnation.member)));
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    fn ask(&self, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
+    fn ask(&self, kubernetes: &KubernetesState, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
         let is_silent = |ordinal: u32| {
             let is_lost = self.kubernetes.pods.get(&ordinal).is_some_and(|pod| pod.lost.is_some());
             is_lost || self.silent.get(&ordinal).is_some_and(|until| *until > self.now)
@@ -281,6 +281,9 @@ impl World {
                 return (ordinal, Err("invalid peer certificate".to_owned()));
             };
             let mut reply = self.nodes.reply(ordinal, &self.cluster, self.kubernetes.is_ready(ordinal, &self.nodes));
+            if reply.settings_revision.is_empty() {
+                kubernetes.settings_revision().unwrap_or_default().clone_into(&mut reply.settings_revision);
+            }
             reply.secrets = node.fingerprint.clone().into();
             reply.environment = pod.environments.map(|it| it.to_string()).unwrap_or_default();
             (ordinal, Ok(reply))

@@ -56,7 +56,7 @@ pub struct Nodes {
     pub problems: Vec<mizuya_wire::admin::Problem>,
     /// The fingerprint of the user-provided Secrets that all nodes report.
     pub credentials: Vec<u8>,
-    /// The settings revision that all nodes report.
+    /// The settings revision that all nodes report. If empty, they load each settings file at once.
     pub settings_revision: String,
     /// The share of reads that miss, by the number of nodes. `None` if there are no reads.
     pub miss_ratio: Option<fn(u32) -> f64>,
