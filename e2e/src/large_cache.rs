@@ -68,7 +68,7 @@ pub async fn run(image: &str, memory: &str, only: &str) -> Result<()> {
         "image": image,
         "resources": { "limits": { "memory": memory } },
         "rules": [{ "prefix": "load:", "eviction": "last" }],
-        "scaleDown": { "allowEviction": true, "cooldownAfterCancel": "0s" },
+        "changes": { "allowEviction": true },
     });
     cache.apply(&spec).await?;
     cache.wait_until_ready(TIMEOUT).await?;

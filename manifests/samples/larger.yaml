@@ -20,5 +20,3 @@ spec:
         operator: Equal
         value: cache
         effect: NoSchedule
-  scaleDown:
-    cooldownAfterCancel: 10m

@@ -42,7 +42,7 @@ fn drain_during_a_roll_loses_no_key_although_a_policy_forbids_a_budget_of_0() {
         let (outcome, _) = drain_under_load(scenario, roll).await?;
         outcome.require_correct()?;
         let cache = scenario.cache("drained");
-        cache.patch(&json!({ "replicas": 2, "scaleDown": { "allowEviction": true } })).await?;
+        cache.patch(&json!({ "replicas": 2, "changes": { "allowEviction": true } })).await?;
         cache.wait_for_pods(2, STEP_LIMIT).await?;
         cache.wait_until_ready(STEP_LIMIT).await?;
         scenario.ends_with(&["Resilient"]);

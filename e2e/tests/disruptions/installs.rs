@@ -41,7 +41,7 @@ fn installs_for_two_namespaces_work_side_by_side() {
 
 async fn scale_down(kubernetes: &Kubernetes, namespace: &str) -> Result<()> {
     let cache = Cache::named(kubernetes, namespace, "own");
-    cache.apply(&json!({ "replicas": 2, "scaleDown": { "cooldownAfterCancel": "0s" } })).await?;
+    cache.apply(&json!({ "replicas": 2 })).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
     let by_hand = ["scale", "--namespace", namespace, "statefulset", &cache.name, "--replicas=1"];
     let refusal = kubernetes.try_kubectl(&by_hand, "").await?.stderr;

@@ -78,7 +78,7 @@ fn flux_creates_changes_corrects_and_prunes_a_cache() {
         let larger = manifest.replace("replicas: 3", "replicas: 4");
         flux.sync(&[("sessions.yaml", &larger)]).await?;
         cache.wait_for("4 nodes", READY_LIMIT, |object| size(object, "4/4")).await?;
-        let unmanaged = manifest.replace("  replicas: 3", "  scaleDown: { cooldownAfterCancel: 0s }");
+        let unmanaged = manifest.replace("  replicas: 3", "  mode: ha");
         flux.sync(&[("sessions.yaml", &unmanaged)]).await?;
         cache.wait_for_status("replicasFrom", READY_LIMIT, |from| from == "default").await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;

@@ -27,7 +27,7 @@ fn proposals() -> Vec<(Value, &'static [&'static str], &'static str)> {
         (json!({ "replicas": 4 }), &["Live", "Move"], "from 3 to 4 nodes"),
         (json!({ "replicas": 2 }), &["Live", "Live", "Move", "Misses"], "evicted"),
         (json!({ "replicas": 0 }), &["Stop"], "all keys are lost"),
-        (json!({ "replicas": 2, "scaleDown": {} }), &["Blocked", "Live"], "scaleDown.allowEviction"),
+        (json!({ "replicas": 2, "changes": {} }), &["Blocked", "Live"], "changes.allowEviction"),
         (json!({ "partitions": 512 }), &["Blocked"], "partitions cannot be changed"),
         (json!({ "replcas": 4 }), &["Blocked"], r#"**: unknown field "spec.replcas""#),
     ]

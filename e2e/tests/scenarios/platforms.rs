@@ -46,7 +46,7 @@ fn platforms_that_raise_the_memory_leave_a_full_cache_ready() {
         let cache = scenario.cache("raised");
         let mut spec = Ballast::spec(json!({ "replicas": 1 }));
         spec["memory"] = json!({});
-        spec["scaleDown"] = json!({});
+        spec["changes"] = json!({});
         spec["resources"] = json!({ "limits": { "memory": "96Mi" } });
         let _ballast = cache.create_full(&spec).await?;
         let limit =
@@ -249,7 +249,7 @@ fn every_field() -> Value {
         "replication": { "factor": 3 },
         "resources": { "limits": { "memory": "512Mi" } },
         "rules": [{ "prefix": "session:", "eviction": "last" }],
-        "scaleDown": { "allowEviction": true },
+        "changes": { "allowEviction": true },
         "service": { "type": "NodePort", "sourceRanges": ["203.0.113.0/24"] },
         "sizing": { "maxMissesAboveBestPercent": 20 },
         "storage": {},

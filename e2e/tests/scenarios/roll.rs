@@ -47,7 +47,6 @@ fn roll_of_sessions_that_fill_the_cache_adds_a_pod_and_evicts_nothing() {
             "replication": { "writeQuorum": 2 },
             "memory": { "maxMemory": "32Mi" },
             "rules": [{ "prefix": "", "eviction": "last" }],
-            "scaleDown": { "cooldownAfterCancel": "0s" },
         });
         cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
@@ -102,13 +101,13 @@ fn roll_without_room_for_its_surge_pod_waits_until_evictions_are_allowed() {
         create_full_with_write_quorum(&cache, cache.one_pod_per_node()).await?;
         let before = cache.pod_uids().await?;
         cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
-        let parts = ["the rolling restart has added this pod", "scaleDown.allowEviction"];
+        let parts = ["the rolling restart has added this pod", "changes.allowEviction"];
         let explained = |object: &_| {
             condition(object, "Ready").filter(|ready| parts.iter().all(|part| ready.message.contains(part)))
         };
         scenario.log(cache.wait_for("the surge pod in the status", READY_LIMIT, explained).await?.message);
         ensure!(cache.pod_uids().await?[..3] == before, "a pod was replaced");
-        cache.patch(&json!({ "scaleDown": { "allowEviction": true } })).await?;
+        cache.patch(&json!({ "changes": { "allowEviction": true } })).await?;
         cache.wait_until_ready(LIMIT).await?;
         cache.wait_for_pods(3, READY_LIMIT).await?;
         ensure!(cache.pod_uids().await?.iter().all(|uid| !before.contains(uid)), "a pod was not replaced");

@@ -71,9 +71,7 @@ fn storage_that_is_retained_brings_nothing_back_that_was_deleted_meanwhile() {
     scenario("retained-volumes", LIMIT, async |scenario| {
         let cache = scenario.cache("retained");
         let storage = json!({ "snapshotInterval": "5s", "retention": { "whenScaled": "Retain" } });
-        cache
-            .apply(&json!({ "replicas": 3, "storage": storage, "scaleDown": { "cooldownAfterCancel": "0s" } }))
-            .await?;
+        cache.apply(&json!({ "replicas": 3, "storage": storage })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         write(&cache, 0..KEYS).await?;
         // Wait for a periodic snapshot with all entries.

@@ -36,16 +36,6 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
             json!({ "replication": { "factor": 2, "readQuorum": 3 } }),
             &["readQuorum", "lower it or raise"],
         ),
-        (
-            "client port is the gossip port",
-            json!({ "ports": { "client": 3322, "gossip": 3322 } }),
-            &["client + 2", "leave it out"],
-        ),
-        (
-            "gossip port somewhere else",
-            json!({ "ports": { "client": 3320, "gossip": 4000 } }),
-            &["client + 2", "leave it out"],
-        ),
         ("http port is the client port", json!({ "ports": { "client": 8080 } }), &["ports.http", "differ"]),
         ("http port is the gossip port", json!({ "ports": { "client": 8078 } }), &["ports.http", "differ"]),
         ("client port is privileged", json!({ "ports": { "client": 80 } }), &["ports.client", "between 1024"]),
@@ -103,10 +93,15 @@ fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ("a database that doesn't exist", json!({ "rules": [{ "database": 16 }] }), &["between 0 and 15"]),
         (
             "stale values for Olric clients",
-            json!({ "olric": { "maps": [{ "name": "olric", "rules": [{ "serveStale": "1m" }] }] } }),
-            &["serveStale", "use spec.rules"],
+            json!({ "rules": [{ "map": "olric", "serveStale": "1m" }] }),
+            &["serveStale", "leave out map"],
         ),
-        ("a Redis database as a named map", json!({ "olric": { "maps": [{ "name": "db1" }] } }), &["use spec.rules"]),
+        (
+            "a Redis database as a named map",
+            json!({ "olric": { "maps": [{ "name": "db1" }] } }),
+            &["use spec.defaultTtl"],
+        ),
+        ("a rule for the default map by name", json!({ "rules": [{ "map": "cc-relay" }] }), &["leave it out"]),
     ]
 }
 

@@ -4,7 +4,7 @@ use strum::{Display, EnumIter, EnumMessage, EnumString, IntoEnumIterator, IntoSt
 
 use crate::admin::Problem;
 
-/// A stable, machine-readable code, used in conditions, `status.problems`, events, and the label `code` of
+/// A machine-readable code, used in conditions, `status.problems`, events, and the label `code` of
 /// `mizuya_problems`. The variants' doc comments become table rows in `docs/reference.md`, so each must fit on one
 /// line.
 #[derive(
@@ -62,8 +62,8 @@ pub enum Reason {
     ScaleInBlocked,
     /// No Kubernetes node can hold a pod with the new resources.
     ResizeInfeasible,
-    /// A drain takes longer than `scaleDown.drainTimeout`.
-    DrainTimeout,
+    /// A drain has moved no partition for ten minutes.
+    DrainStalled,
     /// A quota, an admission policy or RBAC forbids a write.
     Forbidden,
     /// A user-defined PodDisruptionBudget blocks a rolling restart.

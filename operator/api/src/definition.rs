@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     CacheCluster, CacheClusterSpec,
-    validation_rules::{KEY_RULE, RULES, Rule},
+    validation_rules::{RULES, Rule},
 };
 
 /// Default limits for fields that declare none.
@@ -52,9 +52,6 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     field_at(root, "status")?["default"] = json!({ "observedGeneration": -1 });
     for rule in RULES {
         add_rule(root, rule.path, rule)?;
-        if let Some(below) = rule.path.strip_prefix(KEY_RULE) {
-            add_rule(root, &format!("spec.olric.maps[].rules[]{below}"), rule)?;
-        }
     }
     merge_conditions_by_type(root)?;
     Ok(serde_json::from_value(crd)?)

@@ -19,11 +19,11 @@ pub use duration::{Duration, InvalidDuration, NOT_A_DURATION};
 pub use field_schemas::NOT_A_SIZE;
 pub use mizuya_wire::Reason;
 pub use spec::{
-    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Egress, Environment, Eviction,
+    Auth, Autoscaling, CacheCluster, CacheClusterSpec, Changes, ClientLimits, Drill, Egress, Environment, Eviction,
     ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
     Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Olric, Origin, Placement, PodMetadata, PodTemplate,
     Ports, Postgres, ReadFrom, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy,
-    RuleEviction, ScaleDown, Service, ServiceType, Sizing, Storage, Tls, TlsMode, TrafficDistribution, Update, Zones,
+    RuleEviction, Service, ServiceType, Sizing, Storage, Tls, TlsMode, TrafficDistribution, Update, Zones,
 };
 pub use status::{
     Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, InternalStatus,

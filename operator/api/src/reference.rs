@@ -21,7 +21,7 @@ const REASONS_HEADER: &str = "
 ## Reasons
 
 These words are the `reason` of conditions and events, the `code` in `status.problems`, and the label `code` of the metric `mizuya_problems`.
-[Troubleshooting](troubleshooting.md) has the fixes.
+[Troubleshooting](troubleshooting.md) has the fixes. All reasons are alpha: [a release may change them](internals/compatibility.md#not-stable).
 
 | reason | meaning |
 |---|---|

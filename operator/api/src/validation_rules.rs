@@ -23,8 +23,7 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-/// Rules at or below this path apply to each item of both `spec.rules` and `spec.olric.maps[].rules`.
-pub const KEY_RULE: &str = "spec.rules[]";
+const KEY_RULE: &str = "spec.rules[]";
 
 /// Builds the rule for a field that is immutable while the cache runs or has volumes.
 macro_rules! fixed_while_running {
@@ -194,12 +193,6 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.ports",
-        ".gossip",
-        "!has(self.gossip) || self.gossip == self.client + 2",
-        "ports.gossip is always ports.client + 2: leave it out",
-    ),
-    rule(
-        "spec.ports",
         ".http",
         "self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2",
         "ports.http must be between 1024 and 65535 and differ from the client port and the gossip port (client + 2)",
@@ -350,10 +343,10 @@ pub const RULES: &[Rule] = &[
         "leaveTimeout must be at most 4m, because a pod has 5 minutes to stop"
     ),
     rule(
-        "spec.scaleDown",
+        "spec.changes",
         ".maxMissIncreasePercent",
         "self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000",
-        "scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25",
+        "changes.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25",
     ),
     duration_rule!(
         "spec.hotKeys.nearCacheTtl",
@@ -448,19 +441,26 @@ pub const RULES: &[Rule] = &[
         "drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
     rule(
-        "spec.olric.maps[]",
+        KEY_RULE,
+        ".map",
+        "!has(self.map) || !has(self.database) && !has(self.serveStale) && !has(self.fillWindow) && \
+         !has(self.fillTimeout) && (!has(self.drill) || !has(self.drill.delay))",
+        "database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or \
+         leave out map",
+    ),
+    rule(
+        "spec",
         ".rules",
-        "!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && \
-         !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))",
-        "olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave \
-         them out, or use spec.rules",
+        "!has(self.rules) || self.rules.all(rule, !has(rule.map) || !rule.map.matches('^(db([1-9]|1[0-5]))?$') && \
+         rule.map != (has(self.olric.defaultMap) ? self.olric.defaultMap : 'cc-relay'))",
+        "map: this name is reserved for the keys of Redis clients: leave it out",
     ),
     rule(
         "spec.olric",
         ".maps",
         "!has(self.maps) || self.maps.all(map, !map.name.matches('^(db([1-9]|1[0-5]))?$') && \
          map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
-        "olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
+        "olric.maps: this name is reserved for the keys of Redis clients: use spec.defaultTtl for them",
     ),
     rule(
         "spec",

@@ -69,6 +69,9 @@ spec:
         properties:
           spec:
             default:
+              changes:
+                allowEviction: false
+                maxMissIncreasePercent: 25
               clientLimits:
                 maxConnections: 10000
               environment: lan
@@ -103,10 +106,6 @@ spec:
                 readQuorum: 1
                 repairAfter: 10m
                 writeQuorum: 1
-              scaleDown:
-                allowEviction: false
-                cooldownAfterCancel: 5m
-                maxMissIncreasePercent: 25
               service:
                 ipFamilyPolicy: SingleStack
                 redisCluster: false
@@ -158,6 +157,27 @@ spec:
                 required:
                 - maxReplicas
                 type: object
+              changes:
+                default:
+                  allowEviction: false
+                  maxMissIncreasePercent: 25
+                description: 'How many keys a change of the spec may cost: a scale-down, less memory, a higher replication factor or a rolling restart. Editing these limits restarts no pod.'
+                properties:
+                  allowEviction:
+                    default: false
+                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher `replication.factor`, or a rolling restart while a pod is lost. Entries with `eviction: last` are then evicted too if the copies of a removed pod, or of the higher factor, need their memory. A change is still blocked if the entries with `eviction: never` would not fit. Default: `false`.'
+                    type: boolean
+                  maxMissIncreasePercent:
+                    default: 25
+                    description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its entries with `eviction: last` or `never` still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
+                    format: int32
+                    maximum: 2147483647.0
+                    type: integer
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .maxMissIncreasePercent
+                  message: changes.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25
+                  rule: self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000
               clientLimits:
                 default:
                   maxConnections: 10000
@@ -591,9 +611,9 @@ spec:
                     maxLength: 1024
                     type: string
                   maps:
-                    description: Policies for the other maps (key namespaces). The default map has `spec.rules` and `spec.defaultTtl` instead. A change takes effect within seconds, without a restart.
+                    description: Default TTLs of the other maps (key namespaces). For their other policies, use `rules[].map`. A change takes effect within seconds, without a restart.
                     items:
-                      description: Policies for one map of Olric clients.
+                      description: The default TTL of one map of Olric clients.
                       properties:
                         defaultTtl:
                           description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
@@ -606,137 +626,9 @@ spec:
                           description: Name of the map.
                           maxLength: 256
                           type: string
-                        rules:
-                          description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
-                          items:
-                            description: The policy for all keys with a prefix.
-                            properties:
-                              compareOneIn:
-                                description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `postgres.loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
-                                format: int32
-                                maximum: 2147483647.0
-                                type: integer
-                              database:
-                                description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
-                                format: int32
-                                maximum: 2147483647.0
-                                type: integer
-                              drill:
-                                description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
-                                properties:
-                                  delay:
-                                    description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxMissesPerSecond`.
-                                    maxLength: 32
-                                    type: string
-                                    x-kubernetes-validations:
-                                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                                    - message: 'drill: delay must be between 1ms and 10s'
-                                      rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''10s'')'
-                                  maxMissesPerSecond:
-                                    description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
-                                    format: int32
-                                    maximum: 2147483647.0
-                                    type: integer
-                                  percent:
-                                    description: Percentage of the keys that are affected, from 1 to 100.
-                                    format: int32
-                                    maximum: 2147483647.0
-                                    type: integer
-                                  until:
-                                    description: When the drill ends, such as `2027-01-31T15:30:00Z`.
-                                    format: date-time
-                                    type: string
-                                required:
-                                - percent
-                                - until
-                                type: object
-                              enabledPercent:
-                                description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
-                                format: int32
-                                maximum: 2147483647.0
-                                type: integer
-                              eviction:
-                                description: When these entries are evicted. By default (`normal`), `memory.eviction` decides. With `last`, they are evicted only when their node has no `normal` entries; use it for sessions. With `never`, their writes get `OOM` when they fill a node, as with `noeviction` in Redis, while reads, pops and deletes still work; use it for polled queues. TTLs apply in any case.
-                                enum:
-                                - normal
-                                - last
-                                - never
-                                type: string
-                              fillTimeout:
-                                description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                                - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
-                                  rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
-                              fillWindow:
-                                description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                              jitterPercent:
-                                description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
-                                format: int32
-                                maximum: 2147483647.0
-                                type: integer
-                              maxMemory:
-                                description: 'Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `eviction: last` or if the node has free memory. With `eviction: never`, their writes get `OOM` instead.'
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a size with its unit, such as 64Mi or 1.5Gi
-                                  rule: 'isQuantity(self) && !quantity(self).isLessThan(quantity(self.endsWith(''k'') || self.endsWith(''Ki'') ? ''1k'' : ''1M''))'
-                              negativeTtl:
-                                description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `postgres.loads` and `FILL` cache a missing row, by default `5s`.'
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                              prefix:
-                                description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
-                                maxLength: 1024
-                                type: string
-                              serveStale:
-                                description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
-                                maxLength: 32
-                                type: string
-                                x-kubernetes-validations:
-                                - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                                  rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                              shadow:
-                                description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
-                                type: boolean
-                            type: object
-                            x-kubernetes-validations:
-                            - fieldPath: .database
-                              message: database must be between 0 and 15; leave it out for all databases
-                              rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
-                            - fieldPath: .jitterPercent
-                              message: jitterPercent must be between 0 and 90
-                              rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
-                            - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
-                              rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
-                            - fieldPath: .drill
-                              message: 'drill: percent must be between 1 and 100, and maxMissesPerSecond at least 1'
-                              rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)'
-                            - fieldPath: .drill
-                              message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
-                              rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
-                          maxItems: 32
-                          type: array
                       required:
                       - name
                       type: object
-                      x-kubernetes-validations:
-                      - fieldPath: .rules
-                        message: 'olric.maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules'
-                        rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))'
                     maxItems: 32
                     type: array
                 type: object
@@ -745,7 +637,7 @@ spec:
                   message: olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
                   rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
                 - fieldPath: .maps
-                  message: 'olric.maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
+                  message: 'olric.maps: this name is reserved for the keys of Redis clients: use spec.defaultTtl for them'
                   rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
               origins:
                 description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does not. A change takes effect within seconds, without a restart.
@@ -1670,12 +1562,7 @@ spec:
                 properties:
                   client:
                     default: 3320
-                    description: 'TCP port for Redis clients, from 1024 to 65533. Default: `3320`.'
-                    format: int32
-                    maximum: 2147483647.0
-                    type: integer
-                  gossip:
-                    description: Port for gossip (UDP) and peer connections (TCP). Always `client` + 2, so omit it.
+                    description: 'TCP port for Redis clients, from 1024 to 65533. The nodes gossip (UDP) and replicate (TCP) on this port + 2. Default: `3320`.'
                     format: int32
                     maximum: 2147483647.0
                     type: integer
@@ -1690,9 +1577,6 @@ spec:
                 - fieldPath: .client
                   message: 'ports.client must be between 1024 and 65533: nodes run without privileges, and the gossip port is the client port + 2'
                   rule: self.client >= 1024 && self.client <= 65533
-                - fieldPath: .gossip
-                  message: 'ports.gossip is always ports.client + 2: leave it out'
-                  rule: '!has(self.gossip) || self.gossip == self.client + 2'
                 - fieldPath: .http
                   message: ports.http must be between 1024 and 65535 and differ from the client port and the gossip port (client + 2)
                   rule: self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2
@@ -1938,7 +1822,7 @@ spec:
                     type: object
                 type: object
               rules:
-                description: 'Per-prefix policies for the keys of Redis clients: eviction, TTLs and stampede protection. If several rules match a key, only the rule with the longest prefix applies. A change takes effect within seconds, without a restart.'
+                description: 'Per-prefix policies for keys: eviction, TTLs and stampede protection. If several rules match a key, only the rule with the longest prefix applies. A change takes effect within seconds, without a restart.'
                 items:
                   description: The policy for all keys with a prefix.
                   properties:
@@ -2015,6 +1899,10 @@ spec:
                       format: int32
                       maximum: 2147483647.0
                       type: integer
+                    map:
+                      description: Applies the rule to this map of Olric clients, instead of the keys of Redis clients. Such a rule can't have `database`, `serveStale`, `fillWindow`, `fillTimeout` or `drill.delay`.
+                      maxLength: 256
+                      type: string
                     maxMemory:
                       description: 'Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `eviction: last` or if the node has free memory. With `eviction: never`, their writes get `OOM` instead.'
                       maxLength: 32
@@ -2059,45 +1947,11 @@ spec:
                   - fieldPath: .drill
                     message: 'drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out'
                     rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)'
+                  - fieldPath: .map
+                    message: 'database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or leave out map'
+                    rule: '!has(self.map) || !has(self.database) && !has(self.serveStale) && !has(self.fillWindow) && !has(self.fillTimeout) && (!has(self.drill) || !has(self.drill.delay))'
                 maxItems: 128
                 type: array
-              scaleDown:
-                default:
-                  allowEviction: false
-                  cooldownAfterCancel: 5m
-                  maxMissIncreasePercent: 25
-                description: Safety limits for removing nodes or memory. A change restarts no pod.
-                properties:
-                  allowEviction:
-                    default: false
-                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, a higher `replication.factor`, or a rolling restart while a pod is lost. Entries with `eviction: last` are then evicted too if the copies of a removed pod, or of the higher factor, need their memory. A change is still blocked if the entries with `eviction: never` would not fit. Default: `false`.'
-                    type: boolean
-                  cooldownAfterCancel:
-                    default: 5m
-                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. No other scale-down is delayed. Default: `5m`.'
-                    maxLength: 32
-                    type: string
-                    x-kubernetes-validations:
-                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                  drainTimeout:
-                    description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
-                    maxLength: 32
-                    type: string
-                    x-kubernetes-validations:
-                    - message: must be a duration such as 500ms, 5s, 1h30m or 14d
-                      rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                  maxMissIncreasePercent:
-                    default: 25
-                    description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its entries with `eviction: last` or `never` still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
-                    format: int32
-                    maximum: 2147483647.0
-                    type: integer
-                type: object
-                x-kubernetes-validations:
-                - fieldPath: .maxMissIncreasePercent
-                  message: scaleDown.maxMissIncreasePercent must be a percentage between 0 and 1000, such as 25
-                  rule: self.maxMissIncreasePercent >= 0 && self.maxMissIncreasePercent <= 1000
               service:
                 default:
                   ipFamilyPolicy: SingleStack
@@ -2390,6 +2244,9 @@ spec:
             - fieldPath: .maxConcurrentFills
               message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
               rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
+            - fieldPath: .rules
+              message: 'map: this name is reserved for the keys of Redis clients: leave it out'
+              rule: '!has(self.rules) || self.rules.all(rule, !has(rule.map) || !rule.map.matches(''^(db([1-9]|1[0-5]))?$'') && rule.map != (has(self.olric.defaultMap) ? self.olric.defaultMap : ''cc-relay''))'
             - fieldPath: .origins
               message: 'origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, the gossip port (client + 2) and ports.http'
               rule: '!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))'
@@ -2544,9 +2401,18 @@ spec:
                         format: int32
                         maximum: 2147483647.0
                         type: integer
+                      partitionsLeft:
+                        description: The fewest partitions that were left so far.
+                        format: int32
+                        maximum: 2147483647.0
+                        type: integer
                       pod:
                         description: Name of the pod.
                         maxLength: 1024
+                        type: string
+                      progressedAt:
+                        description: When `partitionsLeft` last fell.
+                        format: date-time
                         type: string
                       since:
                         description: When the drain started.
@@ -2555,7 +2421,9 @@ spec:
                     required:
                     - intent
                     - partitions
+                    - partitionsLeft
                     - pod
+                    - progressedAt
                     - since
                     type: object
                   lastReadyCapacity:
@@ -2603,14 +2471,14 @@ spec:
                     maxLength: 1024
                     type: string
                   scaleDownCancelledAt:
-                    description: When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
+                    description: When a scale-down was last cancelled. The next one starts 30 seconds later.
                     format: date-time
                     type: string
                   sizing:
                     description: The autoscaler's state.
                     properties:
                       acceptableCapacity:
-                        description: Smallest capacity in bytes, not counting replicas, that `scaleDown.maxMissIncreasePercent` allows.
+                        description: Smallest capacity in bytes, not counting replicas, that `changes.maxMissIncreasePercent` allows.
                         format: int64
                         type: integer
                       advice:
@@ -2945,7 +2813,7 @@ spec:
                 maxLength: 1024
                 type: string
               unmatchedRules:
-                description: Prefixes of rules in `spec.rules` and `spec.olric.maps` that have matched no key on any node.
+                description: Prefixes of rules in `spec.rules` that have matched no key on any node.
                 items:
                   maxLength: 1024
                   type: string

@@ -54,16 +54,15 @@ impl Ballast {
     pub fn spec(mut spec: Value) -> Value {
         spec["memory"] = json!({ "maxMemory": "48Mi" });
         spec["rules"] = json!([{ "prefix": "", "eviction": "last" }, { "prefix": PREFIX }]);
-        spec["scaleDown"] = json!({ "allowEviction": true });
+        spec["changes"] = json!({ "allowEviction": true });
         spec
     }
 
-    /// Like [`Self::spec`], with less memory and no scale-down cooldown. For tests that wait for re-replication
+    /// Like [`Self::spec`], with less memory. For tests that wait for re-replication
     /// several times.
     pub fn small_spec(spec: Value) -> Value {
         let mut spec = Self::spec(spec);
         spec["memory"]["maxMemory"] = "20Mi".into();
-        spec["scaleDown"]["cooldownAfterCancel"] = "0s".into();
         spec
     }
 

@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Buf;
 use mizuya_store::{
-    clock::{Clock, Millis},
+    clock::Clock,
     commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
     partition::Partition,
     resp::{OutputBuffer, Reply},

@@ -1,4 +1,4 @@
-//! Enforces the rules (`spec.rules` and `spec.olric.maps`) that protect the database behind the cache. The user guide
+//! Enforces the rules (`spec.rules`) that protect the database behind the cache. The user guide
 //! is `docs/protection.md`.
 //!
 //! The command path has two hooks. On a node without rules, each costs one branch:

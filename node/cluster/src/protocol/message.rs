@@ -88,7 +88,7 @@ pub struct Hello {
 /// Why a `Hello` can't be accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// A stable reason code, such as `EnvironmentMismatch`.
+    /// A reason code, such as `EnvironmentMismatch`.
     pub code: String,
     /// One sentence that names the fix.
     pub message: String,

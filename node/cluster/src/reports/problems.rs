@@ -211,9 +211,9 @@ pub(crate) fn drain_without_memory(topology: &Topology, memory: &MemoryMap) -> O
     let (bytes, partition, holder) = held.max()?;
     let name = &topology.member(holder)?.name;
     let last_resort = if memory.size(partition).pinned_bytes > 0 {
-        "add memory. Keys with eviction: never are not evicted, even with scaleDown.allowEviction"
+        "add memory. Keys with eviction: never are not evicted, even with changes.allowEviction"
     } else {
-        "set scaleDown.allowEviction"
+        "set changes.allowEviction"
     };
     let message = format!(
         "{name} can't be drained: partition {partition} has {} MiB, and would evict keys on any other node. \

@@ -1,6 +1,5 @@
 //! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
 
-use bytes::Bytes;
 use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
 use smallvec::SmallVec;
 

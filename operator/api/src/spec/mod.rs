@@ -34,7 +34,7 @@ pub use origins::{Origin, RequestBodies};
 pub use pods::{Placement, PodMetadata, PodTemplate, Resources, Update, Zones};
 pub use postgres::{InvalidatedTable, Invalidation, Postgres};
 pub use rules::{Drill, KeyRule, RuleEviction};
-pub use scaling::{Autoscaling, ScaleDown, Sizing};
+pub use scaling::{Autoscaling, Changes, Sizing};
 pub use storage::{Restore, Retention, RetentionPolicy, Storage};
 
 /// A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of
@@ -180,7 +180,7 @@ pub struct CacheClusterSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[Ag$lshzxetdn]*[KE][Ag$lshzxetdnKE]*$"), length(max = 32))]
     pub keyspace_events: Option<String>,
-    /// Per-prefix policies for the keys of Redis clients: eviction, TTLs and stampede protection. If several rules
+    /// Per-prefix policies for keys: eviction, TTLs and stampede protection. If several rules
     /// match a key, only the rule with the longest prefix applies. A change takes effect within seconds, without a
     /// restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -215,8 +215,9 @@ pub struct CacheClusterSpec {
     /// keys without an in-sync copy on another node can be lost. With `storage`, it limits the whole handover, and the
     /// volume saves the rest. A change causes a rolling restart.
     pub leave_timeout: Duration,
-    /// Safety limits for removing nodes or memory. A change restarts no pod.
-    pub scale_down: ScaleDown,
+    /// How many keys a change of the spec may cost: a scale-down, less memory, a higher replication factor or a rolling
+    /// restart. Editing these limits restarts no pod.
+    pub changes: Changes,
     /// Whether an operator upgrade also updates the nodes' image.
     pub update: Update,
     /// CPU and memory of each pod. The memory request and limit default to each other, or to 256Mi if both are unset.
@@ -270,7 +271,7 @@ impl Default for CacheClusterSpec {
             olric: Olric::default(),
             partitions: 256,
             leave_timeout: Duration::from_secs(5),
-            scale_down: ScaleDown::default(),
+            changes: Changes::default(),
             update: Update::default(),
             resources: None,
             storage: None,
@@ -292,6 +293,11 @@ impl CacheClusterSpec {
     /// pod.
     pub fn is_clustered(&self) -> bool {
         self.mode != Mode::Disabled && !self.placement.per_node
+    }
+
+    /// Returns the rules of one of Olric's maps, or with `None` those for the keys of Redis clients.
+    pub fn rules_of<'a>(&'a self, map: Option<&'a str>) -> impl Iterator<Item = &'a KeyRule> {
+        self.rules.iter().filter(move |rule| rule.map.as_deref() == map)
     }
 
     /// Returns `replication` as it takes effect: quorums apply only in mode `ha`, and replicas only in a cluster.

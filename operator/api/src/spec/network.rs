@@ -10,11 +10,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Ports {
-    /// TCP port for Redis clients, from 1024 to 65533.
+    /// TCP port for Redis clients, from 1024 to 65533. The nodes gossip (UDP) and replicate (TCP) on this port + 2.
     pub client: i32,
-    /// Port for gossip (UDP) and peer connections (TCP). Always `client` + 2, so omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub gossip: Option<i32>,
     /// TCP port for health checks, metrics and statistics, from 1024 to 65535.
     pub http: i32,
 }
@@ -23,7 +20,6 @@ impl Default for Ports {
     fn default() -> Self {
         Self {
             client: i32::from(mizuya_settings::DEFAULT_CLIENT_PORT),
-            gossip: None,
             http: i32::from(mizuya_settings::DEFAULT_HTTP_PORT),
         }
     }

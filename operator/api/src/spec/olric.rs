@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::rules::KeyRule;
 use crate::duration::Duration;
 
 /// Olric's maps, which are namespaces of keys.
@@ -14,13 +13,13 @@ pub struct Olric {
     /// is stopped and has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_map: Option<String>,
-    /// Policies for the other maps (key namespaces). The default map has `spec.rules` and `spec.defaultTtl` instead. A
-    /// change takes effect within seconds, without a restart.
+    /// Default TTLs of the other maps (key namespaces). For their other policies, use `rules[].map`. A change takes
+    /// effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<NamedMap>,
 }
 
-/// Policies for one map of Olric clients.
+/// The default TTL of one map of Olric clients.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NamedMap {
@@ -30,7 +29,4 @@ pub struct NamedMap {
     /// TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_ttl: Option<Duration>,
-    /// As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<KeyRule>,
 }

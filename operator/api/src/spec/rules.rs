@@ -12,6 +12,11 @@ use crate::{duration::Duration, field_schemas};
 pub struct KeyRule {
     /// Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
     pub prefix: String,
+    /// Applies the rule to this map of Olric clients, instead of the keys of Redis clients. Such a rule can't have
+    /// `database`, `serveStale`, `fillWindow`, `fillTimeout` or `drill.delay`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub map: Option<String>,
     /// Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no
     /// database.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -41,13 +41,10 @@ impl Default for Sizing {
     }
 }
 
-/// Safety limits for removing nodes or memory.
+/// What a change of the spec may cost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ScaleDown {
-    /// Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one
-    /// starts. No other scale-down is delayed.
-    pub cooldown_after_cancel: Duration,
+pub struct Changes {
     /// Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000),
     /// estimated from the last hour, and its entries with `eviction: last` or `never` still fit. Otherwise the change
     /// is blocked, unless `allowEviction` is set.
@@ -57,19 +54,10 @@ pub struct ScaleDown {
     /// too if the copies of a removed pod, or of the higher factor, need their memory. A change is still blocked if the
     /// entries with `eviction: never` would not fit.
     pub allow_eviction: bool,
-    /// Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there
-    /// is no timeout.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain_timeout: Option<Duration>,
 }
 
-impl Default for ScaleDown {
+impl Default for Changes {
     fn default() -> Self {
-        Self {
-            cooldown_after_cancel: Duration::from_mins(5),
-            max_miss_increase_percent: 25,
-            allow_eviction: false,
-            drain_timeout: None,
-        }
+        Self { max_miss_increase_percent: 25, allow_eviction: false }
     }
 }

@@ -35,7 +35,7 @@ pub struct InternalStatus {
     /// The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restarting_pod: Option<String>,
-    /// When a scale-down was last cancelled. The next one starts `scaleDown.cooldownAfterCancel` later.
+    /// When a scale-down was last cancelled. The next one starts 30 seconds later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_down_cancelled_at: Option<Time>,
     /// Whether a cancelled scale-down has left a member cordoned or leaving. The next reconcile then takes it back.
@@ -86,4 +86,8 @@ pub struct DrainStatus {
     pub since: Time,
     /// Number of partitions to move when the drain started.
     pub partitions: i32,
+    /// The fewest partitions that were left so far.
+    pub partitions_left: i32,
+    /// When `partitionsLeft` last fell.
+    pub progressed_at: Time,
 }

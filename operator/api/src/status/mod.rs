@@ -72,7 +72,7 @@ pub struct CacheClusterStatus {
     /// Effective limits on database connections. Absent without `spec.postgres.loads`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<LoadsStatus>,
-    /// Prefixes of rules in `spec.rules` and `spec.olric.maps` that have matched no key on any node.
+    /// Prefixes of rules in `spec.rules` that have matched no key on any node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmatched_rules: Vec<String>,
     /// What the operator is doing or waiting for, such as `drain of quickstart-2: 61 of 170 partitions left`. Absent

@@ -51,7 +51,7 @@ pub struct SizingState {
     /// Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shrunk_at: Option<Time>,
-    /// Smallest capacity in bytes, not counting replicas, that `scaleDown.maxMissIncreasePercent` allows.
+    /// Smallest capacity in bytes, not counting replicas, that `changes.maxMissIncreasePercent` allows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acceptable_capacity: Option<i64>,
 }

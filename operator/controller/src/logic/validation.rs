@@ -15,12 +15,6 @@ pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
     config_map::settings(desired)?;
     bytes("storage.size", spec.storage.as_ref().and_then(|storage| storage.size.as_ref()))?;
     services::check_traffic_distribution(desired)?;
-    let gossip = spec.ports.gossip_port();
-    if spec.ports.gossip.is_some_and(|given| given != gossip) {
-        return Err(RenderError::Settings(format!(
-            "ports.gossip must be ports.client + 2, which is {gossip}: leave it out"
-        )));
-    }
     forbidden(desired).map_or(Ok(()), |error| Err(RenderError::Settings(error.to_owned())))
 }
 

@@ -92,3 +92,15 @@ fn only_an_installation_for_all_namespaces_reads_kubernetes_nodes() {
     assert!(reads(None));
     assert!(!reads(Some("cache")));
 }
+
+#[test]
+fn the_alerts_and_the_dashboard_use_only_stable_metrics() {
+    let used = [include_str!("../../../chart/files/alerts.yaml"), include_str!("../../../chart/files/dashboard.json")];
+    let words = used.iter().flat_map(|text| text.split(|c: char| c != '_' && !c.is_ascii_alphanumeric()));
+    let used: Vec<&str> = words.map(|word| word.trim_end_matches("_bucket")).collect();
+    for row in include_str!("../../../../docs/monitoring.md").lines().filter(|row| row.starts_with("| `mizuya_")) {
+        let is_used = used.contains(&row.split('`').nth(1).unwrap());
+        // A metric that was released as stable stays so, even if the dashboard drops it.
+        assert!(row.ends_with("| stable |") || row.ends_with("| alpha |") && !is_used, "{row}");
+    }
+}

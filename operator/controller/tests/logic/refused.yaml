@@ -19,8 +19,8 @@
   spec: {sizing: {shrinkAfter: 30s}}
   refused: 'sizing.shrinkAfter must be at least 1m'
 - name: scale-down-with-negative-misses
-  spec: {scaleDown: {maxMissIncreasePercent: -1}}
-  refused: 'scaleDown.maxMissIncreasePercent must be a percentage'
+  spec: {changes: {maxMissIncreasePercent: -1}}
+  refused: 'changes.maxMissIncreasePercent must be a percentage'
 - name: too-many-replicas
   spec: {replicas: 300, partitions: 1024}
   refused: 'replicas must be at most 256; use several CacheClusters'
@@ -66,12 +66,6 @@
 - name: factor-zero
   spec: {replication: {factor: 0}}
   refused: 'replication.factor must be between 1 and 16'
-- name: gossip-is-client
-  spec: {ports: {client: 3320, gossip: 3320}}
-  refused: 'ports.gossip is always ports.client + 2: leave it out'
-- name: gossip-is-wrong
-  spec: {ports: {client: 4000, gossip: 3322}}
-  refused: 'ports.gossip is always ports.client + 2: leave it out'
 - name: http-is-gossip
   spec: {ports: {http: 3322}}
   refused: 'ports.http must be between 1024 and 65535 and differ from the client port and the gossip port'
@@ -119,12 +113,6 @@
   refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: restore-later
   spec: {storage: {restoreTimeout: later}}
-  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
-- name: cooldown-later
-  spec: {scaleDown: {cooldownAfterCancel: later}}
-  refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
-- name: drain-timeout-never
-  spec: {scaleDown: {drainTimeout: never}}
   refused: 'must be a duration such as 500ms, 5s, 1h30m or 14d'
 - name: memory-lots
   spec: {memory: {maxMemory: lots}}
@@ -243,8 +231,8 @@
   spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 0s}}]}
   refused: 'drill: delay must be between 1ms and 10s'
 - name: stale-for-olric
-  spec: {olric: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}}
-  refused: 'maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only'
+  spec: {rules: [{map: olric, fillWindow: 5s}]}
+  refused: 'database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only'
 - name: no-fills
   spec: {maxConcurrentFills: 0}
   refused: 'maxConcurrentFills must be between 1 and 10000'
@@ -345,8 +333,8 @@
   spec: {olric: {maps: [{name: db1}]}}
   refused: 'this name is reserved for the keys of Redis clients'
 - name: rule-of-a-map
-  spec: {olric: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}}
-  refused: 'jitterPercent must be between 0 and 90'
+  spec: {rules: [{map: cc-relay}]}
+  refused: 'this name is reserved for the keys of Redis clients'
 - name: invalidation-of-nothing
   spec: {postgres: {secretName: stream}}
   refused: 'postgres has nothing to watch'

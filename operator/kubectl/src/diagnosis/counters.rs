@@ -252,7 +252,7 @@ fn evictions(readings: &Readings<'_>) -> Option<Finding> {
 /// Stays a warning until a rule pins keys, because a queue loses its items at once, and no counter rises afterwards.
 fn evicted_lists(readings: &Readings<'_>) -> Option<Finding> {
     let count = readings.count(|stats| stats.totals.evicted_lists)?;
-    let is_repaired = readings.now.cache.spec.rules.iter().any(|rule| rule.eviction == Some(RuleEviction::Never));
+    let is_repaired = readings.now.cache.spec.rules_of(None).any(|rule| rule.eviction == Some(RuleEviction::Never));
     let severity = if is_repaired { count.severity } else { Severity::Warning };
     let cause = format!("{} without a TTL evicted {}", counted(count.total, "list"), count.period);
     let fix = "if they are queues, their items are lost: add a rule with their prefix and `eviction: never` to \

@@ -113,7 +113,7 @@ fn serves_hits(prefix: &PrefixStatistics) -> bool {
 pub(super) fn misses_on_purpose(snapshot: &Snapshot, prefix: &str) -> bool {
     let spec = &snapshot.cache.spec;
     spec.mode == Mode::Disabled
-        || spec.rules.iter().any(|rule| {
+        || spec.rules_of(None).any(|rule| {
             let of_rule = rule.prefix.trim_end_matches('*');
             let has_drill = rule.drill.as_ref().is_some_and(|it| it.delay.is_none() && it.until.0 > snapshot.at);
             let misses = rule.shadow || rule.enabled_percent.is_some_and(|percent| percent < 100) || has_drill;

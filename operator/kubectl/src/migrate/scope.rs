@@ -34,7 +34,12 @@ impl CacheKeys {
         let tables = spec.postgres.iter().flat_map(Postgres::invalidated_tables);
         let templates = tables.flat_map(|table| &table.keys).map(|key| invalidation::template(key));
         let invalidated_prefixes = templates.map(|key| Ok(key?.prefix().to_owned())).collect::<Result<_>>()?;
-        Ok(Self { loaded: LoadedKeys::of(spec)?, response_prefixes, rules: spec.rules.clone(), invalidated_prefixes })
+        Ok(Self {
+            loaded: LoadedKeys::of(spec)?,
+            response_prefixes,
+            rules: spec.rules_of(None).cloned().collect(),
+            invalidated_prefixes,
+        })
     }
 
     /// Whether the cache itself writes this key, from its database or from an HTTP service.

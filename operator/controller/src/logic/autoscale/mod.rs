@@ -45,7 +45,7 @@ pub fn window(shrink_after: Duration) -> Duration {
 pub struct SizingGoal {
     pub min: u32,
     pub max: u32,
-    /// `sizing.maxMissesAboveBestPercent` and `scaleDown.maxMissIncreasePercent`, in percent.
+    /// `sizing.maxMissesAboveBestPercent` and `changes.maxMissIncreasePercent`, in percent.
     pub extra_misses: u32,
     pub scale_down_misses: u32,
     pub shrink_after: Duration,
@@ -317,7 +317,7 @@ impl Decider<'_> {
     }
 
     /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most
-    /// `scaleDown.maxMissIncreasePercent` (rule Z7, scale-down of a full cache). Ignores small changes, to avoid status
+    /// `changes.maxMissIncreasePercent` (rule Z7, scale-down of a full cache). Ignores small changes, to avoid status
     /// writes.
     fn update_acceptable_capacity(&mut self) {
         let Some(hour) = &self.hour else {

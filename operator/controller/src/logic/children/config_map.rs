@@ -7,7 +7,10 @@
 //! | `former_size`, `hash_seed`, `settings_generation`, `generated_by` | not at all: only a starting node needs them |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use mizuya_settings::{
@@ -85,7 +88,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         leave_timeout: spec.leave_timeout.into(),
         grace_period: grace_period(spec),
         repair_after: replication.repair_after.into(),
-        allow_eviction: spec.scale_down.allow_eviction,
+        allow_eviction: spec.changes.allow_eviction,
         partitions: u16::try_from(spec.partitions).map_err(|_| {
             RenderError::Settings(format!("partitions: {} must be between 1 and 16384", spec.partitions))
         })?,
@@ -225,16 +228,20 @@ fn origin(spec: &crd::Origin) -> Origin {
 fn maps(spec: &CacheClusterSpec) -> Result<Vec<MapSettings>, RenderError> {
     let redis = MapSettings {
         max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
-        ..map_settings(None, spec.default_ttl, &spec.rules)?
+        ..map_settings(spec, None, spec.default_ttl)?
     };
-    let named = spec.olric.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl, &map.rules));
+    let listed = spec.olric.maps.iter().map(|map| (&map.name, map.default_ttl));
+    let of_rules = spec.rules.iter().filter_map(|rule| rule.map.as_ref());
+    let others: BTreeSet<_> = of_rules.filter(|name| spec.olric.maps.iter().all(|map| map.name != **name)).collect();
+    let named = listed.chain(others.into_iter().map(|name| (name, None)));
+    let named = named.map(|(name, default_ttl)| map_settings(spec, Some(name), default_ttl));
     (redis != MapSettings::default()).then_some(Ok(redis)).into_iter().chain(named).collect()
 }
 
 fn map_settings(
+    spec: &CacheClusterSpec,
     name: Option<&str>,
     default_ttl: Option<crd::Duration>,
-    rules: &[crd::KeyRule],
 ) -> Result<MapSettings, RenderError> {
     let drill = |drill: &crd::Drill| Drill {
         percent: number(drill.percent),
@@ -263,7 +270,7 @@ fn map_settings(
         name: name.map(str::to_owned),
         default_ttl: or_zero(default_ttl),
         max_concurrent_fills: 0,
-        rules: rules.iter().map(rule).collect::<Result<_, _>>()?,
+        rules: spec.rules_of(name).map(rule).collect::<Result<_, _>>()?,
     })
 }
 

@@ -24,8 +24,7 @@ const SELF_DRAIN_SECONDS: i64 = 15;
 pub struct CancelledDrain {
     /// The ordinal of the member's pod.
     pub member: u32,
-    /// Whether the drain was for a removal rather than a restart. The next removal then waits for
-    /// `scaleDown.cooldownAfterCancel`.
+    /// Whether the drain was for a removal rather than a restart. The next removal then waits for a cooldown.
     pub was_removal: bool,
 }
 

@@ -22,7 +22,7 @@ const FULL_PERCENT: u64 = 90;
 const UNEVEN_PERCENT: u64 = 115;
 
 /// The advice if entries that may be evicted don't fit.
-pub const REMEDY: &str = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
+pub const REMEDY: &str = "Raise the memory, raise replicas, or allow evictions with changes.allowEviction";
 
 /// The number and size of a cache's nodes, now or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ fn check_with(observed: &Observed, cluster_size: ClusterSize, pinned_percent: u6
     if pinned > pinned_capacity {
         let cost = format!(
             "entries with eviction: never alone take {}, but may use only {pinned_percent} % of the memory, even \
-             with scaleDown.allowEviction",
+             with changes.allowEviction",
             human_readable(pinned)
         );
         let remedy = "Raise the memory or replicas";
@@ -164,12 +164,11 @@ pub fn awaited_start(observed: &Observed, budget: u64) -> Option<ClusterProgress
 }
 
 fn rule_evictions(observed: &Observed) -> impl Iterator<Item = RuleEviction> {
-    let spec = &observed.kubernetes.cluster.spec;
-    spec.rules.iter().chain(spec.olric.maps.iter().flat_map(|map| &map.rules)).filter_map(|rule| rule.eviction)
+    observed.kubernetes.cluster.spec.rules.iter().filter_map(|rule| rule.eviction)
 }
 
 fn is_exempt(observed: &Observed, capacity: u64) -> bool {
-    loses_no_capacity(observed, capacity) || observed.kubernetes.cluster.spec.scale_down.allow_eviction
+    loses_no_capacity(observed, capacity) || observed.kubernetes.cluster.spec.changes.allow_eviction
 }
 
 /// A busy cache fills memory as soon as it is added. That must not block the second half of the same change.
@@ -213,17 +212,17 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
     let Some(curve) = observed.nodes.newest_reply().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
         return Err("there were too few recent reads to estimate the extra misses".to_owned());
     };
-    let limit = observed.kubernetes.cluster.spec.scale_down.max_miss_increase_percent;
+    let limit = observed.kubernetes.cluster.spec.changes.max_miss_increase_percent;
     let present = ClusterSize::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
     if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
         return Err(format!(
-            "{}, while scaleDown.maxMissIncreasePercent allows {limit} % more",
+            "{}, while changes.maxMissIncreasePercent allows {limit} % more",
             curve.compare(cluster_size.nodes)
         ));
     }
     Err(match acceptable {
         Some(bytes) => format!(
-            "a capacity below {} would raise misses by more than {limit} % (scaleDown.maxMissIncreasePercent)",
+            "a capacity below {} would raise misses by more than {limit} % (changes.maxMissIncreasePercent)",
             human_readable(bytes as u64)
         ),
         None => "the extra misses have not been estimated yet".to_owned(),

@@ -94,7 +94,7 @@ pub struct Plan {
     pub drain: Option<DrainProgress>,
     /// Ordinal of the pod that a rolling restart is replacing, until its replacement is ready.
     pub restarting: Option<u32>,
-    /// Whether this plan cancels a pod's removal. The next removal then waits for `scaleDown.cooldownAfterCancel`.
+    /// Whether this plan cancels a pod's removal. The next removal then waits for a cooldown.
     pub cancels_removal: bool,
     /// How far the cluster is from its spec.
     pub progress: ClusterProgress,

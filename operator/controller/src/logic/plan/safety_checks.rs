@@ -84,7 +84,7 @@ pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), Wai
     capacity::check_absence(observed, ClusterSize { budget, ..cluster_size }).map_err(|shortfall| {
         format!(
             "{} is not ready, and taking down a second pod would leave too little memory: {shortfall}; set \
-             scaleDown.allowEviction to continue anyway",
+             changes.allowEviction to continue anyway",
             observed.id().pod(*lost)
         )
     })

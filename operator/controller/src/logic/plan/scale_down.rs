@@ -3,7 +3,7 @@
 //! For 3 → 2 pods, each line is one or more reconciles:
 //!
 //! 1. Is enough memory and quorum left without pod 2? If not, the scale-down is `Blocked`.
-//! 2. Was a removal cancelled a short time ago? Then it waits for `scaleDown.cooldownAfterCancel`.
+//! 2. Was a removal cancelled in the last 30 seconds? Then it waits.
 //! 3. Are all other pods healthy ([`safety_checks`])? Then the disruption budget is set to 0.
 //! 4. Cordon pod 2: it gets no new partitions.
 //! 5. Drain pod 2: its partitions move to the others.
@@ -39,7 +39,7 @@ use super::{
     safety_checks,
 };
 use crate::{
-    crd::{DrainStatus, Duration, RetentionPolicy},
+    crd::{DrainStatus, RetentionPolicy},
     logic::observed::{
         Intent, Observed, PodState, exited_processes,
         nodes::{is_leaving, is_stopped},
@@ -47,6 +47,10 @@ use crate::{
 };
 
 const REASON: Reason = Reason::ScalingDown;
+/// The wait after a cancelled removal, so that a flapping autoscaler doesn't move the same partitions back and forth.
+const COOLDOWN_SECONDS: i64 = 30;
+/// A drain counts as stalled when no partition has moved for this long. The largest ones take a few minutes.
+const STALLED_MINUTES: i64 = 10;
 
 /// Plans the next step of a scale-down. `replicas` must be lower than the current number of pods.
 pub fn next(observed: &Observed, replicas: u32) -> PlannedOperation {
@@ -110,8 +114,7 @@ impl Removal<'_> {
             return Operation::Idle.with_progress(waiting);
         }
         if let Some(until) = self.cooldown_end() {
-            let text =
-                format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.cooldownAfterCancel)");
+            let text = format!("a scale-down was cancelled; the next one starts at {until}");
             return Operation::Idle.with_progress(in_progress(text));
         }
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
@@ -245,15 +248,12 @@ impl Removal<'_> {
             Err(reason) => reason,
         };
         let text = drain.describe(observed, &waiting_for);
-        let progress = match self.exceeded_timeout() {
-            Some(limit) => ClusterProgress::blocked(
-                Reason::DrainTimeout,
-                format!(
-                    "{text}. The drain has exceeded scaleDown.drainTimeout ({limit}) and continues; to cancel it, \
-                     raise replicas"
-                ),
-            ),
-            None => in_progress(text),
+        let progress = if self.is_stalled(&drain) {
+            let advice = "It continues; to cancel it, raise replicas";
+            let message = format!("{text}. The drain has made no progress for {STALLED_MINUTES} minutes. {advice}");
+            ClusterProgress::blocked(Reason::DrainStalled, message)
+        } else {
+            in_progress(text)
         };
         Operation::Remove { ordinal: self.ordinal, stage: RemovalStage::AwaitDrain(drain) }.with_progress(progress)
     }
@@ -282,12 +282,11 @@ impl Removal<'_> {
         status.internal.drain.as_ref().filter(|drain| drain.pod == self.pod)
     }
 
-    /// Returns `scaleDown.drainTimeout` if the drain has exceeded it.
-    fn exceeded_timeout(&self) -> Option<Duration> {
-        let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout?;
-        let seconds = limit.0.as_secs() as i64;
-        let since = self.drain_status()?.since.0;
-        (self.observed.now.as_second() - since.as_second() > seconds).then_some(limit)
+    fn is_stalled(&self, drain: &DrainProgress) -> bool {
+        self.drain_status().is_some_and(|known| {
+            drain.partitions_left as i32 >= known.partitions_left
+                && self.observed.now.as_second() > known.progressed_at.0.as_second() + 60 * STALLED_MINUTES
+        })
     }
 
     /// Whether the process does not run and no member knows it, so that it holds no data. If no node has a topology,
@@ -306,8 +305,7 @@ impl Removal<'_> {
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
-        let wait = cluster.spec.scale_down.cooldown_after_cancel.0;
-        let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
+        let until = Timestamp::from_second(cancelled_at.0.as_second() + COOLDOWN_SECONDS).ok()?;
         (until > self.observed.now).then_some(until)
     }
 

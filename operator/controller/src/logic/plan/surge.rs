@@ -98,7 +98,7 @@ pub fn refused_restart(observed: &Observed) -> Option<ClusterProgress> {
     let shortfall = capacity::check_absence(observed, ClusterSize { nodes: current - 1, ..size }).err()?;
     let message = format!(
         "no pod can restart before the scale-down: {shortfall}. Apply the other changes with {current} replicas \
-         first, or allow evictions with scaleDown.allowEviction"
+         first, or allow evictions with changes.allowEviction"
     );
     Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }

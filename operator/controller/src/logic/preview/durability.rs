@@ -49,7 +49,7 @@ pub(super) fn of_settings(risks: &mut Risks, settings: Diff<&Settings>) {
     live.weakens(settings.rises(|it| it.repair_after), "a full cache waits longer before it rebuilds missing copies");
     live.weakens(
         settings.rises(|it| it.allow_eviction),
-        "scaleDown.allowEviction lets scale-downs and repairs evict keys, even those with eviction: last",
+        "changes.allowEviction lets scale-downs and repairs evict keys, even those with eviction: last",
     );
 }
 

@@ -49,7 +49,7 @@ fn goal(observed: &Observed, nodes: u32) -> SizingGoal {
         min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
         max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
         extra_misses: spec.sizing.max_misses_above_best_percent as u32,
-        scale_down_misses: spec.scale_down.max_miss_increase_percent as u32,
+        scale_down_misses: spec.changes.max_miss_increase_percent as u32,
         shrink_after: spec.sizing.shrink_after.into(),
     }
 }
@@ -97,8 +97,7 @@ pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
     let Some(reply) = observed.nodes.newest_reply().filter(|_| plan.progress == ClusterProgress::Complete) else {
         return previous.unmatched_rules.clone();
     };
-    let spec = &observed.kubernetes.cluster.spec;
-    let rules = spec.rules.iter().chain(spec.olric.maps.iter().flat_map(|map| &map.rules));
+    let rules = observed.kubernetes.cluster.spec.rules.iter();
     let is_unmatched = |prefix: &String| reply.unmatched_prefixes.contains(&KeyRule::normalized_prefix(prefix));
     rules.filter(|rule| rule.enabled_percent != Some(0)).map(|rule| rule.prefix.clone()).filter(is_unmatched).collect()
 }

@@ -230,10 +230,17 @@ fn drain(reconciled: &Reconciled<'_>) -> Option<DrainStatus> {
     let pod = reconciled.observed.id().pod(drain.member);
     let intent = drain.intent.as_str();
     let known = reconciled.previous.internal.drain.clone().filter(|known| known.pod == pod && known.intent == intent);
-    Some(known.unwrap_or_else(|| DrainStatus {
-        pod,
-        intent: intent.to_owned(),
-        since: Time(reconciled.observed.now),
-        partitions: drain.partitions_left as i32,
-    }))
+    let (now, left) = (Time(reconciled.observed.now), drain.partitions_left as i32);
+    Some(match known {
+        Some(known) if left >= known.partitions_left => known,
+        Some(known) => DrainStatus { partitions_left: left, progressed_at: now, ..known },
+        None => DrainStatus {
+            pod,
+            intent: intent.to_owned(),
+            since: now.clone(),
+            partitions: left,
+            partitions_left: left,
+            progressed_at: now,
+        },
+    })
 }

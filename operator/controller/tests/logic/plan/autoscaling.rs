@@ -46,7 +46,7 @@ fn allow_eviction_lets_no_scale_down_evict_pinned_entries() {
     let mut world = full(4, |_| 0.2);
     world.nodes.protected_percent = 80;
     world.nodes.pinned_percent = 40;
-    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.edit(|spec| spec.changes.allow_eviction = true);
     world.edit(|spec| spec.replicas = 3);
     let (reason, message) = first_progress(&mut world);
     assert_eq!(reason, "ScaleInBlocked");
@@ -68,7 +68,7 @@ fn a_rule_that_comes_with_less_memory_is_loaded_first() {
         let mut world = full(4, |_| 0.2);
         world.nodes.settings_revision = "old".to_owned();
         world.edit(|spec| {
-            spec.scale_down.allow_eviction = true;
+            spec.changes.allow_eviction = true;
             spec.rules = serde_json::from_value(json!([{ "prefix": "q:", "eviction": "never" }])).unwrap();
             change(spec);
         });
@@ -86,7 +86,7 @@ fn a_rule_that_comes_with_less_memory_is_loaded_first() {
 fn a_scale_down_that_waits_for_the_settings_names_its_pod() {
     let mut world = full(4, |_| 0.2);
     world.edit(|spec| {
-        spec.scale_down.allow_eviction = true;
+        spec.changes.allow_eviction = true;
         spec.rules = serde_json::from_value(json!([{ "prefix": "q:", "eviction": "last" }])).unwrap();
         spec.replicas = 3;
     });

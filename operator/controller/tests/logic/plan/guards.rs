@@ -91,6 +91,11 @@ fn edit_last_member(observed: &mut Observed, replying: u32, change: impl FnOnce(
     edit_reply(observed, replying, |reply| change(&mut reply.members[2]));
 }
 
+/// Sets what the previous reconcile has reported of a drain.
+fn set_partitions_left(observed: &mut Observed, left: i32) {
+    observed.kubernetes.cluster.status.as_mut().unwrap().internal.drain.as_mut().unwrap().partitions_left = left;
+}
+
 fn silence(observed: &mut Observed, ordinal: u32) {
     observed.nodes.extend([(ordinal, Err("timed out".to_owned()))].into());
 }
@@ -353,15 +358,18 @@ fn the_drain_of_a_node_that_may_have_got_sigterm_is_not_cancelled() {
 }
 
 #[test]
-fn a_drain_is_reported_only_after_its_timeout() {
+fn a_drain_is_reported_only_if_it_makes_no_progress() {
     let mut observed = scaling_down(World::settled(3), "lower to 2");
     (0..3).for_each(|ordinal| edit_last_member(&mut observed, ordinal, |member| member.drained = false));
-    observed.kubernetes.cluster.spec.scale_down.drain_timeout = Some("5m".parse().unwrap());
-    observed.now += Duration::from_mins(6);
+    observed.now += Duration::from_mins(11);
+    set_partitions_left(&mut observed, 0);
     assert_each_prevents(
         &observed,
-        |o| reason(&plan(o).progress) == "DrainTimeout",
-        &[("it has just begun", |o| o.now -= Duration::from_mins(6))],
+        |o| reason(&plan(o).progress) == "DrainStalled",
+        &[
+            ("it has just made progress", |o| o.now -= Duration::from_mins(6)),
+            ("another partition has moved", |o| set_partitions_left(o, 1)),
+        ],
     );
 }
 
@@ -380,7 +388,7 @@ fn a_pod_is_stuck_only_after_its_grace_period() {
 #[test]
 fn a_restarting_node_is_removed_without_a_drain_only_if_its_copies_fit_elsewhere() {
     let mut world = World::filled(3, "256Mi", 100);
-    world.edit(|spec| (spec.replicas, spec.scale_down.allow_eviction) = (2, true));
+    world.edit(|spec| (spec.replicas, spec.changes.allow_eviction) = (2, true));
     let mut observed = world.observe();
     edit_reply(&mut observed, 2, |reply| reply.ready = false);
     for ordinal in 0..3 {
@@ -392,7 +400,7 @@ fn a_restarting_node_is_removed_without_a_drain_only_if_its_copies_fit_elsewhere
     assert_each_prevents(
         &observed,
         scale_down::last_pod_needs_no_drain,
-        &[("evictions are not allowed", |o| o.kubernetes.cluster.spec.scale_down.allow_eviction = false)],
+        &[("evictions are not allowed", |o| o.kubernetes.cluster.spec.changes.allow_eviction = false)],
     );
 }
 

@@ -83,7 +83,7 @@ fn a_full_node_evicts_before_its_limit_falls_and_is_replaced_if_it_does_not() {
         world.kubernetes.in_place = in_place;
         world.edit(|spec| {
             spec.resources = Some(memory("256Mi"));
-            spec.scale_down.allow_eviction = true;
+            spec.changes.allow_eviction = true;
         });
         world.run_until_rest(500);
         assert_budgets(&world, 160);

@@ -62,7 +62,7 @@ fn a_new_eviction_rule_may_block_the_scale_down_that_comes_with_it() {
     for (fill, is_announced) in [(100, true), (20, false)] {
         let (plan, _) = planned(fill, |spec| {
             spec.replicas = 2;
-            spec.scale_down.allow_eviction = true;
+            spec.changes.allow_eviction = true;
             spec.rules = from_value(json!([{ "prefix": "q:", "eviction": "never" }])).unwrap();
         });
         let announces = |text: &str| text.starts_with("loads the new eviction rules first (q:*)");
@@ -82,7 +82,7 @@ fn fewer_nodes_move_keys_cost_misses_or_are_blocked() {
 
     let (plan, world) = planned(100, |spec| {
         spec.replicas = 2;
-        spec.scale_down.allow_eviction = true;
+        spec.changes.allow_eviction = true;
     });
     assert!(kinds(&plan).ends_with(&[ChangeKind::Move, ChangeKind::Misses]), "{plan:?}");
     assert!(world.nodes.has_evicted);
@@ -137,7 +137,7 @@ fn a_plan_promises_no_keys_that_the_change_deletes() {
     }
     let (plan, world) = planned(100, |spec| {
         spec.memory.max_memory = from_value(json!("64Mi")).unwrap();
-        spec.scale_down.allow_eviction = true;
+        spec.changes.allow_eviction = true;
     });
     assert!(plan.iter().any(|(kind, text)| *kind == ChangeKind::Roll && !text.contains("no key is lost")), "{plan:?}");
     assert_eq!(world.steps(&["evict"]).len(), 3);

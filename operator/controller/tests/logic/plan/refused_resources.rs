@@ -118,7 +118,7 @@ fn while_a_pod_is_lost_a_roll_takes_no_pod_whose_memory_is_needed() {
     world.run(200);
     assert_eq!(world.steps(&["evict"]), [""; 0]);
     assert!(message(&world.decide().1.progress).contains("would leave too little memory"));
-    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.edit(|spec| spec.changes.allow_eviction = true);
     world.run(200);
     assert_eq!(world.steps(&["evict"]), ["evict 3", "evict 2", "evict 0"]);
 }
@@ -150,7 +150,7 @@ fn less_memory_than_the_entries_need_is_blocked_until_evictions_are_allowed() {
         assert_eq!(reason(&progress), "ScaleInBlocked");
         assert!(message(&progress).contains("3 nodes with 2 copies of each key can hold 144Mi"), "{progress:?}");
         assert!(!world.nodes.has_evicted && world.kubernetes.pods.values().all(|pod| pod.image == "good:2"));
-        world.edit(|spec| spec.scale_down.allow_eviction = true);
+        world.edit(|spec| spec.changes.allow_eviction = true);
         world.run_until_rest(300);
         assert!(world.nodes.members.values().all(|member| member.max_bytes == 96 << 20));
     }
@@ -206,6 +206,6 @@ fn less_memory_than_the_fullest_node_needs_is_blocked() {
     assert_ne!(reason(&world.decide().1.progress), "ScaleInBlocked");
     world.nodes.members.get_mut(&1).unwrap().bytes = 120 << 20;
     assert!(message(&world.decide().1.progress).contains("-1 holds 120Mi where 96Mi would fit"));
-    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.edit(|spec| spec.changes.allow_eviction = true);
     assert_ne!(reason(&world.decide().1.progress), "ScaleInBlocked");
 }

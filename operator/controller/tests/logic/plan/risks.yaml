@@ -101,7 +101,7 @@
 - [{isolation: strict}, {}, [MGET, MULTI without WATCH]]
 - [{}, {isolation: transactions}, ["breaks clients: commands that are too large"]]
 - [{memory: {eviction: volatile-lru}}, {leaveTimeout: 1s, environment: wan}, [evicted last, handover, noticed later]]
-- [{}, {scaleDown: {allowEviction: true}, memory: {maxMemory: 80Mi}}, [even those with, values above 10Mi]]
+- [{}, {changes: {allowEviction: true}, memory: {maxMemory: 80Mi}}, [even those with, values above 10Mi]]
 - [{replicas: 0}, {replicas: 0, mode: disabled}, [every read misses]]
 - [{replicas: 0}, {replicas: 0, mode: single, placement: {perNode: true}}, [its own keys]]
 

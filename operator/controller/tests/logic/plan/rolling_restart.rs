@@ -72,9 +72,9 @@ fn a_surge_pod_without_room_is_explained_and_takes_the_place_of_no_member() {
     world.run(120);
     let waiting = message(&world.decide().1.progress).to_owned();
     assert!(waiting.contains("the rolling restart has added this pod"), "{waiting}");
-    assert!(waiting.contains("scaleDown.allowEviction") && !waiting.contains("lower replicas"), "{waiting}");
+    assert!(waiting.contains("changes.allowEviction") && !waiting.contains("lower replicas"), "{waiting}");
     assert_eq!(world.steps(&["drain", "evict"]), [""; 0]);
-    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.edit(|spec| spec.changes.allow_eviction = true);
     world.run_until_rest(900);
     world.assert_healthy();
 }
@@ -86,7 +86,7 @@ fn a_surge_pod_that_has_lost_its_place_takes_the_place_of_no_other_member() {
     world.kubernetes.places = Some(3);
     world.nodes.crash(3);
     world.kubernetes.pods.remove(&3);
-    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.edit(|spec| spec.changes.allow_eviction = true);
     world.run_until_rest(900);
     assert_eq!(world.steps(&["evict"]), ["evict 2", "evict 1", "evict 0"]);
     assert_eq!(world.kubernetes.pods.len(), 3);

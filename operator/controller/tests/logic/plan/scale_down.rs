@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mizuya_operator::{
-    crd::ScaleDown,
+    crd::Changes,
     logic::{
         names::Child,
         observed::{Intent, NodeReplies},
@@ -67,13 +67,6 @@ fn a_cancelled_scale_down_removes_nothing_and_leaves_nothing_cordoned() {
     world.assert_healthy();
     assert!(world.story.contains(&"uncordon 3".to_owned()));
     assert!(!world.story.iter().any(|step| step.starts_with("lower")), "{:?}", world.story);
-
-    // The next removal waits for the cooldown.
-    world.edit(|spec| spec.replicas = 3);
-    world.run(250);
-    assert_eq!(world.kubernetes.replicas(), 4);
-    world.run(120);
-    assert_eq!(world.kubernetes.replicas(), 3);
 }
 
 #[test]
@@ -93,9 +86,11 @@ fn the_cooldown_holds_even_if_no_status_is_written_after_the_uncordon() {
     world.cluster.status = stored;
 
     world.edit(|spec| spec.replicas = 3);
-    world.run(60);
+    world.run(15);
     assert_eq!(world.kubernetes.replicas(), 4);
-    assert!(message(&world.decide().1.progress).contains("scaleDown.cooldownAfterCancel"));
+    assert!(message(&world.decide().1.progress).contains("a scale-down was cancelled"));
+    world.run(120);
+    assert_eq!(world.kubernetes.replicas(), 3);
 }
 
 #[test]
@@ -120,7 +115,7 @@ fn a_removal_that_leaves_too_little_memory_is_blocked_with_the_missing_bytes() {
     world.run(30);
     assert_eq!(world.story, ["apply Settings"]);
 
-    world.edit(|spec| spec.scale_down = ScaleDown { allow_eviction: true, ..ScaleDown::default() });
+    world.edit(|spec| spec.changes = Changes { allow_eviction: true, ..Changes::default() });
     world.run_until_rest(120);
     assert_eq!(world.kubernetes.replicas(), 2);
 }

@@ -68,7 +68,7 @@ fn a_stopped_cache_with_pinned_keys_starts_before_its_memory_is_lowered() {
         stop(&mut world);
         let budget = world.observe().kubernetes.template_memory_budget();
         world.edit(|spec| {
-            spec.scale_down.allow_eviction = true;
+            spec.changes.allow_eviction = true;
             spec.rules = serde_json::from_value(json!([{ "prefix": "q:", "eviction": "never" }])).unwrap();
             spec.resources = Some(memory("128Mi"));
         });
