@@ -144,7 +144,7 @@ impl Nodes {
     pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
         self.processes()
             .filter_map(|process| process.node.routing().topology.clone())
-            .max_by_key(|topology| topology.epoch)
+            .max_by_key(|topology| topology.ballot)
     }
 
     pub(crate) fn coordinator(&self) -> Option<usize> {

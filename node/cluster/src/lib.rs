@@ -97,7 +97,7 @@ pub use crate::{
     config::NearCacheConfig,
     control::{
         departure::{LeaveLimits, LeaveProgress},
-        recovery::Recovery,
+        snapshot_load::SnapshotLoad,
     },
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
@@ -339,8 +339,9 @@ impl Node {
         let mut eviction = EvictionContext { clock, random, outboxes, effects };
         let has_dead_entries = partitions.remove_expired(&mut eviction);
         partitions.drop_outdated_entries(&self.shared.view.routing());
-        let shed = partitions.copies_to_shed(&self.shared.view.routing()).into_iter();
-        reports.push(CopyReports { lost: shed.map(|id| (id, Demotion::Shed)).collect(), ..CopyReports::default() });
+        let dropped = partitions.copies_to_drop(&self.shared.view.routing()).into_iter();
+        reports
+            .push(CopyReports { lost: dropped.map(|id| (id, Demotion::Dropped)).collect(), ..CopyReports::default() });
         partitions.evict_excess(&mut eviction);
         if !has_dead_entries {
             partitions.enforce_quotas(nonempty_partitions, &mut eviction);

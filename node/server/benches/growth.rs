@@ -123,27 +123,27 @@ fn measure(members: usize, partitions: u16) -> Row {
         ),
     ];
     row.extend(planning(&topology));
-    let epoch = topology.epoch.counter;
+    let epoch = topology.ballot.counter;
     let at = cluster.now;
-    let recovery = cluster.measure_traffic(|cluster| {
+    let load = cluster.measure_traffic(|cluster| {
         cluster.crash(members - 1);
-        cluster.until("recovered", |cluster| cluster.topology().epoch.counter > epoch && cluster.is_healthy());
+        cluster.until("loaded", |cluster| cluster.topology().ballot.counter > epoch && cluster.is_healthy());
     });
     let times = &mut cluster.topology_times;
     times.sort();
     row.extend([
         ("time to apply a topology, median, us", times[times.len() / 2].as_nanos() as f64 / 1e3),
         ("time to apply a topology, maximum, us", times[times.len() - 1].as_nanos() as f64 / 1e3),
-        ("topology changes after the loss of a member", (cluster.topology().epoch.counter - epoch) as f64),
+        ("topology changes after the loss of a member", (cluster.topology().ballot.counter - epoch) as f64),
         ("time until all (empty) copies are restored, ms", (cluster.now - at) as f64),
-        ("frames sent until then, whole cluster, KiB", recovery.frame_bytes as f64 / 1024.0),
+        ("frames sent until then, whole cluster, KiB", load.frame_bytes as f64 / 1024.0),
     ]);
     row
 }
 
 /// Time to compute the topology after the loss of a member, and the one in which a new member becomes active.
 fn planning(topology: &Topology) -> Row {
-    let counter = topology.epoch.counter + 1;
+    let counter = topology.ballot.counter + 1;
     let last = topology.members.last().unwrap();
     let lost = CoordinatorInput {
         down: BTreeSet::from([(last.name.clone(), last.generation)]),

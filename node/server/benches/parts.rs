@@ -17,7 +17,7 @@ use mizuya_cluster::{
         replication::{Append, AppendsWriter, write_record},
     },
     topology::{
-        Assignment, ClusterId, Epoch, LiveSettings, Topology,
+        Assignment, Ballot, ClusterId, LiveSettings, Topology,
         electorate::MaxVoters,
         next_topology::{BaseState, CoordinatorInput, first_topology, next_topology},
     },
@@ -139,7 +139,7 @@ fn topology() -> Topology {
         Topology {
             queued_builds: 0,
             cluster: ClusterId(1),
-            epoch: Epoch { counter: 1, proposer: 1 },
+            ballot: Ballot { counter: 1, proposer: 1 },
             hash_seed: 42,
             live: LiveSettings::default(),
             quorum: 1,

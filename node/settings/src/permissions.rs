@@ -1,9 +1,9 @@
 //! Parses Redis ACL rules, such as `~app:* +@read +set -dbsize`.
 //!
 //! Rules apply in order, and a user starts with no permissions. Nodes evaluate the rules. The operator validates them,
-//! and normalizes them ([`to_text`]), so that only a change of their meaning counts. Lines of `ACL LIST` can be copied from
-//! Redis and Valkey: rules about features that this cache lacks have no effect, and rules whose meaning would differ
-//! here are rejected.
+//! and normalizes them ([`to_text`]), so that only a change of their meaning counts. Lines of `ACL LIST` can be copied
+//! from Redis and Valkey: rules about features that this cache lacks have no effect, and rules whose meaning would
+//! differ here are rejected.
 
 use std::fmt;
 

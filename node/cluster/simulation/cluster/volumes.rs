@@ -32,7 +32,7 @@ impl Cluster {
             return;
         }
         let disk = &self.world.disks.hosts[host];
-        let mut recovery = node.volume().recover(clock);
+        let mut load = node.volume().load(clock);
         if disk.is_slow {
             return;
         }
@@ -40,13 +40,13 @@ impl Cluster {
         reader.push(disk.snapshot.as_deref().unwrap_or_default());
         let sections: Vec<Section> = std::iter::from_fn(|| reader.next_section().ok().flatten()).collect();
         for section in &sections {
-            recovery.measure(section);
+            load.measure(section);
         }
         for section in sections {
-            recovery.take(section);
+            load.take(section);
         }
         let mut effects = Effects::default();
-        recovery.finish(disk.topology.as_deref().cloned(), &mut effects);
+        load.finish(disk.topology.as_deref().cloned(), &mut effects);
         for notice in effects.notices {
             self.world.log(|| format!("node-{host}: {}", notice.text));
         }
@@ -175,7 +175,7 @@ impl Cluster {
         let clock = self.clock(host);
         let mut effects = Effects::default();
         if let Some(node) = self.nodes.node(host).filter(|node| !node.volume().topology_is_stored()) {
-            node.volume().write_recovered(clock, &mut effects);
+            node.volume().write_loaded(clock, &mut effects);
         }
         self.apply_effects(host, effects);
     }

@@ -12,7 +12,7 @@ use mizuya_cluster::{
         forward_batch::BatchedCommand,
         message::{Forwarded, Message},
     },
-    topology::{Epoch, SyncState, Topology},
+    topology::{Ballot, SyncState, Topology},
 };
 use mizuya_store::{
     commands::{Access, command_table},
@@ -45,7 +45,7 @@ pub(crate) struct Monitor {
     /// The number of in-sync copies of each partition, for the `RECENT` topologies before `newest`.
     copies_before: VecDeque<Vec<usize>>,
     /// The members that proposed a successor of each topology.
-    proposers: BTreeMap<Epoch, BTreeSet<u64>>,
+    proposers: BTreeMap<Ballot, BTreeSet<u64>>,
     /// Unanswered forwarded commands, by forwarding host and request number. The value is the partition, whether the
     /// command writes, and the reply credit.
     forwards: BTreeMap<(usize, u64), (usize, bool, u32)>,
@@ -121,8 +121,8 @@ impl Monitor {
                 let replays = confirms.decode().flatten().filter(|confirm| confirm.gap && confirm.needs_from.is_none());
                 statistics.replays += replays.count() as u64;
             }
-            Message::Promise { asked: epoch, promised, .. } | Message::Accepted { epoch, promised, .. } => {
-                statistics.refused_old_epochs += u64::from(promised > epoch);
+            Message::Promise { asked: ballot, promised, .. } | Message::Accepted { ballot, promised, .. } => {
+                statistics.refused_old_ballots += u64::from(promised > ballot);
             }
             Message::Prepare(epoch) => self.topology_proposed(*epoch, statistics),
             Message::Forward(forward) => {
@@ -162,10 +162,10 @@ impl Monitor {
         writes.then(|| self.write_acknowledged(process, partition)).flatten()
     }
 
-    fn topology_proposed(&mut self, epoch: Epoch, statistics: &mut Statistics) {
+    fn topology_proposed(&mut self, ballot: Ballot, statistics: &mut Statistics) {
         let Some(base) = &self.newest else { return };
-        let proposers = self.proposers.entry(base.epoch).or_default();
-        statistics.competing_proposals += u64::from(proposers.insert(epoch.proposer) && proposers.len() == 2);
+        let proposers = self.proposers.entry(base.ballot).or_default();
+        statistics.competing_proposals += u64::from(proposers.insert(ballot.proposer) && proposers.len() == 2);
     }
 
     /// Checks a command that a node answers immediately, without waiting for its replicas.
@@ -218,7 +218,7 @@ impl Monitor {
             self.has_amnesia = true;
             return (Vec::new(), None);
         }
-        if before.epoch >= topology.epoch {
+        if before.ballot >= topology.ballot {
             self.newest = Some(before);
             return (Vec::new(), None);
         }
@@ -236,7 +236,7 @@ impl Monitor {
         let lost = self.complete_copies.check_topology(topology, &emptied).or(needless).filter(|_| !self.has_amnesia);
         let forbidden = emptied.first().filter(|_| !self.has_amnesia).and_then(|partition| match self.fault_model {
             FaultModel::PlannedOnly => {
-                Some(planned_changes_lose_nothing::partition_emptied(topology.epoch.counter, *partition))
+                Some(planned_changes_lose_nothing::partition_emptied(topology.ballot.counter, *partition))
             }
             FaultModel::Tolerated | FaultModel::Linearizable => {
                 Some(no_acknowledged_write_lost::partition_emptied(topology, *partition))

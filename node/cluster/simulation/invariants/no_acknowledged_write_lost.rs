@@ -32,7 +32,7 @@ pub(super) fn check_acknowledgement(copies: usize, write_quorum: u32, partition:
 
 /// Reports a topology in which a partition starts empty, although the cluster tolerates all faults of the history.
 pub(super) fn partition_emptied(topology: &Topology, partition: usize) -> Violation {
-    Violation::new(NAME, format!("topology {} lets partition {partition} start empty", topology.epoch.counter))
+    Violation::new(NAME, format!("topology {} lets partition {partition} start empty", topology.ballot.counter))
 }
 
 /// Whether a partition starts empty in a topology although it had copies in the one before.
@@ -61,7 +61,7 @@ impl CompleteCopies {
         self.members.iter_mut().for_each(|members| members.retain(|id| topology.is_live(*id)));
         let is_lost = |partition: &&usize| self.written.contains(partition) && !self.members[**partition].is_empty();
         let lost = emptied.iter().find(is_lost).map(|partition| {
-            let counter = topology.epoch.counter;
+            let counter = topology.ballot.counter;
             let members = &self.members[*partition];
             let text =
                 format!("topology {counter} lets partition {partition} start empty, which {members:?} still have");

@@ -13,7 +13,7 @@ pub(crate) fn holds(nodes: &Nodes) -> bool {
     for process in nodes.processes() {
         let routing = process.node.routing();
         let same =
-            routing.topology.as_ref().is_some_and(|t| t.epoch == topology.epoch && t.cluster == topology.cluster);
+            routing.topology.as_ref().is_some_and(|t| t.ballot == topology.ballot && t.cluster == topology.cluster);
         if !same || routing.me.is_none() {
             return false;
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Statistics {
     pub(crate) promotions: u64,
     pub(crate) eligible_promotions: u64,
-    pub(crate) refused_old_epochs: u64,
+    pub(crate) refused_old_ballots: u64,
     pub(crate) competing_proposals: u64,
     pub(crate) resyncs: u64,
     pub(crate) replays: u64,
@@ -38,7 +38,7 @@ impl Statistics {
     pub(crate) fn add(&mut self, other: &Self) {
         self.promotions += other.promotions;
         self.eligible_promotions += other.eligible_promotions;
-        self.refused_old_epochs += other.refused_old_epochs;
+        self.refused_old_ballots += other.refused_old_ballots;
         self.competing_proposals += other.competing_proposals;
         self.resyncs += other.resyncs;
         self.replays += other.replays;
@@ -75,7 +75,7 @@ impl Statistics {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
-            ("refused older epochs", self.refused_old_epochs),
+            ("refused older epochs", self.refused_old_ballots),
             ("competing proposals of a topology", self.competing_proposals),
             ("resyncs", self.resyncs),
             ("replays", self.replays),

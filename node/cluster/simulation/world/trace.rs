@@ -56,29 +56,29 @@ impl Trace {
                     asked.proposer,
                     promised.counter,
                     promised.proposer,
-                    accepted.as_ref().map(|topology| topology.epoch.counter)
+                    accepted.as_ref().map(|topology| topology.ballot.counter)
                 ),
                 Message::Propose(topology) => {
-                    let epoch = topology.epoch;
+                    let ballot = topology.ballot;
                     let members = members(topology);
-                    format!("propose {}.{:x} quorum {}: {members}", epoch.counter, epoch.proposer, topology.quorum)
+                    format!("propose {}.{:x} quorum {}: {members}", ballot.counter, ballot.proposer, topology.quorum)
                 }
-                Message::Accepted { epoch, promised, handed_over } => {
+                Message::Accepted { ballot, promised, handed_over } => {
                     format!(
                         "taken {}.{:x} promised {} {handed_over:?}",
-                        epoch.counter, epoch.proposer, promised.counter
+                        ballot.counter, ballot.proposer, promised.counter
                     )
                 }
                 Message::Committed { topology, handed_over } => {
-                    format!("committed {}.{:x} {handed_over:?}", topology.epoch.counter, topology.epoch.proposer)
+                    format!("committed {}.{:x} {handed_over:?}", topology.ballot.counter, topology.ballot.proposer)
                 }
                 Message::ProposeChange(difference) => {
-                    let epoch = difference.next.epoch;
+                    let ballot = difference.next.ballot;
                     let members = members(&difference.next);
-                    format!("propose change {}.{:x}: {members}", epoch.counter, epoch.proposer)
+                    format!("propose change {}.{:x}: {members}", ballot.counter, ballot.proposer)
                 }
-                Message::Commit { epoch, handed_over } => {
-                    format!("commit {}.{:x} {handed_over:?}", epoch.counter, epoch.proposer)
+                Message::Commit { ballot, handed_over } => {
+                    format!("commit {}.{:x} {handed_over:?}", ballot.counter, ballot.proposer)
                 }
                 Message::Request(change) => format!("request {change:?}"),
                 Message::Appends(appends) => {
@@ -108,7 +108,7 @@ impl Trace {
         }
         let members = members(topology);
         self.log(now, || {
-            format!("node-{host} has topology {} quorum {}: {members}", topology.epoch.counter, topology.quorum)
+            format!("node-{host} has topology {} quorum {}: {members}", topology.ballot.counter, topology.quorum)
         });
         if let Some(partition) = self.watched.map(EntryKey::partition) {
             self.log(now, || format!("  partition {}: {:?}", partition.0, topology.assignment(partition)));

@@ -6,7 +6,7 @@ use mizuya_store::clock::Clock;
 
 use crate::{
     Node,
-    control::recovery::Recovery,
+    control::snapshot_load::SnapshotLoad,
     effects::Effects,
     protocol::snapshot::{Header, Section},
     replica::SnapshotCursor,
@@ -20,13 +20,13 @@ pub struct VolumeApi<'a> {
 
 impl<'a> VolumeApi<'a> {
     /// Begins to restore the state from the volume. Call this before anything else. The node may run meanwhile: it
-    /// tells its peers to wait, and joins after [`Recovery::finish`].
-    pub fn recover(self, clock: Clock) -> Recovery<'a> {
+    /// tells its peers to wait, and joins after [`SnapshotLoad::finish`].
+    pub fn load(self, clock: Clock) -> SnapshotLoad<'a> {
         self.node.control.lock().volume.is_loading = true;
-        Recovery::new(&self.node.control, &self.node.shared, clock.now)
+        SnapshotLoad::new(&self.node.control, &self.node.shared, clock.now)
     }
 
-    /// Whether a recovery has begun and not finished.
+    /// Whether a load has begun and not finished.
     pub fn is_loading(self) -> bool {
         self.node.control.lock().volume.is_loading
     }
@@ -38,13 +38,13 @@ impl<'a> VolumeApi<'a> {
     }
 
     /// Reports that topologies can't be written. The member runs as if it had no volume until
-    /// [`Self::write_recovered`].
+    /// [`Self::write_loaded`].
     pub fn write_failed(self, why: &str, clock: Clock, effects: &mut Effects) {
         self.node.control.lock().volume_failed(why, &mut self.node.call(clock, 0, effects));
     }
 
     /// Reports that the volume can be written again.
-    pub fn write_recovered(self, clock: Clock, effects: &mut Effects) {
+    pub fn write_loaded(self, clock: Clock, effects: &mut Effects) {
         self.node.control.lock().volume_returned(&mut self.node.call(clock, 0, effects));
     }
 
@@ -86,8 +86,8 @@ impl<'a> VolumeApi<'a> {
 
     /// Begins a snapshot. Returns `None` if no snapshot may be written now.
     pub fn snapshot_header(self, clock: Clock) -> Option<Header> {
-        let recovering = self.node.shared.partitions.iter().filter(|copy| copy.lock().recovered().is_some()).count();
-        self.node.control.lock().snapshot_header(recovering, &self.node.shared, clock)
+        let loading = self.node.shared.partitions.iter().filter(|copy| copy.lock().loaded().is_some()).count();
+        self.node.control.lock().snapshot_header(loading, &self.node.shared, clock)
     }
 
     /// Returns the next sections of a snapshot, with about `max_bytes` of entries. Panics if the cursor is at its end.

@@ -12,7 +12,7 @@ use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     protocol::message::{Hello, Refusal},
     topology::{
-        Assignment, ClusterId, Copy, Epoch, LiveSettings, Topology,
+        Assignment, Ballot, ClusterId, Copy, LiveSettings, Topology,
         electorate::MaxVoters,
         next_topology::{Joiner, first_topology},
     },
@@ -228,10 +228,10 @@ impl Bootstrap<'_> {
         for name in mutant!("absent_nodes_are_not_counted", self.missing(), Vec::new()) {
             members.push(self.absent(MemberId(members.len() as u32 + first), name));
         }
-        let counter = former.map_or(wall, |former| wall.max(former.epoch.counter + 1));
+        let counter = former.map_or(wall, |former| wall.max(former.ballot.counter + 1));
         let mut topology = Topology {
             cluster,
-            epoch: Epoch { counter, proposer: self.own.generation.0 },
+            ballot: Ballot { counter, proposer: self.own.generation.0 },
             hash_seed,
             live: self.live,
             quorum: 1,

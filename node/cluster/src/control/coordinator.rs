@@ -3,11 +3,11 @@
 //! Every member compares its observations with the committed topology. The reachable voter that joined first acts on
 //! them, in a round of Paxos:
 //!
-//! 1. It collects promises for a new epoch. They reveal the highest topology that any voter has accepted.
+//! 1. It collects promises for a new ballot. They reveal the highest topology that any voter has accepted.
 //! 2. It plans the successor of that topology ([`next_topology`]) and proposes it.
 //! 3. Once enough members have accepted the proposal, it announces the commit.
 //!
-//! Two concurrent coordinators are harmless: the higher epoch wins, and the loser starts again.
+//! Two concurrent coordinators are harmless: the higher ballot wins, and the loser starts again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +19,8 @@ use mizuya_settings::Restore;
 use mizuya_store::{clock::Millis, partition::Partition};
 
 use super::{
-    Sender, absent::Absences, bootstrap::Bootstrap, change_requests::ReceivedRequests, handshake::Handshakes,
-    inventory::Inventory, liveness::Liveness, loopback::Loopback, missing::MissingMembers, reachability::Reachability,
+    Sender, bootstrap::Bootstrap, change_requests::ReceivedRequests, handshake::Handshakes, inventory::Inventory,
+    liveness::Liveness, loopback::Loopback, missing::MissingMembers, reachability::Reachability, recovery::Absences,
     volume::Volume,
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
     membership::member::{Member, MemberId, MemberName, MemberState},
     protocol::message::{Hello, Message},
     topology::{
-        ClusterId, Epoch, Topology,
+        Ballot, ClusterId, Topology,
         difference::Difference,
         memory_map::MemoryMap,
         next_topology::{BaseState, CoordinatorInput, copy_id, next_topology},
@@ -92,7 +92,7 @@ impl LocalState<'_> {
                 return Some(&self.volume.saved.snapshot);
             }
             // A node may exit between its hello and its first topology. Its partitions must wait for its next start.
-            let has_joined = self.reachability.heartbeats.committed(member) != Epoch::default()
+            let has_joined = self.reachability.heartbeats.committed(member) != Ballot::default()
                 || mutant!("partition_is_restored_to_a_node_that_never_joined");
             self.handshakes.kept_by(member).filter(|index| has_joined || index.partitions.is_empty())
         };
@@ -119,9 +119,9 @@ pub(crate) struct Coordinator {
     /// The highest counter seen in any answer.
     highest_seen: u64,
     /// The last possibly committed topology that excluded this member.
-    left_out_by: Option<Epoch>,
-    /// The last epoch and input that needed no proposal, so that an idle tick can skip planning.
-    nothing_to_do: Option<(Epoch, CoordinatorInput)>,
+    left_out_by: Option<Ballot>,
+    /// The last ballot and input that needed no proposal, so that an idle tick can skip planning.
+    nothing_to_do: Option<(Ballot, CoordinatorInput)>,
     /// The input of the last proposal, without sync progress, and its time.
     last_proposal: Option<(CoordinatorInput, Millis)>,
     /// The sizes that plans are based on, and when they were collected.
@@ -270,13 +270,13 @@ impl Coordinator {
         let indexes = input.returned.values().filter(|index| index.cluster.is_same_cluster(base.cluster));
         let saved = indexes.flat_map(|index| &index.partitions).map(|kept| kept.last.epoch.0);
         let seen = [self.highest_seen, local.voter.promised().counter, heard.counter];
-        let counter = seen.into_iter().chain(saved).fold(accepted.epoch.counter, u64::max) + 1;
-        let unfinished = accepted.epoch.max(heard) > base.epoch;
+        let counter = seen.into_iter().chain(saved).fold(accepted.ballot.counter, u64::max) + 1;
+        let unfinished = accepted.ballot.max(heard) > base.ballot;
         if !unfinished {
             if self.can_wait(&base, &input, cx.now()) {
                 return;
             }
-            let considered = Some((base.epoch, input));
+            let considered = Some((base.ballot, input));
             if self.nothing_to_do == considered {
                 return;
             }
@@ -288,25 +288,25 @@ impl Coordinator {
                 return;
             }
         }
-        let epoch = Epoch { counter, proposer: identity.generation.0 };
-        tracing::debug!(epoch = counter, accepted = accepted.epoch.counter, "asking for promises");
+        let epoch = Ballot { counter, proposer: identity.generation.0 };
+        tracing::debug!(epoch = counter, accepted = accepted.ballot.counter, "asking for promises");
         self.proposer = Proposer::prepare(epoch, accepted, cx.now());
         self.send_proposal(Attempt::First, local, cx);
     }
 
-    /// Handles the answer to `Prepare`: a promise, or a rejection with a higher promised epoch.
+    /// Handles the answer to `Prepare`: a promise, or a rejection with a higher promised ballot.
     pub(super) fn promised(
         &mut self,
         from: Sender<'_>,
-        asked: Epoch,
-        promised: Epoch,
+        asked: Ballot,
+        promised: Ballot,
         accepted: Option<Arc<Topology>>,
         local: &mut LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) {
         self.highest_seen = self.highest_seen.max(promised.counter);
-        let Proposer::Preparing { epoch, highest, .. } = &self.proposer else { return };
-        if promised > *epoch {
+        let Proposer::Preparing { ballot, highest, .. } = &self.proposer else { return };
+        if promised > *ballot {
             self.proposer = Proposer::Idle;
             return;
         }
@@ -318,30 +318,30 @@ impl Coordinator {
         let Some(id) = ids.map(|member| member.id).max() else { return };
         let replaced = local.liveness().replaced(highest, cx);
         let Some((base, complete)) = self.proposer.promised(id, asked, accepted, &replaced) else { return };
-        self.highest_seen = self.highest_seen.max(base.epoch.counter);
+        self.highest_seen = self.highest_seen.max(base.ballot.counter);
         let remembering = base.voters().filter(|member| !replaced.contains(&member.id)).count();
         let quorum_lost = remembering < base.quorum as usize;
         if quorum_lost && !self.may_go_on_alone(&base, asked, local, cx) {
             self.proposer = Proposer::Idle;
             return;
         }
-        if base.epoch.counter >= asked.counter {
+        if base.ballot.counter >= asked.counter {
             // Another proposer has used this counter. A partition's epoch is the counter alone, so reusing it could
             // give one epoch two primaries (rule T1, two rounds; rule W1, versions).
             self.proposer = Proposer::Idle;
             return;
         }
         let identity = &cx.shared.config.identity;
-        let is_repeated = base.epoch.proposer == identity.generation.0 || self.left_out_by == Some(base.epoch);
+        let is_repeated = base.ballot.proposer == identity.generation.0 || self.left_out_by == Some(base.ballot);
         if !identity.runs_in(&base) && (!is_repeated || mutant!("left_out_coordinator_never_judges")) {
             // The others have excluded this member, so its view of them is suspect: restart the listening period before
             // declaring any member down. Do so only once per topology, or this member would never detect other
             // failures.
-            self.left_out_by = Some(base.epoch);
+            self.left_out_by = Some(base.ballot);
             local.reachability.restart_listening(cx.now());
         }
         let known = match (local.voter.committed(), complete) {
-            (Some(topology), _) if topology.epoch == base.epoch => BaseState::Committed,
+            (Some(topology), _) if topology.ballot == base.ballot => BaseState::Committed,
             (_, true) => BaseState::HighestOfAll,
             (_, false) => BaseState::MayBeCommitted,
         };
@@ -355,7 +355,7 @@ impl Coordinator {
     fn may_go_on_alone(
         &mut self,
         base: &Topology,
-        asked: Epoch,
+        asked: Ballot,
         local: &LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) -> bool {
@@ -371,7 +371,7 @@ impl Coordinator {
         // The lost voters may have committed topologies without this member, so skip the counters that they may have
         // used.
         let skipped = mutant!("counters_of_a_forgotten_majority_are_used_again", FORGOTTEN_COUNTERS, 0);
-        let unknown = base.epoch.counter + skipped;
+        let unknown = base.ballot.counter + skipped;
         if asked.counter < unknown {
             self.highest_seen = self.highest_seen.max(unknown);
         }
@@ -383,22 +383,22 @@ impl Coordinator {
         base: &Arc<Topology>,
         known: BaseState,
         input: CoordinatorInput,
-        epoch: Epoch,
+        ballot: Ballot,
         local: &mut LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) {
-        let next = next_topology(base, &input, epoch.counter, known);
+        let next = next_topology(base, &input, ballot.counter, known);
         self.proposed_for(input, cx.now());
         // An accepted topology may already be committed, so complete it even if nothing else changes.
         let unfinished =
-            known != BaseState::Committed || local.reachability.highest_accepted(base, cx.now()) > base.epoch;
+            known != BaseState::Committed || local.reachability.highest_accepted(base, cx.now()) > base.ballot;
         let Some(mut topology) = next.or_else(|| unfinished.then(|| (**base).clone())) else {
             self.proposer = Proposer::Idle;
             return;
         };
-        debug_assert!(epoch.counter > base.epoch.counter, "rule T1: {epoch:?} is proposed after {:?}", base.epoch);
-        topology.epoch = epoch;
-        tracing::debug!(epoch = epoch.counter, base = base.epoch.counter, ?known, "proposing a topology");
+        debug_assert!(ballot.counter > base.ballot.counter, "rule T1: {ballot:?} is proposed after {:?}", base.ballot);
+        topology.ballot = ballot;
+        tracing::debug!(epoch = ballot.counter, base = base.ballot.counter, ?known, "proposing a topology");
         self.proposer = Proposer::propose(Some(base.clone()), Arc::new(topology), cx.now());
         self.send_proposal(Attempt::First, local, cx);
     }
@@ -407,15 +407,15 @@ impl Coordinator {
         self.sent = cx.now();
         let messages: Vec<(MemberName, Message)> = match &self.proposer {
             Proposer::Idle => return,
-            Proposer::Preparing { epoch, highest, .. } => {
+            Proposer::Preparing { ballot, highest, .. } => {
                 // Ask non-voters only on a retry, when too few voters have answered.
                 let asked = highest.members.iter().filter(|member| member.has_vote || attempt == Attempt::Repeated);
-                asked.map(|member| (member.name.clone(), Message::Prepare(*epoch))).collect()
+                asked.map(|member| (member.name.clone(), Message::Prepare(*ballot))).collect()
             }
             Proposer::Proposing { base, topology, .. } => {
                 let known = base.as_ref().filter(|_| attempt == Attempt::First);
                 let difference = known.and_then(|base| Difference::between(base, topology)).map(Box::new);
-                let has = |name: &MemberName, base: Epoch| {
+                let has = |name: &MemberName, base: Ballot| {
                     topology.named(name).is_some_and(|member| local.reachability.heartbeats.committed(member) == base)
                 };
                 let message = |name: &MemberName| match &difference {
@@ -436,7 +436,7 @@ impl Coordinator {
     /// anything until they have accepted it.
     fn remind_new_generations(&self, local: &LocalState<'_>, cx: &mut CallContext<'_>) {
         let Proposer::Preparing { highest, .. } = &self.proposer else { return };
-        if local.voter.committed().is_some_and(|known| known.epoch >= highest.epoch) {
+        if local.voter.committed().is_some_and(|known| known.ballot >= highest.ballot) {
             return;
         }
         for member in &highest.members {
@@ -446,23 +446,23 @@ impl Coordinator {
         }
     }
 
-    /// Handles the answer to `Propose`: an acceptance, or a rejection with a higher promised epoch.
+    /// Handles the answer to `Propose`: an acceptance, or a rejection with a higher promised ballot.
     /// Announces and returns the topology once it is committed.
     pub(super) fn accepted(
         &mut self,
         from: Sender<'_>,
-        epoch: Epoch,
-        promised: Epoch,
+        ballot: Ballot,
+        promised: Ballot,
         handed_over: &HandedOver,
         local: &LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) -> Option<Committed> {
         self.highest_seen = self.highest_seen.max(promised.counter);
         let Proposer::Proposing { topology, base, .. } = &self.proposer else { return None };
-        if topology.epoch != epoch {
+        if topology.ballot != ballot {
             return None;
         }
-        if promised > epoch {
+        if promised > ballot {
             self.proposer = Proposer::Idle;
             return None;
         }
@@ -472,7 +472,7 @@ impl Coordinator {
         let ids: BTreeSet<MemberId> = listed.map(|member| member.id).collect();
         let replaced = base.as_ref().map(|base| local.liveness().replaced(base, cx)).unwrap_or_default();
         for id in ids {
-            self.proposer.accepted(id, epoch, handed_over.clone());
+            self.proposer.accepted(id, ballot, handed_over.clone());
         }
         // A voter that has exited can't object to a higher quorum, whatever its volume has. The topology there may
         // exclude this member, which would then never learn it.
@@ -483,12 +483,12 @@ impl Coordinator {
         let known = local.voter.committed().map(|known| (&**known, exited(known)));
         let (topology, handed_over) = self.proposer.committed(&replaced, known.as_ref())?;
         let Proposer::Proposing { base, .. } = std::mem::take(&mut self.proposer) else { return None };
-        tracing::debug!(epoch = epoch.counter, ?handed_over, "a quorum has accepted the proposed topology");
+        tracing::debug!(epoch = ballot.counter, ?handed_over, "a quorum has accepted the proposed topology");
         let own_name = cx.own_name();
         for name in recipients(&topology, base.as_deref()).iter().filter(|name| *name != own_name) {
             let handed_over = handed_over.clone();
             let message = if topology.named(name).is_some() {
-                Message::Commit { epoch, handed_over }
+                Message::Commit { ballot, handed_over }
             } else {
                 Message::Committed { topology: topology.clone(), handed_over }
             };

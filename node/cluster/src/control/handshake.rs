@@ -254,7 +254,7 @@ impl Handshakes {
     pub(super) fn remembered(&self, known: &Topology, now: Millis) -> Option<Arc<Topology>> {
         let fresh = self.hellos.values().filter(|received| received.is_fresh(now) && received.hello.topology.is_none());
         let topologies = fresh.filter_map(|received| received.hello.saved.topology.as_ref());
-        let higher = topologies.filter(|topology| topology.cluster == known.cluster && topology.epoch > known.epoch);
-        higher.max_by_key(|topology| topology.epoch).cloned()
+        let higher = topologies.filter(|topology| topology.cluster == known.cluster && topology.ballot > known.ballot);
+        higher.max_by_key(|topology| topology.ballot).cloned()
     }
 }

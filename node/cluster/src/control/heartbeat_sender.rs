@@ -10,7 +10,7 @@ use crate::{
     call::CallContext,
     membership::member::Member,
     protocol::message::Message,
-    topology::{Epoch, voter::Voter},
+    topology::{Ballot, voter::Voter},
 };
 
 /// Maximum age of the reports that non-voters have of each other.
@@ -45,7 +45,7 @@ impl HeartbeatSender {
         let Timing { heartbeat, lease, .. } = cx.shared.config.timing;
         // Send less often in a large cluster, whose voters answer many members.
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
-        let accepted = voter.accepted_epoch();
+        let accepted = voter.accepted_ballot();
         let report = Box::new(cx.shared.heartbeat_report());
         let sizes = cx.shared.primary_sizes();
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
@@ -64,10 +64,10 @@ impl HeartbeatSender {
             self.next_report = cx.now() + REPORT_INTERVAL;
         }
         // A member without a topology sends no heartbeats, so it must be contacted to learn that it lacks one.
-        let lacks_topology = |member: &Member| reachability.heartbeats.committed(member) == Epoch::default();
+        let lacks_topology = |member: &Member| reachability.heartbeats.committed(member) == Ballot::default();
         let is_recipient = |member: &&Member| to_all || member.has_vote || (hears_all && lacks_topology(member));
         for member in topology.members.iter().filter(|member| member.name != *own_name).filter(is_recipient) {
-            let committed = topology.epoch;
+            let committed = topology.ballot;
             let report = report.clone();
             let silent = silent.clone();
             cx.send(

@@ -12,7 +12,7 @@ use mizuya_store::clock::Millis;
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     protocol::message::{MemberReport, Path},
-    topology::{Epoch, Topology},
+    topology::{Ballot, Topology},
 };
 
 /// A member is unreachable after this many missing heartbeats in a row (rule T5, the coordinator).
@@ -48,9 +48,9 @@ pub(crate) struct Contact {
     pub(crate) confirmed: Option<Millis>,
     /// When the stream to the peer broke, if nothing has been heard since.
     closed: Option<Millis>,
-    /// The epoch of the highest topology that the peer has accepted.
-    pub(crate) accepted: Epoch,
-    pub(crate) committed: Epoch,
+    /// The ballot of the highest topology that the peer has accepted.
+    pub(crate) accepted: Ballot,
+    pub(crate) committed: Ballot,
     pub(crate) report: MemberReport,
     /// How the last heartbeat arrived.
     pub(crate) path: Path,
@@ -67,9 +67,9 @@ impl Contact {
 
 /// The content of a heartbeat.
 pub(crate) struct Heartbeat {
-    /// The epoch of the highest topology that the sender has accepted.
-    pub(crate) accepted: Epoch,
-    pub(crate) committed: Epoch,
+    /// The ballot of the highest topology that the sender has accepted.
+    pub(crate) accepted: Ballot,
+    pub(crate) committed: Ballot,
     pub(crate) report: MemberReport,
     /// The members that the sender doesn't hear.
     pub(crate) silent: Vec<MemberId>,
@@ -98,8 +98,8 @@ impl Heartbeats {
             heard: now,
             confirmed: None,
             closed: None,
-            accepted: Epoch::default(),
-            committed: Epoch::default(),
+            accepted: Ballot::default(),
+            committed: Ballot::default(),
             report: MemberReport::default(),
             path: Path::Direct,
         };
@@ -177,8 +177,8 @@ impl Heartbeats {
         !self.silent.get(name).is_some_and(|silent| silent.contains(&other))
     }
 
-    /// Returns the committed epoch that a member last reported, or zero if this generation has reported none.
-    pub(crate) fn committed(&self, member: &Member) -> Epoch {
+    /// Returns the committed ballot that a member last reported, or zero if this generation has reported none.
+    pub(crate) fn committed(&self, member: &Member) -> Ballot {
         let contact = self.members.get(&member.name).filter(|contact| contact.generation == member.generation);
         contact.map(|contact| contact.committed).unwrap_or_default()
     }
@@ -283,7 +283,7 @@ mod tests {
         let copy = Copy::new(MemberId(2), SyncState::InSync, 1);
         Topology {
             cluster: ClusterId(1),
-            epoch: Epoch::default(),
+            ballot: Ballot::default(),
             hash_seed: 0,
             live: LiveSettings::default(),
             quorum: 2,

@@ -9,11 +9,11 @@ use std::{collections::BTreeSet, time::Duration};
 use mizuya_store::clock::Millis;
 
 use super::{
-    absent::Absences,
     bootstrap::{ReceivedHello, replaces},
     change_requests::ReceivedRequests,
     handshake::Handshakes,
     reachability::Reachability,
+    recovery::Absences,
 };
 use crate::{
     call::CallContext,
@@ -41,7 +41,7 @@ impl Liveness<'_> {
         // A restarted node whose volume has a higher topology doesn't count yet: that topology must be learned first.
         let knows_more = |received: &ReceivedHello| {
             let memory = received.hello.saved.topology.as_ref();
-            memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.epoch > topology.epoch)
+            memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.ballot > topology.ballot)
         };
         self.exited_except(topology, knows_more, cx)
     }

@@ -1,12 +1,12 @@
 //! The control plane of one member: membership, the coordinator, and agreement on the topology.
 //!
 //! [`Control`] receives all messages that are not about data, and the control tick. Its methods are in this file and in
-//! [`voting`]. They call its parts, none of which calls back. Only `Recovery` is not a part: it locks `Control` when it
-//! finishes. In the order of a cluster's life:
+//! [`voting`]. They call its parts, none of which calls back. Only `SnapshotLoad` is not a part: it locks `Control`
+//! when it finishes. In the order of a cluster's life:
 //!
 //! | file | type | what happens |
 //! |---|---|---|
-//! | [`recovery`] | `Recovery` | a node loads the snapshot of its previous generation |
+//! | [`snapshot_load`] | `SnapshotLoad` | a node loads the snapshot of its previous generation |
 //! | [`handshake`] | `Handshakes` | nodes exchange hellos; nodes with incompatible settings are refused |
 //! | [`bootstrap`] | `Bootstrap` | a node without a topology decides whether to start a cluster |
 //! | [`coordinator`] | `Coordinator` | the coordinator starts a cluster, plans the next topology and proposes it |
@@ -19,7 +19,7 @@
 //! | [`read_leases`] | `ReadLeases` | members confirm the leases under which replicas answer reads |
 //! | [`change_requests`] | `OwnRequests`, `ReceivedRequests` | members ask the coordinator for changes |
 //! | [`reachability`] | `Reachability` | heartbeats and the failure detector show which members are down |
-//! | [`absent`] | `Absences` | the survivors of a lost quorum wait for the silent voters |
+//! | [`recovery`] | `Absences` | the survivors of a lost quorum wait for the silent voters |
 //! | [`missing`] | `MissingMembers` | the deadlines of members that are away or down pass |
 //! | [`inventory`] | `Inventory` | members learn the sizes of the partitions |
 //! | [`liveness`] | `Liveness` | members conclude which peers have exited, and which one coordinates |
@@ -27,7 +27,6 @@
 //! | [`volume`] | `Volume` | topologies and snapshots are stored on this member's volume |
 //! | [`departure`] | `Departure` | this member leaves, or rejoins |
 
-pub(crate) mod absent;
 pub(crate) mod bootstrap;
 pub(crate) mod change_requests;
 pub(crate) mod cluster_merge;
@@ -44,6 +43,7 @@ mod pending_accept;
 pub(crate) mod reachability;
 mod read_leases;
 pub(crate) mod recovery;
+pub(crate) mod snapshot_load;
 #[cfg(test)]
 mod tests;
 mod transition;
@@ -55,7 +55,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use mizuya_store::clock::{Clock, Millis};
 
 use self::{
-    absent::Absences,
     bootstrap::mismatch,
     change_requests::{OwnRequests, ReceivedRequests},
     cluster_merge::ClusterMerge,
@@ -71,6 +70,7 @@ use self::{
     pending_accept::PendingAccept,
     reachability::{Reachability, Verdict},
     read_leases::ReadLeases,
+    recovery::Absences,
     volume::{SavedParts, Volume},
 };
 use crate::{
@@ -84,7 +84,7 @@ use crate::{
         snapshot::Header,
     },
     replica::{CopyReports, ReadyReply},
-    topology::{Epoch, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
+    topology::{Ballot, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
 };
 
 /// Within this time, a running coordinator repeats its proposal or sends the committed topology.
@@ -195,9 +195,9 @@ impl Control {
             return;
         }
         let Shared { view, config, .. } = shared;
-        let accepted = self.voter.accepted_epoch();
-        let committed = self.voter.committed().map(|topology| topology.epoch);
-        let published = view.routing().topology.as_ref().map(|topology| topology.epoch);
+        let accepted = self.voter.accepted_ballot();
+        let committed = self.voter.committed().map(|topology| topology.ballot);
+        let published = view.routing().topology.as_ref().map(|topology| topology.ballot);
         debug_assert!(published == committed, "rule T2: commands follow {published:?} instead of {committed:?}");
         if view.has_lease(Millis(0)) {
             let runs = [self.voter.committed(), self.voter.accepted()]
@@ -226,7 +226,7 @@ impl Control {
             Message::Refused(refusal) => self.refused(from.name, &refusal, None, cx),
             Message::Heartbeat { sent, accepted, committed, report, silent, sizes } => {
                 // A member that has missed topologies may report partitions that it no longer has.
-                if self.voter.committed().is_none_or(|topology| topology.epoch <= committed) {
+                if self.voter.committed().is_none_or(|topology| topology.ballot <= committed) {
                     self.inventory.record(&sizes);
                 }
                 if !self.handshakes.is_replaced(from.name, from.generation, cx.now()) {
@@ -260,15 +260,15 @@ impl Control {
                     self.accept(from.name, &Arc::new(topology), cx);
                 }
             }
-            Message::Accepted { epoch, promised, handed_over } => {
+            Message::Accepted { ballot, promised, handed_over } => {
                 let (coordinator, local) = self.coordinator();
-                if let Some(committed) = coordinator.accepted(from, epoch, promised, &handed_over, &local, cx) {
+                if let Some(committed) = coordinator.accepted(from, ballot, promised, &handed_over, &local, cx) {
                     self.commit(&committed.topology, committed.handed_over, cx);
                 }
             }
             Message::Committed { topology, handed_over } => self.commit(&topology, handed_over, cx),
-            Message::Commit { epoch, handed_over } => {
-                match self.voter.accepted().filter(|topology| topology.epoch == epoch).cloned() {
+            Message::Commit { ballot, handed_over } => {
+                match self.voter.accepted().filter(|topology| topology.ballot == ballot).cloned() {
                     Some(topology) => self.commit(&topology, handed_over, cx),
                     None => cx.send(from.name, Message::TopologyWanted),
                 }
@@ -353,7 +353,7 @@ impl Control {
             factor: config.live.factor,
             partitions: config.partitions,
             zone: identity.zone.clone(),
-            topology: topology.map(|topology| (topology.cluster, topology.epoch)),
+            topology: topology.map(|topology| (topology.cluster, topology.ballot)),
             joining: self.wants_to_join(),
             machine: identity.machine.clone(),
             rejoins: self.departure.rejoins,
@@ -447,7 +447,7 @@ impl Control {
 
     /// Answers a heartbeat. Confirms the sender's lease, unless the highest accepted topology excludes the sender
     /// (rule W7, leases).
-    fn answer_heartbeat(&mut self, from: Sender<'_>, sent: u64, theirs: Epoch, cx: &mut CallContext<'_>) {
+    fn answer_heartbeat(&mut self, from: Sender<'_>, sent: u64, theirs: Ballot, cx: &mut CallContext<'_>) {
         let runs = |topology: &&Arc<Topology>| {
             topology.with_generation(from.name, from.generation).is_some_and(|member| member.state.is_live())
         };
@@ -459,12 +459,12 @@ impl Control {
         if self.voter.accepted().is_none_or(|topology| topology.hears_all(cx.own_name())) {
             let read_lease = confirms.then(|| self.grant_read_lease(from, theirs, cx)).flatten();
             debug_assert!(
-                read_lease.is_none_or(|counter| counter == self.voter.accepted_epoch().counter),
+                read_lease.is_none_or(|counter| counter == self.voter.accepted_ballot().counter),
                 "rule H1: a read lease is renewed for topology {read_lease:?}, after a later one was accepted"
             );
             cx.send(from.name, Message::HeartbeatAck { sent, confirms, read_lease });
         }
-        let ours = self.voter.committed().map(|topology| topology.epoch).unwrap_or_default();
+        let ours = self.voter.committed().map(|topology| topology.ballot).unwrap_or_default();
         if ours > theirs {
             self.send_topology(from.name, cx);
         } else if theirs > ours {
@@ -474,9 +474,9 @@ impl Control {
 
     /// Renews the read lease of a member that has committed `theirs`, unless this voter has accepted another topology
     /// (rule H1, read leases). Returns the topology's counter.
-    fn grant_read_lease(&mut self, to: Sender<'_>, theirs: Epoch, cx: &CallContext<'_>) -> Option<u64> {
+    fn grant_read_lease(&mut self, to: Sender<'_>, theirs: Ballot, cx: &CallContext<'_>) -> Option<u64> {
         let topology = self.voter.accepted().filter(|topology| read_leases::may_hold(topology, to))?;
-        if topology.epoch != theirs && !mutant!("read_lease_is_renewed_for_an_old_topology") {
+        if topology.ballot != theirs && !mutant!("read_lease_is_renewed_for_an_old_topology") {
             return None;
         }
         self.read_leases.grant(to, theirs, cx.now() + cx.shared.config.timing.longest_lease);
@@ -508,7 +508,7 @@ impl Control {
         let own = Sender { name: &config.identity.name, generation: config.identity.generation };
         // A near cache entry could be older than the value that a replica has just returned (rule C4, near cache).
         let may_read = |topology: &&Arc<Topology>| {
-            (topology.epoch == self.voter.accepted_epoch() || mutant!("replica_reads_after_it_has_accepted"))
+            (topology.ballot == self.voter.accepted_ballot() || mutant!("replica_reads_after_it_has_accepted"))
                 && read_leases::may_hold(topology, own)
                 && config.near_cache.ttl.is_zero()
         };
@@ -665,7 +665,7 @@ impl Control {
         let Some(topology) = self.voter.committed() else { return false };
         let Some(own) = shared.config.identity.in_topology(topology) else { return false };
         let mut peers = topology.live().filter(|member| member.id != own.id && topology.are_in_touch(own, member));
-        peers.any(|member| self.reachability.heartbeats.committed(member) < topology.epoch)
+        peers.any(|member| self.reachability.heartbeats.committed(member) < topology.ballot)
             && !mutant!("member_exits_before_its_peers_know")
     }
 
@@ -697,7 +697,7 @@ impl Control {
         // A member without a quorum may learn it from the volumes of restarted nodes (rule S1, restored snapshots).
         self.reachability.without_lease.filter(|since| cx.now() >= *since + ABANDONED_AFTER)?;
         let higher = self.handshakes.remembered(self.voter.accepted()?, cx.now())?;
-        let counter = higher.epoch.counter;
+        let counter = higher.ballot.counter;
         (!cx.shared.config.identity.runs_in(&higher)).then(|| {
             format!("restarted members have saved topology {counter}, which excludes this process; restarting")
         })
@@ -719,13 +719,8 @@ impl Control {
     }
 
     /// Returns `None` if no snapshot should be written now: see [`Volume::snapshot_header`].
-    pub(crate) fn snapshot_header(
-        &self,
-        recovering_partitions: usize,
-        shared: &Shared,
-        clock: Clock,
-    ) -> Option<Header> {
-        self.volume.snapshot_header(self.topology_to_save()?, recovering_partitions, shared, clock)
+    pub(crate) fn snapshot_header(&self, loading_partitions: usize, shared: &Shared, clock: Clock) -> Option<Header> {
+        self.volume.snapshot_header(self.topology_to_save()?, loading_partitions, shared, clock)
     }
 
     // ---- time

@@ -5,14 +5,14 @@ use mizuya_store::{clock::Millis, partition::Partition};
 use crate::{
     call::CallContext,
     membership::member::{MemberId, MemberName},
-    topology::{Assignment, Epoch, Topology, proposer::HandedOver},
+    topology::{Assignment, Ballot, Topology, proposer::HandedOver},
 };
 
 /// An accepted topology that can't be acknowledged yet: local primaries still wait for their replicas' last
 /// confirmations, or an excluded member may still hold a lease.
 pub(super) struct PendingAccept {
     pub(super) coordinator: MemberName,
-    pub(super) epoch: Epoch,
+    pub(super) ballot: Ballot,
     /// Partitions whose primary role this member loses, each with its successor. A closed cluster has none.
     pub(super) handing_over: Vec<(Partition, Option<MemberId>)>,
     pub(super) leases_until: Millis,

@@ -26,7 +26,7 @@ use crate::{
     call::Shared,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     protocol::message::Path,
-    topology::{Epoch, Topology, view::View},
+    topology::{Ballot, Topology, view::View},
 };
 
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
@@ -175,7 +175,7 @@ impl Reachability {
     }
 
     /// The highest topology that a reachable voter has accepted.
-    pub(super) fn highest_accepted(&self, topology: &Topology, now: Millis) -> Epoch {
+    pub(super) fn highest_accepted(&self, topology: &Topology, now: Millis) -> Ballot {
         let reached = topology.voters().filter(|member| self.reaches(member, now));
         let accepted = reached.filter_map(|member| self.heartbeats.get(&member.name)).map(|contact| contact.accepted);
         accepted.max().unwrap_or_default()
@@ -183,7 +183,7 @@ impl Reachability {
 
     /// Whether a reachable member has committed a higher topology.
     pub(super) fn is_behind(&self, topology: &Topology, now: Millis) -> bool {
-        topology.live().any(|member| self.reaches(member, now) && self.heartbeats.committed(member) > topology.epoch)
+        topology.live().any(|member| self.reaches(member, now) && self.heartbeats.committed(member) > topology.ballot)
     }
 
     /// The member that proposes topologies now: of the reachable voters, the one that joined first (rule T5, the

@@ -11,7 +11,7 @@ use mizuya_store::clock::Millis;
 use super::{Sender, heartbeats::quorum_confirmed};
 use crate::{
     membership::member::{Generation, Member, MemberName},
-    topology::{Epoch, Topology},
+    topology::{Ballot, Topology},
 };
 
 type Process = (MemberName, Generation);
@@ -21,7 +21,7 @@ pub(super) struct ReadLeases {
     /// For each voter: the counter of the topology, and the send time of the newest heartbeat that it has confirmed.
     confirmed: BTreeMap<Process, (u64, Millis)>,
     /// The read leases that this member has confirmed as a voter: their topology, and when they expire.
-    granted: BTreeMap<Process, (Epoch, Millis)>,
+    granted: BTreeMap<Process, (Ballot, Millis)>,
 }
 
 /// Whether a member's replicas answer reads in a topology. The next topology must not wait for a member that may exit.
@@ -32,20 +32,20 @@ pub(super) fn may_hold(topology: &Topology, member: Sender<'_>) -> bool {
 
 impl ReadLeases {
     /// Records that this voter has renewed a member's read lease.
-    pub(super) fn grant(&mut self, to: Sender<'_>, epoch: Epoch, until: Millis) {
-        self.granted.insert((to.name.clone(), to.generation), (epoch, until));
+    pub(super) fn grant(&mut self, to: Sender<'_>, ballot: Ballot, until: Millis) {
+        self.granted.insert((to.name.clone(), to.generation), (ballot, until));
     }
 
     /// Ends a member's read lease if it has accepted a later topology. Returns whether it had such a lease.
-    pub(super) fn release(&mut self, member: Sender<'_>, accepted: Epoch) -> bool {
+    pub(super) fn release(&mut self, member: Sender<'_>, accepted: Ballot) -> bool {
         let process = (member.name.clone(), member.generation);
-        self.granted.get(&process).is_some_and(|(epoch, _)| *epoch < accepted)
+        self.granted.get(&process).is_some_and(|(ballot, _)| *ballot < accepted)
             && self.granted.remove(&process).is_some()
     }
 
-    /// Whether a member may still read under a topology before `epoch`, with this voter's confirmation.
-    pub(super) fn are_held_before(&self, epoch: Epoch, now: Millis) -> bool {
-        self.granted.values().any(|(granted, until)| *granted < epoch && now < *until)
+    /// Whether a member may still read under a topology before `ballot`, with this voter's confirmation.
+    pub(super) fn are_held_before(&self, ballot: Ballot, now: Millis) -> bool {
+        self.granted.values().any(|(granted, until)| *granted < ballot && now < *until)
     }
 
     /// Records a voter's confirmation of the heartbeat that this member sent at `sent`.
@@ -58,7 +58,7 @@ impl ReadLeases {
     pub(super) fn until(&self, topology: &Topology, me: &MemberName, lease: Duration) -> Option<Millis> {
         let sent = |voter: &Member| {
             let (counter, sent) = self.confirmed.get(&(voter.name.clone(), voter.generation))?;
-            let is_current = *counter == topology.epoch.counter;
+            let is_current = *counter == topology.ballot.counter;
             (is_current || mutant!("read_lease_outlives_its_topology")).then_some(*sent)
         };
         quorum_confirmed(topology, me, sent).map(|sent| sent + lease)

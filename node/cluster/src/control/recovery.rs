@@ -1,224 +1,118 @@
-//! Reads back the snapshot of an earlier generation, before the node joins its cluster.
+//! Recovery from a lost quorum: who may decide when too few voters remember the topology (rule T4, who may vote;
+//! rules V2, V5 and V7, how a cluster comes back).
+//!
+//! Normally a quorum of voters decides. After a larger loss, the survivors continue once they know that no other group
+//! of members can:
+//!
+//! 1. A voter has exited if a new generation of it sends a hello, or if the operator reports its exit.
+//! 2. Other silent voters are given up after [`SILENCE_LIMIT`], provided that more than half of all members are
+//!    present.
+//! 3. A member whose peers may have committed without it before they exited doesn't continue: it drops its data and
+//!    joins again.
+//!
+//! [`Absences`] tracks the reported exits and the wait. [`Liveness`](super::liveness::Liveness) draws the conclusions.
 
-use std::sync::{Arc, atomic::Ordering};
-
-use bytes::Bytes;
-use mizuya_settings::Restore;
-use mizuya_store::{
-    clock::Millis,
-    entries::{Cause, Database, Groups, Op, Record, mix},
-    partition::Partition,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
-use parking_lot::Mutex;
 
-use super::Control;
+use mizuya_store::clock::Millis;
+
+use super::{handshake::Handshakes, reachability::Reachability};
 use crate::{
-    budget::load_plan::{Candidate, LoadPlan},
-    call::Shared,
-    effects::{Effects, Level},
-    protocol::snapshot::{Coverage, Header, LONG_AGO, Section},
-    replica::Recovered,
-    topology::{Topology, saved_state::SnapshotIndex},
+    call::CallContext,
+    config::SILENCE_LIMIT,
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState},
+    topology::Topology,
 };
 
-/// Loads a snapshot in two passes. [`Recovery::measure`] gets every section, and once the file is known to be intact,
-/// [`Recovery::take`] gets every section again.
-pub struct Recovery<'a> {
-    control: &'a Mutex<Control>,
-    shared: &'a Shared,
-    index: SnapshotIndex,
-    open: Option<OpenPartition>,
-    groups: Arc<Groups>,
-    /// `None` in the second pass if everything fits.
-    plan: Option<LoadPlan>,
-    /// Whether entries were skipped for lack of memory.
-    is_partial: bool,
-    /// When the file's deadlines were converted.
-    now: Millis,
-    /// Expired entries are loaded if everything fits. Otherwise members that start at different times would have
-    /// different entries (rule U4, equal snapshots).
-    expired_bytes: u64,
+/// How long a reported exit is remembered. The operator repeats the report while it matters.
+const REPORT_LIFE: Duration = Duration::from_mins(10);
+/// Maximum number of remembered reports.
+const MAX_REPORTS: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct Absences {
+    /// Generations that have certainly exited, and when that was reported.
+    ended: BTreeMap<(MemberName, Generation), Millis>,
+    /// When the wait for silent voters began. `None` if the present members could not continue without them.
+    waiting_since: Option<Millis>,
 }
 
-/// The partition that is being read.
-struct OpenPartition {
-    partition: Partition,
-    recovered: Recovered,
-    /// Number of entries read so far.
-    entries: u64,
-}
-
-impl<'a> Recovery<'a> {
-    pub(crate) fn new(control: &'a Mutex<Control>, shared: &'a Shared, now: Millis) -> Self {
-        Self {
-            control,
-            shared,
-            index: SnapshotIndex::default(),
-            open: None,
-            groups: shared.partitions.protection.quotas().groups(),
-            plan: Some(LoadPlan::new(shared.partitions.budget())),
-            is_partial: false,
-            now,
-            expired_bytes: 0,
+impl Absences {
+    /// Records that a generation has certainly exited.
+    pub(crate) fn report_ended(&mut self, name: &MemberName, generation: Generation, now: Millis) {
+        self.ended.retain(|_, at| now < *at + REPORT_LIFE);
+        if self.ended.len() < MAX_REPORTS {
+            self.ended.entry((name.clone(), generation)).or_insert(now);
         }
     }
 
-    /// Returns why a snapshot does not belong to this member, or `None` if it can be loaded.
-    pub fn check_header(&self, header: &Header) -> Option<String> {
-        let config = &self.shared.config;
-        if header.name != config.identity.name {
-            return Some(format!("it belongs to {}, and this node is {}", header.name, config.identity.name));
-        }
-        (header.partitions != config.partitions)
-            .then(|| format!("it has {} partitions, but {} are configured", header.partitions, config.partitions))
+    /// Whether the member's exit was reported so long ago that every lease it confirmed has expired.
+    fn has_ended(&self, member: &Member, lease: Duration, now: Millis) -> bool {
+        let reported = self.ended.get(&(member.name.clone(), member.generation));
+        reported.is_some_and(|at| *at + lease <= now)
     }
 
-    /// Adds up the memory that the entries need.
-    pub fn measure(&mut self, section: &Section) {
-        let Section::Entries(records) = section else { return };
-        for record in records {
-            let candidate = self.candidate(record);
-            if self.has_expired(record) {
-                self.expired_bytes += candidate.bytes;
-            } else if let Some(plan) = &mut self.plan {
-                plan.count(&candidate);
-            }
-        }
+    /// Starts or resets the wait for silent voters. Takes the committed topology, because in a merely accepted one the
+    /// silent voters may already have lost their votes.
+    pub(super) fn watch(
+        &mut self,
+        topology: &Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        now: Millis,
+    ) {
+        let remembers = |member: &&Member| reachability.reaches(member, now);
+        let is_silent = |member: &&Member| !reachability.is_present(member, handshakes, now);
+        let quorum = topology.quorum as usize;
+        let has_quorum = topology.voters().filter(remembers).count() >= quorum;
+        let silent = topology.voters().filter(is_silent).count();
+        let members = topology.members.iter().filter(|member| member.state != MemberState::Joining);
+        let present = members.filter(|member| !is_silent(member)).count();
+        let are_most = present * 2 > topology.size();
+        let are_most = are_most || mutant!("half_of_the_members_go_on");
+        let may_go_on = !has_quorum && silent < quorum && are_most;
+        self.waiting_since = if may_go_on { self.waiting_since.or(Some(now)) } else { None };
     }
 
-    /// Returns the bytes of the measured entries that can't be skipped, mostly pinned ones. Call it before
-    /// [`Recovery::take`], which loads them whatever the budget.
-    pub fn required_bytes(&self) -> u64 {
-        self.plan.as_ref().map_or(0, LoadPlan::required)
+    /// Returns the silent voters, and the seconds until the others continue without them: `None` if too few are present
+    /// for that.
+    pub(super) fn awaited<'a>(
+        &self,
+        topology: &'a Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        now: Millis,
+    ) -> (Vec<&'a MemberName>, Option<u64>) {
+        let silent = topology.voters().filter(|member| !reachability.is_present(member, handshakes, now));
+        let left = self.waiting_since.map(|since| (since + SILENCE_LIMIT).since(now).div_ceil(1000));
+        (silent.map(|member| &member.name).collect(), left)
     }
 
-    fn candidate(&self, record: &Record) -> Candidate {
-        // All copies of an entry have the same version, so members tend to choose the same entries.
-        let draw =
-            if continues_collection(record) { 0 } else { mix(record.version.sequence ^ mix(record.version.epoch.0)) };
-        let priority = record.load_priority(&self.groups);
-        Candidate { priority, bytes: record.loaded_bytes(), draw }
-    }
-
-    /// Whether a record is a loaded row that must be skipped: a lossy restore may undo an invalidation that the change
-    /// stream will not repeat (rule G9, fresh or loaded). This applies to every snapshot, because whether a snapshot is
-    /// lossy is decided only after loading.
-    fn may_be_outdated_row(&self, record: &Record) -> bool {
-        let partitions = &self.shared.partitions;
-        let is_row = |(map, key): (&Bytes, &Bytes)| {
-            (*map == partitions.default_map || map == Database::default().refills())
-                && partitions.protection.rules().loads().contains(key)
+    /// Returns the members that have certainly exited, or were waited for long enough.
+    pub(super) fn ended(
+        &self,
+        topology: &Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        cx: &CallContext<'_>,
+    ) -> BTreeSet<MemberId> {
+        let lease = cx.shared.config.timing.longest_lease;
+        let now = cx.now();
+        let waited = self.waiting_since.is_some_and(|since| since + SILENCE_LIMIT <= now);
+        let is_given_up = |member: &Member| {
+            let contact = reachability.heartbeats.get(&member.name);
+            waited
+                && !reachability.is_present(member, handshakes, now)
+                && contact.is_none_or(|contact| contact.heard + SILENCE_LIMIT <= now)
         };
-        self.shared.config.restore == Some(Restore::Lossy) && record.op.entry().is_some_and(is_row)
+        let is_own = |member: &Member| member.name == *cx.own_name();
+        let ended = topology
+            .members
+            .iter()
+            .filter(|member| !is_own(member) && (is_given_up(member) || self.has_ended(member, lease, now)));
+        ended.map(|member| member.id).collect()
     }
-
-    fn has_expired(&self, record: &Record) -> bool {
-        deadline(record).is_some_and(|deadline| deadline < self.now)
-    }
-
-    /// Whether `serveStale` would serve an entry although it is unknown how long ago the entry expired.
-    fn may_be_too_stale(&self, record: &Record) -> bool {
-        let is_served = |(map, key): (&Bytes, &Bytes)| {
-            self.now < self.shared.partitions.protection.rules().stale_until(map, key, LONG_AGO)
-        };
-        deadline(record) == Some(LONG_AGO) && record.op.entry().is_some_and(is_served)
-    }
-
-    /// Loads an entry if the plan admits it.
-    fn load(&mut self, record: Record) {
-        let partitions = &self.shared.partitions;
-        if self.may_be_outdated_row(&record)
-            || self.may_be_too_stale(&record)
-            || self.plan.is_some() && self.has_expired(&record)
-        {
-            self.open.iter_mut().for_each(|open| open.recovered.exact = false);
-            return;
-        }
-        let candidate = self.plan.is_some().then(|| self.candidate(&record));
-        let planned = self.plan.as_mut().zip(candidate);
-        let is_admitted = planned.is_none_or(|(plan, candidate)| plan.admits(&candidate, partitions.bytes()));
-        let Some(open) = &mut self.open else { return };
-        self.is_partial |= !is_admitted;
-        open.recovered.exact &= is_admitted || mutant!("partly_loaded_snapshot_counts_as_exact");
-        let record = match record.op {
-            _ if is_admitted => record,
-            // Remove the partly loaded collection. The store then ignores its later pieces.
-            Op::Edit { map, key, edit, .. } if edit.base.is_some() && !mutant!("half_a_collection_is_loaded") => {
-                Record { version: record.version, op: Op::Remove { map, key, cause: Cause::Deleted } }
-            }
-            _ => return,
-        };
-        partitions.change(open.partition, |copy| copy.recover_entries(&[record]));
-        // Free removed collections here, because no tick runs yet.
-        partitions.take_discarded(&mut Effects::default());
-    }
-
-    /// Loads one section. Sections must be passed in file order.
-    pub fn take(&mut self, section: Section) {
-        let partitions = &self.shared.partitions;
-        match section {
-            Section::Header(header) => {
-                self.index.cluster = header.cluster;
-                self.plan.take_if(|plan| plan.fits(self.expired_bytes));
-            }
-            Section::Partition { partition, last, final_of } => {
-                partitions.apply_rules(&mut partitions.lock(partition));
-                self.open =
-                    Some(OpenPartition { partition, recovered: Recovered { last, final_of, exact: true }, entries: 0 });
-            }
-            Section::Entries(records) => {
-                let Some(open) = &mut self.open else { return };
-                // A removal is a placeholder for a skipped entry, so it doesn't count.
-                open.entries += records.iter().filter(|record| !matches!(record.op, Op::Remove { .. })).count() as u64;
-                for record in records {
-                    self.load(record);
-                }
-            }
-            Section::PartitionEnd { coverage: Coverage::Partial, .. } => self.drop_open_partition(),
-            Section::PartitionEnd { entries, coverage } => {
-                let Some(OpenPartition { partition, recovered, entries: came }) = self.open.take() else { return };
-                let mut copy = partitions.lock(partition);
-                let exact = recovered.exact && coverage == Coverage::Exact && came == entries;
-                copy.finish_recovery(Recovered { exact, ..recovered });
-                self.index.partitions.extend(copy.saved());
-            }
-            Section::End { .. } => {}
-        }
-    }
-
-    fn drop_open_partition(&mut self) {
-        let Some(OpenPartition { partition, recovered, .. }) = self.open.take() else { return };
-        self.shared.partitions.change(partition, |copy| {
-            copy.finish_recovery(recovered);
-            copy.drop_recovered();
-        });
-    }
-
-    /// Completes the recovery. `topology` is the highest one on the volume.
-    pub fn finish(mut self, topology: Option<Topology>, effects: &mut Effects) {
-        // The disk may have failed while a partition was read.
-        self.drop_open_partition();
-        let count = self.index.partitions.len();
-        if count > 0 {
-            let keys: u64 = self.index.partitions.iter().map(|saved| saved.size.keys).sum();
-            effects.log(Level::Info, format!("loaded {count} partitions from the snapshot, with {keys} keys"));
-        }
-        if self.is_partial {
-            let loaded = self.shared.partitions.bytes() >> 20;
-            let text = format!("the snapshot is larger than max_memory: {loaded} MiB were loaded, the rest is evicted");
-            effects.log(Level::Warn, text);
-        }
-        self.shared.counters.snapshot_stored.store(count > 0, Ordering::Relaxed);
-        let topology = topology.filter(|topology| topology.partition_count() == self.shared.config.partitions);
-        self.control.lock().volume.recover(topology, self.index);
-    }
-}
-
-fn deadline(record: &Record) -> Option<Millis> {
-    if let Op::Put { expires, .. } | Op::Edit { expires, .. } = &record.op { *expires } else { None }
-}
-
-/// Whether a record is a further piece of a large collection.
-fn continues_collection(record: &Record) -> bool {
-    matches!(&record.op, Op::Edit { edit, .. } if edit.base.is_some())
 }

@@ -51,7 +51,7 @@ impl Transition<'_> {
         let mut restored = Restored::default();
         cx.effects.erase |= topology.member(me).is_some_and(|m| m.state == MemberState::Leaving(Intent::Depart));
         // A commit may arrive after this member has accepted a higher topology and reported its last versions for it.
-        let next = self.accepted.filter(|accepted| accepted.epoch > topology.epoch);
+        let next = self.accepted.filter(|accepted| accepted.ballot > topology.ballot);
         for (number, assignment) in topology.partitions.iter().enumerate() {
             let partition = Partition(number as u16);
             let former = before.map(|before| &before.partitions[number]);
@@ -62,12 +62,12 @@ impl Transition<'_> {
                 deadline: cx.now() + HANDOVER_TIMEOUT,
             };
             let mut copy = cx.shared.partitions.lock(partition);
-            let recovered = copy.recovered();
+            let loaded = copy.loaded();
             // An unfinished stand-in is no source, and the coordinator counts its memory as free.
-            let may_be_source = recovered.is_some() || mutant!("unfinished_stand_in_is_kept");
+            let may_be_source = loaded.is_some() || mutant!("unfinished_stand_in_is_kept");
             let change = RoleChange {
                 me,
-                counter: topology.epoch.counter,
+                counter: topology.ballot.counter,
                 assignment,
                 names: &names,
                 serve_from: versions.get(&partition).map_or(ServeFrom::Now, caught_up),
@@ -89,7 +89,7 @@ impl Transition<'_> {
                 "rule U1: {partition:?} keeps entries that the coordinator counts as free memory"
             );
             let has_kept_entries = copy.is_primary() && assignment.empty_since < assignment.epoch.0;
-            restored.count(recovered.filter(|_| has_kept_entries), former);
+            restored.count(loaded.filter(|_| has_kept_entries), former);
             copy.release_replies(&mut due);
             cx.schedule_replication(&mut copy);
             if let Some(successor) = copy.usage_recipient() {

@@ -17,7 +17,7 @@ use crate::{
     effects::{Effects, Level, Persist},
     membership::member::{Intent, Member, MemberId, MemberState},
     protocol::snapshot::Header,
-    replica::{PartitionCopy, ReadyReply, Recovered},
+    replica::{Loaded, PartitionCopy, ReadyReply},
     topology::{
         Assignment, Topology,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
@@ -170,7 +170,7 @@ impl Volume {
             let is_awaited = |saved: &SavedPartition| saved.final_of.is_some_and(|id| assignment.vouches_for(id));
             match copy.saved().filter(is_awaited).filter(|_| !mutant!("member_that_was_down_offers_nothing")) {
                 Some(saved) => partitions.push(saved),
-                None if was_split => cx.shared.partitions.accounted(&mut copy, PartitionCopy::drop_recovered),
+                None if was_split => cx.shared.partitions.accounted(&mut copy, PartitionCopy::drop_loaded),
                 None => {}
             }
         }
@@ -185,7 +185,7 @@ impl Volume {
         let is_unserved = |saved: &SavedPartition| {
             saved.size.keys > 0
                 && saved.last.epoch.0 < topology.assignment(saved.partition).empty_since
-                && cx.shared.partitions.lock(saved.partition).recovered().is_some()
+                && cx.shared.partitions.lock(saved.partition).loaded().is_some()
         };
         if self.saved.topology.is_some() && self.saved.snapshot.partitions.iter().any(is_unserved) {
             cx.effects.keep_unserved = self.saved.topology.take();
@@ -198,11 +198,11 @@ impl Volume {
     }
 
     /// Returns the header for a snapshot, or `None` if none should be written now. A periodic snapshot waits until all
-    /// recovered partitions have a role. A departing member writes one only if it still holds partitions.
+    /// loaded partitions have a role. A departing member writes one only if it still holds partitions.
     pub(super) fn snapshot_header(
         &self,
         topology: &Topology,
-        recovering_partitions: usize,
+        loading_partitions: usize,
         shared: &Shared,
         clock: Clock,
     ) -> Option<Header> {
@@ -211,14 +211,14 @@ impl Volume {
         let departs = me.state == MemberState::Leaving(Intent::Depart);
         let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
         let retired = self.is_retired();
-        if departs && !(retired && holds) || !retired && recovering_partitions > 0 {
+        if departs && !(retired && holds) || !retired && loading_partitions > 0 {
             return None;
         }
         Some(Header {
             cluster: topology.cluster,
             name: identity.name.clone(),
             generation: identity.generation,
-            epoch: topology.epoch.counter,
+            epoch: topology.ballot.counter,
             partitions: shared.config.partitions,
             wall: clock.wall,
         })
@@ -227,7 +227,7 @@ impl Volume {
     // ---- what an earlier generation left
 
     /// Stores the topology and the snapshot index that the previous generation left on the volume.
-    pub(crate) fn recover(&mut self, topology: Option<Topology>, snapshot: SnapshotIndex) {
+    pub(crate) fn load(&mut self, topology: Option<Topology>, snapshot: SnapshotIndex) {
         self.is_loading = false;
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
     }
@@ -238,7 +238,7 @@ impl Volume {
         SavedState { topology, snapshot: self.saved.snapshot.clone() }
     }
 
-    /// Drops recovered entries if their snapshot belongs to another cluster.
+    /// Drops loaded entries if their snapshot belongs to another cluster.
     pub(super) fn drop_foreign_entries(&mut self, topology: &Topology, cx: &mut CallContext<'_>) {
         let snapshot = &self.saved.snapshot;
         if snapshot.partitions.is_empty() || snapshot.cluster.is_same_cluster(topology.cluster) {
@@ -246,7 +246,7 @@ impl Volume {
         }
         cx.log(Level::Warn, "the snapshot on the volume belongs to another cluster and is not used");
         for kept in &snapshot.partitions {
-            cx.shared.partitions.change(kept.partition, PartitionCopy::drop_recovered);
+            cx.shared.partitions.change(kept.partition, PartitionCopy::drop_loaded);
         }
         self.saved.snapshot = Arc::default();
     }
@@ -261,13 +261,13 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    /// Counts one partition, unless `recovered` is `None`. `recovered` describes its entries from the snapshot, and
+    /// Counts one partition, unless `loaded` is `None`. `loaded` describes its entries from the snapshot, and
     /// `former` is its previous assignment.
-    pub(crate) fn count(&mut self, recovered: Option<Recovered>, former: Option<&Assignment>) {
-        let Some(recovered) = recovered else { return };
+    pub(crate) fn count(&mut self, loaded: Option<Loaded>, former: Option<&Assignment>) {
+        let Some(loaded) = loaded else { return };
         let held = |id: MemberId| former.is_none_or(|former| former.vouches_for(id));
         self.partitions += 1;
-        self.lossy += u64::from(!recovered.final_of.is_some_and(held));
+        self.lossy += u64::from(!loaded.final_of.is_some_and(held));
     }
 
     pub(crate) fn log(&self, effects: &mut Effects) {
@@ -285,12 +285,12 @@ impl Restored {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::{ClusterId, Epoch, LiveSettings};
+    use crate::topology::{Ballot, ClusterId, LiveSettings};
 
     fn topology(counter: u64) -> Arc<Topology> {
         Arc::new(Topology {
             cluster: ClusterId(1),
-            epoch: Epoch { counter, proposer: 1 },
+            ballot: Ballot { counter, proposer: 1 },
             hash_seed: 0,
             live: LiveSettings::default(),
             quorum: 1,
@@ -303,7 +303,7 @@ mod tests {
     }
 
     fn asked(effects: &mut Effects) -> Option<(u64, u64)> {
-        effects.persist.take().map(|persist| (persist.number, persist.topology.epoch.counter))
+        effects.persist.take().map(|persist| (persist.number, persist.topology.ballot.counter))
     }
 
     #[test]

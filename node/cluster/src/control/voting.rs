@@ -18,11 +18,11 @@ use crate::{
     effects::{Level, Restart},
     membership::member::MemberName,
     protocol::message::Message,
-    topology::{Epoch, Topology, proposer::HandedOver, voter::Acceptance},
+    topology::{Ballot, Topology, proposer::HandedOver, voter::Acceptance},
 };
 
 impl Control {
-    pub(super) fn promise(&mut self, to: &MemberName, asked: Epoch, cx: &mut CallContext<'_>) {
+    pub(super) fn promise(&mut self, to: &MemberName, asked: Ballot, cx: &mut CallContext<'_>) {
         let Some(promised) = self.voter.promise(asked) else { return };
         let is_refused = promised > asked;
         tracing::debug!(
@@ -34,7 +34,7 @@ impl Control {
         );
         // Omit a topology that the coordinator has accepted itself: it is in the coordinator's own promise.
         let knows = |topology: &&Arc<Topology>| {
-            self.reachability.heartbeats.get(to).is_some_and(|contact| contact.accepted >= topology.epoch)
+            self.reachability.heartbeats.get(to).is_some_and(|contact| contact.accepted >= topology.ballot)
         };
         let accepted = self.voter.accepted().filter(|topology| !knows(topology)).cloned();
         self.loopback.deliver(to, Message::Promise { asked, promised, accepted }, cx);
@@ -54,19 +54,19 @@ impl Control {
         match self.voter.accept(topology, cx.now(), proposal_timeout) {
             Acceptance::NotForMe => {}
             Acceptance::Refused(promised) => {
-                let epoch = topology.epoch.counter;
+                let epoch = topology.ballot.counter;
                 tracing::debug!(epoch, promised = promised.counter, coordinator = %from, "refused a topology");
-                let message = Message::Accepted { epoch: topology.epoch, promised, handed_over: HandedOver::new() };
+                let message = Message::Accepted { ballot: topology.ballot, promised, handed_over: HandedOver::new() };
                 self.loopback.deliver(from, message, cx);
             }
             Acceptance::Accepted => {
                 self.proposed_lately = Some(cx.now());
                 let handing_over = prepare_partitions(self.voter.committed().map(AsRef::as_ref), topology, cx);
-                let epoch = topology.epoch.counter;
+                let epoch = topology.ballot.counter;
                 tracing::debug!(epoch, coordinator = %from, ?handing_over, "accepted a topology");
                 self.pending_accept = Some(PendingAccept {
                     coordinator: from.clone(),
-                    epoch: topology.epoch,
+                    ballot: topology.ballot,
                     handing_over,
                     leases_until: self.leases_until(topology, cx),
                 });
@@ -95,7 +95,7 @@ impl Control {
         let lease = cx.shared.config.timing.longest_lease;
         let before = self.voter.committed();
         let granted = self.reachability.heartbeats.granted_until(topology, before.map(AsRef::as_ref), lease);
-        let first_of_cluster = topology.partitions.iter().all(|each| each.epoch.0 == topology.epoch.counter);
+        let first_of_cluster = topology.partitions.iter().all(|each| each.epoch.0 == topology.ballot.counter);
         let forgotten = (!first_of_cluster).then_some(self.started + lease);
         granted.max(forgotten).filter(|_| !mutant!("new_primary_does_not_wait_for_the_old_lease")).unwrap_or_default()
     }
@@ -109,32 +109,38 @@ impl Control {
         let Some(pending) = self.pending_accept.as_ref().filter(|pending| pending.leases_until <= cx.now()) else {
             return;
         };
-        if self.read_leases.are_held_before(pending.epoch, cx.now()) && !mutant!("topology_ignores_read_leases") {
+        if self.read_leases.are_held_before(pending.ballot, cx.now()) && !mutant!("topology_ignores_read_leases") {
             return;
         }
         let _interrupt = cx.shared.task_resources.interrupt.request();
         let Some(handed_over) = pending.freeze_partitions(cx) else { return };
-        if let Some(PendingAccept { coordinator, epoch, .. }) = self.pending_accept.take() {
-            self.check_confirmation(epoch, cx);
-            if let Some(topology) = self.voter.accepted().filter(|topology| topology.epoch == epoch) {
+        if let Some(PendingAccept { coordinator, ballot, .. }) = self.pending_accept.take() {
+            self.check_confirmation(ballot, cx);
+            if let Some(topology) = self.voter.accepted().filter(|topology| topology.ballot == ballot) {
                 // The coordinator may exit before it commits.
                 self.volume.write_last_versions(topology, &handed_over, cx);
             }
-            tracing::debug!(epoch = epoch.counter, %coordinator, ?handed_over, "confirmed a topology");
-            self.loopback.deliver(&coordinator, Message::Accepted { epoch, promised: epoch, handed_over }, cx);
+            tracing::debug!(epoch = ballot.counter, %coordinator, ?handed_over, "confirmed a topology");
+            self.loopback.deliver(&coordinator, Message::Accepted { ballot, promised: ballot, handed_over }, cx);
         }
     }
 
     /// Asserts that no lease which this voter has granted contradicts the topology that it confirms.
-    fn check_confirmation(&self, epoch: Epoch, cx: &CallContext<'_>) {
-        debug_assert!(!self.read_leases.are_held_before(epoch, cx.now()), "rule H2: {epoch:?} overtakes a read lease");
+    fn check_confirmation(&self, ballot: Ballot, cx: &CallContext<'_>) {
+        debug_assert!(
+            !self.read_leases.are_held_before(ballot, cx.now()),
+            "rule H2: {ballot:?} overtakes a read lease"
+        );
         if cfg!(debug_assertions)
-            && let Some(topology) = self.voter.accepted().filter(|it| it.epoch == epoch)
+            && let Some(topology) = self.voter.accepted().filter(|it| it.ballot == ballot)
         {
             let before = self.voter.committed().map(AsRef::as_ref);
             let until =
                 self.reachability.heartbeats.granted_until(topology, before, cx.shared.config.timing.longest_lease);
-            debug_assert!(until <= Some(cx.now()), "rule W7: {epoch:?} excludes a member with a lease until {until:?}");
+            debug_assert!(
+                until <= Some(cx.now()),
+                "rule W7: {ballot:?} excludes a member with a lease until {until:?}"
+            );
         }
     }
 
@@ -147,7 +153,7 @@ impl Control {
         }
         if let Some((before, own)) = before.as_ref().zip(own)
             && before.cluster == topology.cluster
-            && before.epoch < topology.epoch
+            && before.ballot < topology.ballot
             && own.state.is_live()
             && topology.reverts_copy(before, own.id)
             && !mutant!("diverged_copy_counts_as_in_sync")
@@ -162,7 +168,7 @@ impl Control {
         }
         cx.shared.view.set_read_lease(None);
         self.read_leases.retain(topology, cx.now());
-        let epoch = topology.epoch.counter;
+        let epoch = topology.ballot.counter;
         let members = topology.members.len();
         tracing::debug!(epoch, members, quorum = topology.quorum, "committed a topology");
         self.cluster_merge.learn_cluster_age(topology, &self.handshakes, cx.now());

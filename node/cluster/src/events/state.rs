@@ -166,7 +166,7 @@ impl EventsState {
                 changed.extend(std::mem::take(&mut peer.is_dormant).then(|| peer.feed.clone()));
                 return true;
             }
-            if may_rejoin && peer.is_dormant || !peer.is_gone(state, topology.epoch.counter, suspicion_time, now) {
+            if may_rejoin && peer.is_dormant || !peer.is_gone(state, topology.ballot.counter, suspicion_time, now) {
                 return true;
             }
             endings.push(peer.ending(self.promised));

@@ -7,7 +7,7 @@
 pub(crate) mod eviction;
 mod expiry;
 pub(crate) mod pinned;
-mod shedding;
+mod stand_ins;
 
 use std::{
     collections::BTreeMap,
@@ -71,7 +71,7 @@ pub(crate) struct Partitions {
     /// `max_memory` was lowered, and the entries may not fit yet.
     is_shrinking: AtomicBool,
     pub(crate) eviction: EvictionState,
-    expendable: shedding::Expendable,
+    expendable: stand_ins::Expendable,
     pinned: pinned::PinnedMemory,
     /// The part of the account for collections whose pieces are still arriving.
     incoming: AtomicU64,
@@ -139,7 +139,7 @@ impl Partitions {
             max_bytes: AtomicU64::new(config.max_bytes),
             is_shrinking: AtomicBool::new(false),
             eviction: EvictionState::new(config),
-            expendable: shedding::Expendable::default(),
+            expendable: stand_ins::Expendable::default(),
             pinned: pinned::PinnedMemory::default(),
             incoming: AtomicU64::new(0),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),

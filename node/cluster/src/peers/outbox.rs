@@ -272,8 +272,8 @@ impl Outbox {
         }
     }
 
-    /// Replaces buffered replies with `instead`, if those that may be shed pin more than `most` bytes. Replies that are
-    /// being read go only if the others were not enough. Returns whether any reply was replaced.
+    /// Replaces buffered replies with `instead`, if those that may be shed hold more than `most` bytes. Replies that
+    /// are being read go only if the others were not enough. Returns whether any reply was replaced.
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
@@ -283,7 +283,7 @@ impl Outbox {
         let before = messages.len();
         for drops_read in [false, true] {
             let candidates = buffered.values().filter(|buffered| may_shed(buffered));
-            if candidates.map(|buffered| buffered.reply.pinned_bytes() as u64).sum::<u64>() <= most {
+            if candidates.map(|buffered| buffered.reply.held_bytes() as u64).sum::<u64>() <= most {
                 break;
             }
             let dropped = buffered.extract_if(.., |_, buffered| may_shed(buffered) && is_read(buffered) == drops_read);

@@ -38,7 +38,7 @@ use super::{
 use crate::{
     membership::member::{Generation, MemberId, MemberName, MemberState, ProtocolRange},
     topology::{
-        ClusterId, Epoch, LiveSettings, Topology,
+        Ballot, ClusterId, LiveSettings, Topology,
         copy_report::{CopyId, Demotion},
         difference::Difference,
         memory_map::Size,
@@ -65,7 +65,7 @@ pub struct Hello {
     /// Empty when unknown.
     pub zone: String,
     /// The committed topology on the sender.
-    pub topology: Option<(ClusterId, Epoch)>,
+    pub topology: Option<(ClusterId, Ballot)>,
     /// The sender wants to become a member or, if it has a topology, to rejoin.
     pub joining: bool,
     /// The protocol versions that the sender supports or, if it is a member, that all members support.
@@ -123,7 +123,7 @@ pub enum TopologyChange {
     Settings(LiveSettings),
     /// A primary reports that a copy has confirmed every acknowledged write (rule W2, acknowledged writes).
     CopyInSync(CopyId),
-    /// A primary reports that a copy must not count as in sync any more, or a member sheds its own copy.
+    /// A primary reports that a copy must not count as in sync any more, or a member drops its own copy.
     CopyLost(CopyId, Demotion),
     /// A primary has refused a write, because the partition has too few copies.
     CopyWanted(Partition),
@@ -223,8 +223,8 @@ pub enum Message {
         /// The send time, tagged with the sender's generation. `HeartbeatAck` echoes it.
         sent: u64,
         /// The highest topology that the sender has accepted.
-        accepted: Epoch,
-        committed: Epoch,
+        accepted: Ballot,
+        committed: Ballot,
         report: Box<MemberReport>,
         /// Members whose heartbeats the sender does not receive (rule T10, failure detection).
         silent: Vec<MemberId>,
@@ -239,14 +239,14 @@ pub enum Message {
         /// The counter of the topology for which the read lease is renewed too (rule H1, read leases).
         read_lease: Option<u64>,
     },
-    /// Asks for the promise to accept no lower epoch (rule T1, two rounds).
-    Prepare(Epoch),
+    /// Asks for the promise to accept no lower ballot (rule T1, two rounds).
+    Prepare(Ballot),
     /// The response to `Prepare`.
     Promise {
-        asked: Epoch,
+        asked: Ballot,
         /// If this is higher than `asked`, the `Prepare` was rejected, because another proposer was promised a higher
-        /// epoch.
-        promised: Epoch,
+        /// ballot.
+        promised: Ballot,
         /// The highest topology that the sender has accepted, or `None` if the receiver has accepted one that is at
         /// least as high.
         accepted: Option<Arc<Topology>>,
@@ -257,10 +257,10 @@ pub enum Message {
     ProposeChange(Box<Difference>),
     /// The response to `Propose` or `ProposeChange`.
     Accepted {
-        /// The epoch of the proposal.
-        epoch: Epoch,
-        /// Equal to `epoch` if the proposal was accepted, and higher if it was rejected.
-        promised: Epoch,
+        /// The ballot of the proposal.
+        ballot: Ballot,
+        /// Equal to `ballot` if the proposal was accepted, and higher if it was rejected.
+        promised: Ballot,
         /// The last version of each partition whose primary role the proposal takes from the sender.
         handed_over: Vec<(Partition, Version)>,
     },
@@ -272,7 +272,7 @@ pub enum Message {
     },
     /// A `Committed` without the topology, for a receiver that already has it from the proposal.
     Commit {
-        epoch: Epoch,
+        ballot: Ballot,
         handed_over: Vec<(Partition, Version)>,
     },
     /// Asks for the committed topology.

@@ -23,7 +23,7 @@
 //! | [`observe`], [`key_events`] | changes become events |
 //! | [`undo`] | rolls back a script's changes |
 //! | [`locks`] | locks and private copies of isolated commands |
-//! | [`snapshot_cursor`], [`recovered`] | entries on their way into a snapshot, and from one until they get a role |
+//! | [`snapshot_cursor`], [`loaded`] | entries on their way into a snapshot, and from one until they get a role |
 
 mod acknowledge;
 mod copy_progress;
@@ -32,13 +32,13 @@ pub(crate) mod errors;
 mod following;
 mod hits;
 mod key_events;
+mod loaded;
 pub(crate) mod locks;
 mod log;
 mod observe;
 mod outgoing;
 mod primary;
 pub(crate) mod readers;
-mod recovered;
 mod role_change;
 pub(crate) mod send_queue;
 mod snapshot_cursor;
@@ -63,8 +63,8 @@ use mizuya_store::{
 pub use self::{
     acknowledge::ServingState,
     following::AppendOutcome,
+    loaded::{Loaded, PartitionSnapshot},
     outgoing::Outgoing,
-    recovered::{PartitionSnapshot, Recovered},
     role_change::RoleChange,
     snapshot_cursor::SnapshotCursor,
     stream::{CopyReports, FrameLimit, Unsent},
@@ -121,7 +121,7 @@ pub struct PartitionCopy {
     /// The undo log of the running script.
     undo: Option<Undo>,
     /// Set while the entries wait for a topology to give them a role.
-    recovered: Option<Recovered>,
+    loaded: Option<Loaded>,
     /// The bytes of an incomplete collection that are charged to the member's account.
     incoming_bytes: u64,
     /// Entries that were sent to build copies, and their size.
@@ -179,7 +179,7 @@ impl PartitionCopy {
             topology: 0,
             undo: None,
             incoming_bytes: 0,
-            recovered: None,
+            loaded: None,
             moved_keys: 0,
             moved_bytes: 0,
             counts: CommandCounts::default(),
@@ -259,7 +259,7 @@ impl PartitionCopy {
         debug_assert!(logged == self.last, "rule W3: the log of {at:?} ends at {logged:?}");
         self.log.check_invariants();
         let has_role = !matches!(self.role, Role::None);
-        debug_assert!(!has_role || self.recovered.is_none(), "rule U2: {at:?} has a role, and counts as a snapshot");
+        debug_assert!(!has_role || self.loaded.is_none(), "rule U2: {at:?} has a role, and counts as a snapshot");
         if let Role::Primary(primary) = &self.role {
             primary.check_invariants(self.log.base().sequence..=self.last.sequence, self.topology);
         }

@@ -76,7 +76,7 @@ impl PartitionCopy {
             && self.last.epoch.0 < assignment.empty_since
             && !mutant!("old_entries_survive_an_empty_start")
         {
-            self.recovered = None;
+            self.loaded = None;
             self.start_from(Version { epoch: PartitionEpoch(assignment.empty_since), sequence: 0 });
             if matches!(self.role, Role::Follower(_)) {
                 self.role = Role::None;
@@ -111,7 +111,7 @@ impl PartitionCopy {
     /// Gives up any role, and drops the entries.
     fn resign(&mut self, due: &mut Vec<ReadyReply>) {
         self.step_down(due);
-        self.recovered = None;
+        self.loaded = None;
         if !matches!(self.role, Role::None) || !self.store.is_empty() {
             self.start_from(Version::default());
         }
@@ -155,7 +155,7 @@ impl PartitionCopy {
             state = ?mine.sync_state,
             "following a primary"
         );
-        if !self.adopt_recovered() {
+        if !self.adopt_loaded() {
             self.restart_log(Version::default());
         }
         let is_complete = match &self.role {
@@ -186,7 +186,7 @@ impl PartitionCopy {
         let partition = self.partition;
         let assignment = change.assignment;
         self.events.interests.becomes_primary();
-        let is_exact = self.adopt_recovered();
+        let is_exact = self.adopt_loaded();
         let is_rebuilt = |following: &Following| {
             following.missing.is_some()
                 && following.state != FollowerState::InSync

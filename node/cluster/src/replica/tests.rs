@@ -548,8 +548,8 @@ fn snapshot(replica: &PartitionCopy) -> PartitionSnapshot {
 
 fn keeper(kept: &PartitionSnapshot, exact: bool) -> PartitionCopy {
     let mut replica = PartitionCopy::new(Partition(0), 7);
-    replica.recover_entries(&kept.entries);
-    replica.finish_recovery(Recovered { last: kept.last, final_of: None, exact });
+    replica.load_entries(&kept.entries);
+    replica.finish_load(Loaded { last: kept.last, final_of: None, exact });
     replica
 }
 
@@ -741,8 +741,8 @@ fn a_field_is_not_added_to_an_older_version_of_its_hash() {
     let mut primary = primary();
     commit(&mut primary, [set(b"a", b"old", None)]);
     let mut copy = PartitionCopy::new(Partition(0), 7);
-    copy.recover_entries(&primary.store.read_from(0, 1).0);
-    copy.finish_recovery(Recovered { last: primary.last(), final_of: None, exact: false });
+    copy.load_entries(&primary.store.read_from(0, 1).0);
+    copy.finish_load(Loaded { last: primary.last(), final_of: None, exact: false });
     let before = primary.last();
     commit(&mut primary, [set(b"a", b"new", Some(before))]);
     let last = primary.last();

@@ -335,7 +335,7 @@ mod tests {
     use crate::membership::member::Past;
     use crate::{
         membership::member::{Generation, MemberId, ProtocolRange},
-        topology::{ClusterId, Epoch, LiveSettings},
+        topology::{Ballot, ClusterId, LiveSettings},
     };
 
     #[test]
@@ -360,7 +360,7 @@ mod tests {
         };
         Topology {
             cluster: ClusterId(1),
-            epoch: Epoch::default(),
+            ballot: Ballot::default(),
             hash_seed: 0,
             live: LiveSettings::default(),
             quorum: 2,

@@ -238,7 +238,7 @@ impl ClusterView<'_> {
             |is: &dyn Fn(&Assignment) -> bool| topology.partitions.iter().filter(|each| is(each)).count() as u32;
         let coordinator = self.control.reachability.coordinator(topology, self.clock.now);
         reply.cluster_id = format!("{:016x}", topology.cluster.0 >> 64);
-        reply.epoch = topology.epoch.counter;
+        reply.epoch = topology.ballot.counter;
         reply.peer_protocol = topology.protocols().newest;
         reply.coordinator = coordinator.map(ToString::to_string).unwrap_or_default();
         reply.member_quorum = topology.quorum;
@@ -287,7 +287,7 @@ impl ClusterView<'_> {
         let contact = contact.filter(|contact| contact.generation == member.generation);
         let report = if is_own { Some(*self.own) } else { contact.map(|contact| contact.report) };
         let epoch =
-            if is_own { self.topology.epoch.counter } else { contact.map_or(0, |known| known.committed.counter) };
+            if is_own { self.topology.ballot.counter } else { contact.map_or(0, |known| known.committed.counter) };
         let departs = member.state == MemberState::Leaving(Intent::Depart);
         let leaving = match member.state {
             MemberState::Leaving(Intent::Restart) => admin::Intent::Restart,
@@ -327,7 +327,7 @@ pub(crate) fn owners(topology: &Topology) -> admin::TopologyReply {
         }
     });
     admin::TopologyReply {
-        epoch: topology.epoch.counter,
+        epoch: topology.ballot.counter,
         members: topology.members.iter().map(|member| member.name.to_string()).collect(),
         partitions: partitions.collect(),
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     membership::member::{Intent, MemberState},
     protocol::message::Hello,
-    topology::Epoch,
+    topology::Ballot,
 };
 
 impl Net {
@@ -27,7 +27,7 @@ impl Net {
     /// Returns a successor of the committed topology, as `c` would propose it, in which one member has another state.
     fn proposal_of_c(&self, member: usize, state: MemberState) -> Arc<Topology> {
         let mut topology = Arc::unwrap_or_clone(self.topology(0));
-        topology.epoch = Epoch { counter: topology.epoch.counter + 1, proposer: self.nodes[2].2.0 };
+        topology.ballot = Ballot { counter: topology.ballot.counter + 1, proposer: self.nodes[2].2.0 };
         topology.members[member].state = state;
         Arc::new(topology)
     }
@@ -62,22 +62,22 @@ fn a_proposal_continues_the_highest_topology_that_a_voter_has_accepted() {
     let proposal = net.proposal_of_c(1, MemberState::Cordoned);
     net.isolate_c();
     net.inject(2, 1, Message::Propose(proposal.clone()));
-    net.until("committed", |net| net.topology(0).epoch > proposal.epoch);
+    net.until("committed", |net| net.topology(0).ballot > proposal.ballot);
     assert_eq!(net.topology(0).members[1].state, MemberState::Cordoned);
 }
 
 #[test]
 fn a_survivor_skips_the_counters_that_a_lost_majority_may_have_used() {
     let mut net = Net::settled();
-    let known = net.topology(0).epoch;
+    let known = net.topology(0).ballot;
     let mut unnoticed = Arc::unwrap_or_clone(net.topology(0));
-    unnoticed.epoch.counter += 100;
+    unnoticed.ballot.counter += 100;
     net.inject(2, 1, Message::Committed { topology: Arc::new(unnoticed), handed_over: Vec::new() });
-    let used = net.topology(1).epoch.counter;
+    let used = net.topology(1).ballot.counter;
     net.restart(1);
     net.restart(2);
-    net.until("committed", |net| net.topology(0).epoch > known);
-    assert!(net.topology(0).epoch.counter > used);
+    net.until("committed", |net| net.topology(0).ballot > known);
+    assert!(net.topology(0).ballot.counter > used);
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn an_excluded_coordinator_listens_once_more_and_then_declares_members_down() {
     net.losing_until(|message| matches!(message, Message::Promise { .. }), |net| net.clock.now >= long_silent);
 
     let is_acceptance = |message: &Message| matches!(message, Message::Accepted { .. });
-    net.losing_until(is_acceptance, |net| net.accepted(0).epoch > without_a.epoch);
+    net.losing_until(is_acceptance, |net| net.accepted(0).ballot > without_a.ballot);
     let first = net.accepted(0);
     assert_eq!(first.members[2].state, MemberState::Active, "it may be `a` that was cut off");
-    net.losing_until(is_acceptance, |net| net.accepted(0).epoch > first.epoch);
+    net.losing_until(is_acceptance, |net| net.accepted(0).ballot > first.ballot);
     assert_eq!(net.accepted(0).members[2].state, MemberState::Down);
 }
 
@@ -117,7 +117,8 @@ fn a_voter_confirms_the_exclusion_of_a_member_only_after_its_lease() {
     let proposal = net.proposal_of_c(2, MemberState::Down);
     net.inject(0, 1, Message::Propose(proposal.clone()));
     let limit = net.clock.now + 2 * Environment::Local.timing().longest_lease;
-    let confirms = |message: &Message| matches!(message, Message::Accepted { epoch, .. } if *epoch == proposal.epoch);
+    let confirms =
+        |message: &Message| matches!(message, Message::Accepted { ballot, .. } if *ballot == proposal.ballot);
     while !take_all(&net.nodes[1].0, &net.nodes[0].1, 1 << 20, net.clock).iter().any(confirms) {
         assert!(net.clock.now < limit, "the topology is not confirmed");
         net.clock.now = net.clock.now + Duration::from_millis(20);

@@ -46,9 +46,9 @@ impl Net {
     /// The commit of a topology in which the partition's primary and replica have changed places.
     fn swap_of_copies(&self, partition: Partition) -> Message {
         let mut moved = Arc::unwrap_or_clone(self.topology(0));
-        moved.epoch.counter += 1;
+        moved.ballot.counter += 1;
         let assignment = &mut moved.partitions[partition.index()];
-        assignment.epoch = PartitionEpoch(moved.epoch.counter);
+        assignment.epoch = PartitionEpoch(moved.ballot.counter);
         assignment.copies.swap(0, 1);
         Message::Committed { topology: Arc::new(moved), handed_over: Vec::new() }
     }
@@ -292,9 +292,9 @@ fn two_former_primaries_do_not_wait_for_each_other() {
     let partition = net.held_by(1, 2);
     let mut topology = Topology::clone(&net.topology(0));
     let mut moved_to = |number: usize| {
-        topology.epoch.counter += 1;
+        topology.ballot.counter += 1;
         let assignment = &mut topology.partitions[partition.index()];
-        assignment.epoch = PartitionEpoch(topology.epoch.counter);
+        assignment.epoch = PartitionEpoch(topology.ballot.counter);
         assignment.copies.truncate(1);
         assignment.copies[0].member = topology.members[number].id;
         Message::Committed { topology: topology.clone().into(), handed_over: Vec::new() }

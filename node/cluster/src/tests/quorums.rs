@@ -270,7 +270,7 @@ fn after_a_pause_of_the_first() -> Net {
 #[test]
 fn a_member_that_decides_alone_first_learns_what_the_other_has_decided() {
     let net = after_a_pause_of_the_first();
-    let (before, theirs) = (net.topology(0).epoch, net.topology(1).epoch);
+    let (before, theirs) = (net.topology(0).ballot, net.topology(1).ballot);
     let heartbeat = Message::Heartbeat {
         sent: 0,
         accepted: theirs,
@@ -281,14 +281,14 @@ fn a_member_that_decides_alone_first_learns_what_the_other_has_decided() {
     };
     net.inject(1, 0, heartbeat);
     net.nodes[0].0.tick(net.clock, 1, &mut Effects::default());
-    assert_eq!(net.topology(0).epoch, before);
+    assert_eq!(net.topology(0).ballot, before);
 }
 
 #[test]
 fn a_member_whose_promotion_is_undone_discards_its_entries() {
     let net = after_a_pause_of_the_first();
     let mut winner = Topology::clone(&net.topology(0));
-    winner.epoch.counter += 100;
+    winner.ballot.counter += 100;
     let effects = net.inject(0, 1, Message::Committed { topology: winner.into(), handed_over: Vec::new() });
     assert!(effects.must_restart.is_some_and(|restart| !restart.saves_entries));
 }

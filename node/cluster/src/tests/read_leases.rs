@@ -16,7 +16,7 @@ fn has_read_lease(net: &Net, number: usize) -> bool {
 /// Returns the committed topology with the next epoch.
 fn next_topology(net: &Net) -> Arc<Topology> {
     let mut topology = Topology::clone(&net.topology(0));
-    topology.epoch.counter += 1;
+    topology.ballot.counter += 1;
     Arc::new(topology)
 }
 
@@ -47,7 +47,7 @@ fn a_read_lease_ends_with_the_acceptance_of_a_topology_and_does_not_return_with_
     let topology = next_topology(&net);
     net.inject(0, 2, Message::Propose(topology.clone()));
     assert!(!has_read_lease(&net, 2));
-    net.inject(0, 2, Message::Commit { epoch: topology.epoch, handed_over: Vec::new() });
+    net.inject(0, 2, Message::Commit { ballot: topology.ballot, handed_over: Vec::new() });
     assert_eq!(net.topology(2), topology);
     assert!(!has_read_lease(&net, 2));
 }

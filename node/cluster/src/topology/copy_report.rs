@@ -20,7 +20,7 @@ pub struct CopyId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demotion {
     /// The copy's own member needs the memory (rule U1, spare copies).
-    Shed,
+    Dropped,
     /// The copy was unresponsive, or has changes that the primary lacks. It still has every write that was acknowledged
     /// while it was in sync.
     Silent,

@@ -2,12 +2,12 @@
 
 use mizuya_store::partition::Partition;
 
-use super::{Epoch, Topology};
+use super::{Ballot, Topology};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The epoch of the topology that the diff applies to.
-    pub base: Epoch,
+    /// The ballot of the topology that the diff applies to.
+    pub base: Ballot,
     /// The next topology with only the changed partitions, and without members if they are unchanged.
     pub next: Topology,
     /// The numbers of the partitions in `next`.
@@ -27,7 +27,7 @@ impl Difference {
         let members = if base.members == next.members { Vec::new() } else { next.members.clone() };
         let next = Topology {
             cluster: next.cluster,
-            epoch: next.epoch,
+            ballot: next.ballot,
             hash_seed: next.hash_seed,
             live: next.live,
             quorum: next.quorum,
@@ -37,12 +37,12 @@ impl Difference {
             closed: next.closed,
             queued_builds: next.queued_builds,
         };
-        Some(Self { base: base.epoch, next, changed })
+        Some(Self { base: base.ballot, next, changed })
     }
 
     /// Applies the diff. Returns `None` if `base` is not the topology that it was computed from.
     pub fn apply(self, base: &Topology) -> Option<Topology> {
-        if base.cluster != self.next.cluster || base.epoch != self.base {
+        if base.cluster != self.next.cluster || base.ballot != self.base {
             return None;
         }
         let mut partitions = base.partitions.clone();

@@ -169,7 +169,7 @@ mod tests {
     use crate::membership::member::Past;
     use crate::{
         membership::member::{Generation, ProtocolRange},
-        topology::{Assignment, ClusterId, Epoch, LiveSettings},
+        topology::{Assignment, Ballot, ClusterId, LiveSettings},
     };
 
     fn cluster(members: u32, zones: u32) -> Topology {
@@ -189,7 +189,7 @@ mod tests {
         let live = LiveSettings::default();
         Topology {
             cluster: ClusterId(1),
-            epoch: Epoch::default(),
+            ballot: Ballot::default(),
             hash_seed: 0,
             live,
             quorum: 1,

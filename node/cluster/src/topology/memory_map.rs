@@ -15,21 +15,21 @@ use crate::membership::member::MemberId;
 pub(crate) const RESERVE_END_PERCENT: u64 = 110;
 /// In percent of a member's budget.
 pub(crate) const BUILD_BELOW: u64 = 85;
-pub(crate) const FOR_REDUNDANCY: Watermarks = Watermarks { shed_above: 95, shed_to: 90 };
-/// For the copies without which writes are refused. They are built up to `shed_to`.
-pub(crate) const FOR_WRITE_QUORUM: Watermarks = Watermarks { shed_above: 99, shed_to: 96 };
+pub(crate) const FOR_REDUNDANCY: Watermarks = Watermarks { drop_above: 95, drop_to: 90 };
+/// For the copies without which writes are refused. They are built up to `drop_to`.
+pub(crate) const FOR_WRITE_QUORUM: Watermarks = Watermarks { drop_above: 99, drop_to: 96 };
 
 /// When a member drops stand-ins, in percent of its budget.
 #[derive(Clone, Copy)]
 pub(crate) struct Watermarks {
-    shed_above: u64,
-    pub(crate) shed_to: u64,
+    drop_above: u64,
+    pub(crate) drop_to: u64,
 }
 
 impl Watermarks {
     /// Returns how many of these bytes must be freed.
     pub(crate) fn excess(self, bytes: u64, budget: u64) -> u64 {
-        if bytes > percent_of(budget, self.shed_above) { bytes - percent_of(budget, self.shed_to) } else { 0 }
+        if bytes > percent_of(budget, self.drop_above) { bytes - percent_of(budget, self.drop_to) } else { 0 }
     }
 }
 

@@ -40,8 +40,9 @@ use crate::membership::member::{Generation, Intent, Member, MemberId, MemberName
 
 /// Orders topologies: by counter, then by proposer (rule T1, two rounds).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Epoch {
-    /// Rises with each topology. The first of a cluster is the Unix time in seconds (rule T4, who may vote).
+pub struct Ballot {
+    /// The topology's *epoch*, which rises with each topology. A cluster's first is the Unix time in seconds (rule T4,
+    /// who may vote).
     pub counter: u64,
     /// Generation of the member that proposed it.
     pub proposer: u64,
@@ -207,7 +208,7 @@ impl Default for LiveSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
     pub cluster: ClusterId,
-    pub epoch: Epoch,
+    pub ballot: Ballot,
     /// Decides the hash order of entries on all members (rule T8, fixed settings; rule C2, cursors).
     pub hash_seed: u64,
     /// The settings that can change while the cluster runs. Unrelated to the method `live`, which lists members.
@@ -334,9 +335,9 @@ impl Topology {
         topology
     }
 
-    /// Orders the topologies on volumes. Of two with the same epoch, the one with the last versions is newer.
-    pub(crate) fn recency(&self) -> (Epoch, usize) {
-        (self.epoch, self.partitions.iter().filter(|assignment| assignment.closed_at.is_some()).count())
+    /// Orders the topologies on volumes. Of two with the same ballot, the one with the last versions is newer.
+    pub(crate) fn recency(&self) -> (Ballot, usize) {
+        (self.ballot, self.partitions.iter().filter(|assignment| assignment.closed_at.is_some()).count())
     }
 
     /// Whether a stand-in may be dropped to free memory, because its keys stay readable (rule U1, spare copies).
@@ -361,7 +362,7 @@ impl Topology {
 
     /// Whether this is the first topology of a cluster that started without volumes' data.
     pub(crate) fn is_first(&self) -> bool {
-        self.partitions.iter().all(|assignment| assignment.empty_since == self.epoch.counter)
+        self.partitions.iter().all(|assignment| assignment.empty_since == self.ballot.counter)
     }
 
     pub fn holdings(&self, id: MemberId) -> Holdings {

@@ -1,6 +1,6 @@
 //! Commits a topology in two rounds, as in Paxos (rules T1 to T3, the topology).
 //!
-//! First a quorum promises an epoch, which reveals the highest accepted topology. Then the new topology is proposed. It
+//! First a quorum promises a ballot, which reveals the highest accepted topology. Then the new topology is proposed. It
 //! is committed when it has been accepted by a quorum of the old voters, a quorum of the new voters, and both sides of
 //! each handover between live members.
 
@@ -11,7 +11,7 @@ use std::{
 
 use mizuya_store::{clock::Millis, partition::Partition, version::Version};
 
-use super::{Epoch, Topology};
+use super::{Ballot, Topology};
 use crate::membership::member::{Member, MemberId, MemberState};
 
 /// Last versions that former primaries reported, for their successors.
@@ -25,11 +25,11 @@ pub enum Proposer {
     Idle,
     /// First round.
     Preparing {
-        /// The epoch to be proposed.
-        epoch: Epoch,
+        /// The ballot to be proposed.
+        ballot: Ballot,
         /// The highest topology reported so far, starting with this member's own.
         highest: Arc<Topology>,
-        /// Members that have promised the epoch.
+        /// Members that have promised the ballot.
         promises: BTreeSet<MemberId>,
         /// When the round began.
         since: Millis,
@@ -71,24 +71,24 @@ fn have_all_answered(topology: &Topology, answers: &BTreeSet<MemberId>, replaced
 
 /// Asserts that `answers` suffice to commit a topology.
 fn check_commit(base: Option<&Topology>, topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) {
-    let epoch = topology.epoch.counter;
+    let ballot = topology.ballot.counter;
     let votes = |of: &Topology| of.voters().filter(|voter| answers.contains(&voter.id)).count();
     let needed = topology.voters().count().min(topology.quorum as usize);
-    debug_assert!(votes(topology) >= needed, "rule T2: {answers:?} are no quorum of topology {epoch}");
+    debug_assert!(votes(topology) >= needed, "rule T2: {answers:?} are no quorum of topology {ballot}");
     let is_settled = |id: MemberId| answers.contains(&id) || replaced.contains(&id);
     if let Some(base) = base {
         let has_decided = votes(base) >= base.quorum as usize || base.voters().all(|voter| is_settled(voter.id));
-        debug_assert!(has_decided, "rule T2: {answers:?} are no quorum of the topology before {epoch}");
+        debug_assert!(has_decided, "rule T2: {answers:?} are no quorum of the topology before {ballot}");
     }
     for former in topology.partitions.iter().filter_map(|assignment| assignment.former_primary) {
-        debug_assert!(is_settled(former) || !topology.is_live(former), "rule T2: {former} may serve in {epoch}");
+        debug_assert!(is_settled(former) || !topology.is_live(former), "rule T2: {former} may serve in {ballot}");
     }
 }
 
 impl Proposer {
     /// Starts the first round.
-    pub fn prepare(epoch: Epoch, own: Arc<Topology>, now: Millis) -> Self {
-        Self::Preparing { epoch, highest: own, promises: BTreeSet::new(), since: now }
+    pub fn prepare(ballot: Ballot, own: Arc<Topology>, now: Millis) -> Self {
+        Self::Preparing { ballot, highest: own, promises: BTreeSet::new(), since: now }
     }
 
     /// Starts the second round.
@@ -102,17 +102,17 @@ impl Proposer {
     pub fn promised(
         &mut self,
         from: MemberId,
-        asked: Epoch,
+        asked: Ballot,
         accepted: Option<Arc<Topology>>,
         replaced: &Replaced,
     ) -> Option<(Arc<Topology>, bool)> {
-        let Self::Preparing { epoch, highest, promises, .. } = self else { return None };
-        if *epoch != asked {
+        let Self::Preparing { ballot, highest, promises, .. } = self else { return None };
+        if *ballot != asked {
             return None;
         }
         if let Some(topology) = accepted
             && topology.cluster == highest.cluster
-            && topology.epoch > highest.epoch
+            && topology.ballot > highest.ballot
             && !mutant!("highest_proposed_topology_is_ignored")
         {
             *highest = topology;
@@ -122,15 +122,15 @@ impl Proposer {
             .then(|| (highest.clone(), have_all_answered(highest, promises, replaced)))
     }
 
-    /// Returns the members that have promised the epoch being prepared.
+    /// Returns the members that have promised the ballot being prepared.
     pub fn promises(&self) -> BTreeSet<MemberId> {
         if let Self::Preparing { promises, .. } = self { promises.clone() } else { BTreeSet::new() }
     }
 
-    /// Records that a member has accepted the topology of `epoch`.
-    pub fn accepted(&mut self, from: MemberId, epoch: Epoch, handed_over: HandedOver) {
+    /// Records that a member has accepted the topology of `ballot`.
+    pub fn accepted(&mut self, from: MemberId, ballot: Ballot, handed_over: HandedOver) {
         if let Self::Proposing { topology, accepts, .. } = self
-            && topology.epoch == epoch
+            && topology.ballot == ballot
         {
             accepts.insert(from, handed_over);
         }
@@ -218,7 +218,7 @@ mod tests {
         };
         Topology {
             cluster: ClusterId(1),
-            epoch: Epoch { counter: 2, proposer: 1 },
+            ballot: Ballot { counter: 2, proposer: 1 },
             hash_seed: 0,
             live: LiveSettings::default(),
             quorum: 2,
@@ -237,7 +237,7 @@ mod tests {
         let topology = Arc::new(with_a_handover());
         let mut proposer = Proposer::propose(Some(topology.clone()), topology.clone(), Millis(0));
         for member in [1, 2] {
-            proposer.accepted(MemberId(member), topology.epoch, HandedOver::new());
+            proposer.accepted(MemberId(member), topology.ballot, HandedOver::new());
         }
         assert!(proposer.committed(&Replaced::new(), None).is_none(), "it may run, and execute commands");
         assert!(proposer.committed(&Replaced::from([MemberId(0)]), None).is_some());

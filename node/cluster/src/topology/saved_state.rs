@@ -10,7 +10,7 @@ use crate::{
     topology::{ClusterId, Topology},
 };
 
-/// The state recovered from the volume. It informs other members, but grants no vote (rule T4, who may vote).
+/// The state loaded from the volume. It informs other members, but grants no vote (rule T4, who may vote).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SavedState {
     /// The highest topology that was accepted.

@@ -63,7 +63,7 @@ impl Routing {
         let roles = topology.partitions.iter().map(role).collect();
         Self {
             me,
-            epoch: topology.epoch.counter,
+            epoch: topology.ballot.counter,
             reads_from_replicas,
             roles,
             topology: Some(topology),
@@ -111,13 +111,13 @@ impl View {
     }
 
     pub(crate) fn publish(&self, topology: &Arc<Topology>, me: Option<MemberId>, now: Millis) {
-        let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.epoch > topology.epoch;
+        let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.ballot > topology.ballot;
         debug_assert!(
             !self.routing().topology.as_ref().is_some_and(is_newer),
             "rule T1: topology {:?} replaces a higher one",
-            topology.epoch
+            topology.ballot
         );
-        let epoch = topology.epoch.counter;
+        let epoch = topology.ballot.counter;
         let before = self.routing();
         let has_new_id = before.topology.is_some() && before.me != me;
         let rejoined_at = if has_new_id { epoch } else { before.rejoined_at };

@@ -1,9 +1,9 @@
 //! `CLIENT TRACKING`: decides which connections of this member get which invalidations (rules I1 to I5, tracking).
 //!
-//! Primaries don't track readers. They send the name of every changed key to each member with tracking clients, which
-//! looks it up here. So no state has to follow a move or a failover. Whenever a change may have been missed, the
-//! affected keys are invalidated: a spurious invalidation costs one read, but a missing one leaves a stale value
-//! forever.
+//! Primaries don't know who has read a key. They send the name of every changed key to each member with tracking
+//! clients, which looks it up here. So no state has to follow a move or a failover. Whenever a change may have been
+//! missed, the affected keys are invalidated: a spurious invalidation costs one read, but a missing one leaves a stale
+//! value forever.
 
 mod table;
 
@@ -167,7 +167,7 @@ impl Tracking {
         let Some(key) = key else { return out.add_everything(connection) };
         let partition = partition_of(key, node.config().partitions);
         if listener.prefixes.iter().any(|prefix| key.starts_with(prefix))
-            || !self.table.take(partition, key, |reader| reader == connection).is_empty()
+            || !self.table.take(partition, key, |tracker| tracker == connection).is_empty()
         {
             out.add(connection, InvalidatedKey { key: Bytes::copy_from_slice(key), broadcast_in: None });
         }
@@ -190,11 +190,11 @@ impl Tracking {
             self.listeners.get(&connection).is_some_and(|listener| listener.ignores_own_writes)
                 && Origin::Client(RequestId { connection, request: 0, part: 0 }).connection(generation) == *writer
         };
-        // The writer stays a reader, because it keeps the value that it wrote.
-        let readers =
-            self.table.take(partition_of(key, node.config().partitions), key, |reader| !ignores_change(reader));
-        for reader in readers.into_iter().filter(|reader| self.listeners.contains_key(reader)) {
-            out.add(reader, InvalidatedKey { key: key.clone(), broadcast_in: None });
+        // The writer stays a tracker, because it keeps the value that it wrote.
+        let trackers =
+            self.table.take(partition_of(key, node.config().partitions), key, |tracker| !ignores_change(tracker));
+        for tracker in trackers.into_iter().filter(|tracker| self.listeners.contains_key(tracker)) {
+            out.add(tracker, InvalidatedKey { key: key.clone(), broadcast_in: None });
         }
         if database.is_none() || self.broadcasts.is_empty() {
             return;
@@ -208,9 +208,9 @@ impl Tracking {
     }
 
     fn invalidate(&mut self, partition: Partition, key: &Bytes, out: &mut Invalidations) {
-        for reader in self.table.take(partition, key, |_| true) {
-            if self.listeners.contains_key(&reader) {
-                out.add(reader, InvalidatedKey { key: key.clone(), broadcast_in: None });
+        for tracker in self.table.take(partition, key, |_| true) {
+            if self.listeners.contains_key(&tracker) {
+                out.add(tracker, InvalidatedKey { key: key.clone(), broadcast_in: None });
             }
         }
     }

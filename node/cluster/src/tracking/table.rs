@@ -6,12 +6,12 @@ use bytes::Bytes;
 use mizuya_store::partition::Partition;
 use smallvec::SmallVec;
 
-/// Accounted bytes per key in addition to its name, and per reader.
+/// Accounted bytes per key in addition to its name, and per tracker.
 const KEY_OVERHEAD: usize = 256;
-const READER_BYTES: usize = 16;
+const TRACKER_BYTES: usize = 16;
 
 /// Connection IDs, in ascending order. Closed connections stay until their key is removed.
-pub(super) type Readers = SmallVec<[u64; 2]>;
+pub(super) type Trackers = SmallVec<[u64; 2]>;
 
 #[derive(Default)]
 pub(super) struct TrackingTable {
@@ -24,7 +24,7 @@ pub(super) struct TrackingTable {
 
 struct TrackedKey {
     first_read: u64,
-    readers: Readers,
+    trackers: Trackers,
 }
 
 impl TrackingTable {
@@ -32,35 +32,35 @@ impl TrackingTable {
         self.bytes
     }
 
-    pub(super) fn add(&mut self, partition: Partition, key: &[u8], reader: u64) {
+    pub(super) fn add(&mut self, partition: Partition, key: &[u8], tracker: u64) {
         let keys = self.partitions.entry(partition).or_default();
-        if let Some(TrackedKey { readers, .. }) = keys.get_mut(key) {
-            if let Err(place) = readers.binary_search(&reader) {
-                readers.insert(place, reader);
-                self.bytes += READER_BYTES;
+        if let Some(TrackedKey { trackers, .. }) = keys.get_mut(key) {
+            if let Err(place) = trackers.binary_search(&tracker) {
+                trackers.insert(place, tracker);
+                self.bytes += TRACKER_BYTES;
             }
             return;
         }
         let key = Bytes::copy_from_slice(key);
         self.reads += 1;
-        self.bytes += KEY_OVERHEAD + key.len() + READER_BYTES;
+        self.bytes += KEY_OVERHEAD + key.len() + TRACKER_BYTES;
         self.by_age.insert(self.reads, (partition, key.clone()));
-        keys.insert(key, TrackedKey { first_read: self.reads, readers: Readers::from_slice(&[reader]) });
+        keys.insert(key, TrackedKey { first_read: self.reads, trackers: Trackers::from_slice(&[tracker]) });
     }
 
-    /// Removes the readers of a key that `is_wanted` selects, and returns them.
-    pub(super) fn take(&mut self, partition: Partition, key: &[u8], is_wanted: impl Fn(u64) -> bool) -> Readers {
-        let Some(keys) = self.partitions.get_mut(&partition) else { return Readers::new() };
-        let Some(tracked) = keys.get_mut(key) else { return Readers::new() };
-        let taken: Readers = tracked.readers.iter().copied().filter(|reader| is_wanted(*reader)).collect();
-        tracked.readers.retain(|reader| !is_wanted(*reader));
-        self.bytes -= taken.len() * READER_BYTES;
-        if tracked.readers.is_empty() {
+    /// Removes the trackers of a key that `is_wanted` selects, and returns them.
+    pub(super) fn take(&mut self, partition: Partition, key: &[u8], is_wanted: impl Fn(u64) -> bool) -> Trackers {
+        let Some(keys) = self.partitions.get_mut(&partition) else { return Trackers::new() };
+        let Some(tracked) = keys.get_mut(key) else { return Trackers::new() };
+        let taken: Trackers = tracked.trackers.iter().copied().filter(|tracker| is_wanted(*tracker)).collect();
+        tracked.trackers.retain(|tracker| !is_wanted(*tracker));
+        self.bytes -= taken.len() * TRACKER_BYTES;
+        if tracked.trackers.is_empty() {
             self.by_age.remove(&tracked.first_read);
             keys.remove(key);
             self.bytes -= KEY_OVERHEAD + key.len();
         } else if !taken.is_empty() {
-            tracked.readers.shrink_to_fit();
+            tracked.trackers.shrink_to_fit();
         }
         taken
     }

@@ -31,7 +31,7 @@ const IDLE: Duration = Duration::from_mins(1);
 const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
 /// Maximum bytes of a client's or library's name in the list of the busiest clients.
 const MAX_LISTED_LABEL: usize = 64;
-/// A connection that pins no more than this is never shed: its own state is larger.
+/// A connection that holds no more than this is never shed: its own state is larger.
 const NEGLIGIBLE_BYTES: usize = 1 << 10;
 /// One round of shedding frees the excess divided by this. That may be enough, because replies often share memory.
 const SHED_SHARE: usize = 4;
@@ -81,8 +81,8 @@ pub(super) struct Client {
     /// Bytes that were read and not processed yet, and bytes of replies that were not written yet.
     buffered: (AtomicUsize, AtomicUsize),
     /// Bytes that closing the connection may free, or 0 if they are negligible.
-    pinned: AtomicU32,
-    /// When the client last sent or read anything, in `Millis`. Updated only while the connection pins memory
+    held: AtomicU32,
+    /// When the client last sent or read anything, in `Millis`. Updated only while the connection holds memory
     /// or closes.
     last_progress: AtomicU64,
     pub(super) gets_pushes: AtomicBool,
@@ -109,7 +109,7 @@ impl Client {
             no_touch: AtomicBool::new(false),
             database: AtomicU8::new(0),
             buffered: Default::default(),
-            pinned: AtomicU32::new(0),
+            held: AtomicU32::new(0),
             last_progress: AtomicU64::new(now.0),
             gets_pushes: AtomicBool::new(false),
             should_move: AtomicBool::new(false),
@@ -174,22 +174,22 @@ impl Client {
         self.buffered.1.store(output, Ordering::Relaxed);
     }
 
-    pub(super) fn pinned_bytes(&self) -> usize {
-        self.pinned.load(Ordering::Relaxed) as usize
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held.load(Ordering::Relaxed) as usize
     }
 
-    /// Publishes the memory that the connection keeps alive. Most connections pin nothing, and don't read the clock.
-    pub(super) fn set_pinned(&self, bytes: usize, now: impl FnOnce() -> Millis) {
+    /// Publishes the memory that the connection keeps alive. Most connections hold nothing, and don't read the clock.
+    pub(super) fn set_held(&self, bytes: usize, now: impl FnOnce() -> Millis) {
         let bytes = if bytes > NEGLIGIBLE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
-        if bytes > 0 && self.pinned_bytes() == 0 {
+        if bytes > 0 && self.held_bytes() == 0 {
             self.set_last_progress(now());
         }
-        self.pinned.store(bytes, Ordering::Relaxed);
+        self.held.store(bytes, Ordering::Relaxed);
     }
 
     /// Records that the client has sent or read something.
     pub(super) fn record_progress(&self, now: impl FnOnce() -> Millis) {
-        if self.pinned_bytes() > 0 {
+        if self.held_bytes() > 0 {
             self.set_last_progress(now());
         }
     }
@@ -255,7 +255,7 @@ impl Client {
             self.database.load(Ordering::Relaxed),
             self.buffered.0.load(Ordering::Relaxed),
             self.buffered.1.load(Ordering::Relaxed),
-            self.pinned_bytes(),
+            self.held_bytes(),
             labels.user.as_deref().unwrap_or(DEFAULT_USER),
             labels.library.0,
             labels.library.1,
@@ -341,16 +341,16 @@ impl Clients {
         marked
     }
 
-    /// Returns the connections to close, if those that may be shed pin more than `most` bytes together. The largest go
+    /// Returns the connections to close, if those that may be shed hold more than `most` bytes together. The largest go
     /// first, and connections with `NO-EVICT` last.
     pub(super) fn select_for_shedding(&self, shedding: Shedding, most: usize, now: Millis) -> Vec<u64> {
         let open = self.open.lock();
         let mut candidates: Vec<_> = open
             .values()
             .filter(|client| {
-                client.pinned_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled_for(Shedding::STALL, now))
+                client.held_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled_for(Shedding::STALL, now))
             })
-            .map(|client| (client.no_evict.load(Ordering::Relaxed), Reverse(client.pinned_bytes()), client.id))
+            .map(|client| (client.no_evict.load(Ordering::Relaxed), Reverse(client.held_bytes()), client.id))
             .collect();
         drop(open);
         candidates.sort_unstable();
@@ -429,7 +429,7 @@ mod tests {
         let clients = Clients::default();
         let add = |id, unread| {
             let client = clients.add(id, socket(Transport::Plain), Millis(0));
-            client.set_pinned(unread, || Millis(0));
+            client.set_held(unread, || Millis(0));
             client
         };
         let slowest = add(1, 9000);
@@ -446,7 +446,7 @@ mod tests {
         let clients = Clients::default();
         let all = [1, 2, 3].map(|id| clients.add(id, socket(Transport::Plain), Millis(0)));
         for client in &all {
-            client.set_pinned(client.id as usize * 2000, || Millis(5000));
+            client.set_held(client.id as usize * 2000, || Millis(5000));
         }
         all[2].record_progress(|| Millis(5500));
         let shed = |most, now| clients.select_for_shedding(Shedding::Stalled, most, Millis(now));

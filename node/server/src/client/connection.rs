@@ -185,7 +185,7 @@ impl Input {
     }
 
     /// Estimates the buffer's memory. Bytes that are too many to be compacted keep a whole read buffer.
-    fn pinned_bytes(&self) -> usize {
+    fn held_bytes(&self) -> usize {
         if self.len() < *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
     }
 
@@ -493,7 +493,7 @@ impl Connection {
             draining.allow_for_pause(draining.deadline(), Instant::now());
         }
         let draining = draining.as_deref();
-        self.session.report_pinned_bytes(self.input.pinned_bytes());
+        self.session.report_held_bytes(self.input.held_bytes());
         let phase = self.phase(draining);
         let intake = match phase {
             Phase::Closing => return Ok(None),
@@ -522,7 +522,7 @@ impl Connection {
         // While draining, hold the last replies back, so that they are sent together with the FIN.
         let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining { until: Some(_), .. });
         let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
-        let may_be_shed = self.session.client().pinned_bytes() > 0;
+        let may_be_shed = self.session.client().held_bytes() > 0;
         let polls_late_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes() || may_be_shed;
         Ok(Some(Wait { wanted, throttled, writes, polls_late_replies, deadline, ends_input }))
     }

@@ -5,7 +5,7 @@ use std::vec;
 use bytes::{Bytes, BytesMut};
 use mizuya_store::{
     commands::ReplyMerge,
-    resp::{OutputBuffer, Protocol, Relay, Reply, ReplyWriter},
+    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
 };
 
 use super::reply_scope::ReplyScope;
@@ -43,7 +43,7 @@ pub(super) struct RemoteReply {
     /// Bytes that were requested and have not arrived.
     under_way: u64,
     received: BytesMut,
-    relay: Relay,
+    transcoder: Transcoder,
     /// The list's header has not arrived yet.
     has_list_header: bool,
     /// The client has received a part of the next value.
@@ -58,7 +58,7 @@ impl RemoteReply {
             to_fetch: bytes,
             under_way: 0,
             received: BytesMut::new(),
-            relay: Relay::default(),
+            transcoder: Transcoder::default(),
             has_list_header: false,
             is_in_value: false,
             is_lost: false,
@@ -72,7 +72,7 @@ impl RemoteReply {
         }
         self.has_list_header = false;
         let before = self.received.len();
-        let is_complete = self.relay.pass_on(&mut self.received, protocol, out);
+        let is_complete = self.transcoder.pass_on(&mut self.received, protocol, out);
         self.is_in_value = !is_complete && (self.is_in_value || self.received.len() < before);
         is_complete
     }

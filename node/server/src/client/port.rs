@@ -246,7 +246,7 @@ impl ClientPort {
         self.threads.count()
     }
 
-    /// Closes the connections that pin the most memory, and drops replies that are buffered for other nodes' clients.
+    /// Closes the connections that hold the most memory, and drops replies that are buffered for other nodes' clients.
     /// Returns whether a connection was closed.
     pub(crate) fn shed_clients(&self, shedding: Shedding) -> bool {
         let PortContext { engine, memory, clients, .. } = &*self.context;

@@ -168,7 +168,7 @@ impl ReplyQueue {
     }
 
     /// Returns the memory of the queue and of the replies in it.
-    pub(super) fn pinned_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         self.waiting_bytes + self.partial_bytes + self.queue.len() * size_of::<PendingReply>()
     }
 
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn answered_parts_are_pinned_while_they_wait_for_the_others() {
+    fn answered_parts_are_held_while_they_wait_for_the_others() {
         let mut queue = ReplyQueue::default();
         let mut out = OutputBuffer::default();
         let value = || Reply::Array(vec![Reply::text(&"v".repeat(10_000))]);
@@ -565,9 +565,9 @@ mod tests {
         let merge = Some(ReplyMerge::InOrder(vec![vec![0], vec![1], vec![2]]));
         queue.push_pending(Parts { partitions, replies, merge, values: 3, request_bytes: 0 }, Protocol::Resp2, 5);
         queue.receive(request_id(0, 1), LateReply::Whole(value()), &mut out, &STATS);
-        assert!(queue.pinned_bytes() > 20_000);
+        assert!(queue.held_bytes() > 20_000);
         queue.receive(request_id(0, 2), LateReply::Whole(value()), &mut out, &STATS);
-        assert_eq!(queue.pinned_bytes(), 0);
+        assert_eq!(queue.held_bytes(), 0);
     }
 
     #[test]

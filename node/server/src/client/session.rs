@@ -297,12 +297,11 @@ impl Session {
 
     /// Publishes all memory that the connection keeps alive while it waits, by which the node selects the clients to
     /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
-    pub(super) fn report_pinned_bytes(&self, input_bytes: usize) {
+    pub(super) fn report_held_bytes(&self, input_bytes: usize) {
         let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
-        let replies =
-            self.outbox.output().pinned_bytes() + self.outbox.queue().pinned_bytes() + self.waits.reply_bytes();
-        let bytes = commands + replies + self.pushes.pinned_bytes() + usize::from(self.label_bytes);
-        self.client.set_pinned(bytes, || self.port.engine.clock().now);
+        let replies = self.outbox.output().held_bytes() + self.outbox.queue().held_bytes() + self.waits.reply_bytes();
+        let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
+        self.client.set_held(bytes, || self.port.engine.clock().now);
     }
 
     /// Publishes the number of unwritten reply bytes, and updates this connection's share of the memory of all clients.
@@ -480,7 +479,7 @@ impl Session {
     /// Handles a reply that was not ready immediately.
     fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
         // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
-        if matches!(reply, LateReply::Wake) || matches!(reply, LateReply::Close) && self.client.pinned_bytes() == 0 {
+        if matches!(reply, LateReply::Wake) || matches!(reply, LateReply::Close) && self.client.held_bytes() == 0 {
             return;
         }
         let Some(reply) = self.waits.receive_for_task(request_id, reply) else { return };

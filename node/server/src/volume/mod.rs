@@ -80,7 +80,7 @@ pub(crate) enum StartError {
     Threads(io::Error),
 }
 
-/// Begins to recover the previous process's state from the folder, and starts the writer threads. A large snapshot
+/// Begins to load the previous process's state from the folder, and starts the writer threads. A large snapshot
 /// takes minutes to load, so this returns after its first section: the node answers probes and peers meanwhile.
 pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> Result<(), StartError> {
     let read_keys = || Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Snapshot);
@@ -91,9 +91,7 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
     match folder.claim_at_start() {
         Ok(()) => {
             let (path, keys, engine) = (folder.path().to_owned(), read_keys()?, engine.clone());
-            thread("volume-load")
-                .spawn(move || recover(&path, &keys, &engine, &progress))
-                .map_err(StartError::Threads)?;
+            thread("volume-load").spawn(move || load(&path, &keys, &engine, &progress)).map_err(StartError::Threads)?;
         }
         // Only log this: the first topology write fails too, and then the status reports it.
         Err(error) => {
@@ -129,23 +127,23 @@ fn wait_for_load(loading: &Receiver<Result<(), String>>, engine: &Weak<Engine>) 
 }
 
 /// Reports each section to `progress`, or instead why the snapshot can't be loaded.
-fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), String>>) {
+fn load(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), String>>) {
     let clock = engine.clock();
     let node = engine.node();
-    let mut recovery = node.volume().recover(clock);
+    let mut load = node.volume().load(clock);
     let mut unreadable = Vec::new();
-    let check_header = |header: &_| node.volume().recover(clock).check_header(header);
+    let check_header = |header: &_| node.volume().load(clock).check_header(header);
     let unusable = |reason: &dyn std::fmt::Display| format!("the snapshot on the volume can't be used: {reason}");
     let limits = MemoryLimits::read(Some(node.memory().max_bytes()));
     let mut excessive_bytes = None;
     let take = |pass, section| {
         let _ = progress.send(Ok(()));
         match pass {
-            Pass::Check => recovery.measure(&section),
+            Pass::Check => load.measure(&section),
             Pass::Load => {
-                excessive_bytes = Some(recovery.required_bytes()).filter(|bytes| *bytes > limits.max_pinned());
+                excessive_bytes = Some(load.required_bytes()).filter(|bytes| *bytes > limits.max_pinned());
                 if excessive_bytes.is_none() {
-                    recovery.take(section);
+                    load.take(section);
                 }
             }
         }
@@ -179,7 +177,7 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result
         unreadable.clear();
     }
     let mut effects = Effects::default();
-    recovery.finish(topology.filter(|_| !is_copy), &mut effects);
+    load.finish(topology.filter(|_| !is_copy), &mut effects);
     engine.apply(effects);
     if !unreadable.is_empty() {
         let what = unreadable.join("; ");
@@ -278,7 +276,7 @@ impl TopologyWriter {
             let began = Instant::now();
             match self.folder.claim().and_then(|()| topology_file::try_write(self.folder.path(), topology)) {
                 Ok(()) if began.elapsed() < PROMPT => {
-                    engine.call(|node, clock, _, effects| node.volume().write_recovered(clock, effects));
+                    engine.call(|node, clock, _, effects| node.volume().write_loaded(clock, effects));
                     return true;
                 }
                 Ok(()) => {}

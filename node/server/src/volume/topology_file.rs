@@ -128,12 +128,12 @@ fn decode(bytes: &[u8]) -> Result<Topology, Unreadable> {
 mod tests {
 
     use super::*;
-    use mizuya_cluster::topology::{Assignment, ClusterId, Epoch, LiveSettings};
+    use mizuya_cluster::topology::{Assignment, Ballot, ClusterId, LiveSettings};
 
     fn topology(counter: u64) -> Topology {
         Topology {
             cluster: ClusterId(7),
-            epoch: Epoch { counter, proposer: 3 },
+            ballot: Ballot { counter, proposer: 3 },
             hash_seed: 1,
             live: LiveSettings::default(),
             quorum: 1,

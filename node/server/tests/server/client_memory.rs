@@ -59,8 +59,8 @@ fn names_prefixes_and_the_unsent_replies_of_a_transaction_count_as_memory_of_the
         let mut client = cluster.client(1);
         let list = format!("CLIENT LIST ID {}", &client.ask_text("CLIENT ID")[1..]);
         client.write(commands.as_bytes());
-        let pinned = |line: &str| line.split_once("tot-mem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
-        observer.ask_until(&list, |line| pinned(line) >= Some(least));
+        let held = |line: &str| line.split_once("tot-mem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
+        observer.ask_until(&list, |line| held(line) >= Some(least));
     }
 }
 

@@ -9,14 +9,14 @@ pub mod inline;
 pub mod integer;
 mod listing;
 pub mod output_buffer;
-mod relay;
 pub mod reply;
 pub mod request;
+mod transcoder;
 
 pub use decode::{DecodeError, count_replies};
 pub use encode::{Protocol, ReplyWriter, Sink, double};
 pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;
-pub use relay::Relay;
 pub use reply::{Declined, Reply};
 pub use request::{Limits, ProtocolError, Request, RequestParser};
+pub use transcoder::Transcoder;

@@ -74,7 +74,7 @@ impl OutputBuffer {
     /// Estimates the memory that the buffer keeps alive. A value, a collection or the buffer's own allocation is freed
     /// only with its last byte, so this doesn't fall while a reply is read.
     #[inline]
-    pub fn pinned_bytes(&self) -> usize {
+    pub fn held_bytes(&self) -> usize {
         self.remaining().max(self.peak as usize) + self.surplus
     }
 
@@ -260,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_pinned_until_its_last_byte_is_read() {
+    fn a_value_is_held_until_its_last_byte_is_read() {
         for length in [MIN_SHARED_BYTES - 1, MUCH] {
             let mut output = OutputBuffer::default();
             output.put_value(&Bytes::from(vec![1; length]));
             output.advance(length - 1);
-            assert_eq!(output.pinned_bytes(), length);
+            assert_eq!(output.held_bytes(), length);
             output.advance(1);
-            assert_eq!(output.pinned_bytes(), 0);
+            assert_eq!(output.held_bytes(), 0);
         }
     }
 

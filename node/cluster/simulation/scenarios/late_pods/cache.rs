@@ -320,10 +320,10 @@ impl Cache {
     #[track_caller]
     pub(super) fn lost(&mut self) -> Vec<Bytes> {
         self.cluster.wait_until("no node is paused", |c| c.nodes.processes().all(|process| !process.is_paused));
-        let mut epoch = None;
-        while epoch != self.cluster.nodes.topology().map(|topology| topology.epoch) || !self.cluster.is_healthy() {
+        let mut ballot = None;
+        while ballot != self.cluster.nodes.topology().map(|topology| topology.ballot) || !self.cluster.is_healthy() {
             self.cluster.wait_until_healthy();
-            epoch = self.cluster.nodes.topology().map(|topology| topology.epoch);
+            ballot = self.cluster.nodes.topology().map(|topology| topology.ballot);
             self.run_for(1000);
         }
         let keys = self.keys();

@@ -93,7 +93,7 @@ fn a_member_is_forgotten_and_erases_its_volume_only_if_it_departs_without_copies
 
 #[test]
 fn no_snapshot_replaces_one_that_is_still_needed_or_is_left_by_a_departed_member() {
-    for (state, holder, is_last, recovering, is_written) in [
+    for (state, holder, is_last, loading, is_written) in [
         (Active, 0, false, 0, true),
         (Active, 0, false, 1, false),
         (RESTARTS, 1, true, 1, true),
@@ -105,8 +105,8 @@ fn no_snapshot_replaces_one_that_is_still_needed_or_is_left_by_a_departed_member
         let topology = Arc::new(cluster([state, Active, Active], &[holder]));
         let mut volume = Volume::new(true);
         volume.retire(is_last.then_some(&topology), &node.shared);
-        let header = volume.snapshot_header(&topology, recovering, &node.shared, CLOCK);
-        assert_eq!(header.is_some(), is_written, "{state:?}, holder {holder}, {is_last}, {recovering}");
+        let header = volume.snapshot_header(&topology, loading, &node.shared, CLOCK);
+        assert_eq!(header.is_some(), is_written, "{state:?}, holder {holder}, {is_last}, {loading}");
     }
 }
 
@@ -136,8 +136,8 @@ fn with_accepted(first: &Topology, mut second: Topology) -> Node {
     let mut cx = node.call(CLOCK, 1, &mut effects);
     let mut control = Control::new(node.config(), CLOCK.now);
     control.commit(&Arc::new(first.clone()), HandedOver::new(), &mut cx);
-    second.epoch.counter += 1;
-    second.partitions[0].epoch = PartitionEpoch(second.epoch.counter);
+    second.ballot.counter += 1;
+    second.partitions[0].epoch = PartitionEpoch(second.ballot.counter);
     control.accept(&"node-2".into(), &Arc::new(second), &mut cx);
     node
 }
@@ -163,7 +163,7 @@ fn a_member_gives_up_its_lease_as_soon_as_it_has_accepted_its_own_exclusion() {
 #[test]
 fn a_late_commit_does_not_end_the_handover_for_a_higher_topology() {
     let numbered = |counter: u64, holders: &[u32]| {
-        Arc::new(Topology { epoch: Epoch { counter, proposer: 1 }, ..cluster([Active; 3], holders) })
+        Arc::new(Topology { ballot: Ballot { counter, proposer: 1 }, ..cluster([Active; 3], holders) })
     };
     for (holders, hands_over) in [([1, 0], true), ([0, 1], false)] {
         let node = node();

@@ -51,7 +51,7 @@ fn hear(control: &mut Control, number: usize, at: Millis) {
 
 /// Returns the hello of a restarted member 2 that has this topology on its volume.
 fn hello_with_saved(cluster: ClusterId, counter: u64) -> Hello {
-    let saved = Topology { cluster, epoch: Epoch { counter, proposer: 1 }, ..topology() };
+    let saved = Topology { cluster, ballot: Ballot { counter, proposer: 1 }, ..topology() };
     Hello { saved: SavedState { topology: Some(Arc::new(saved)), ..SavedState::default() }, ..hello(&name(2), 2) }
 }
 
@@ -187,7 +187,7 @@ fn each_setting_that_must_match_refuses_a_node_on_its_own() {
         (Hello { partitions: 2, ..other() }, Some(Reason::PartitionsMismatch)),
         (Hello { factor: 3, ..other() }, Some(Reason::FactorMismatch)),
         // A running cluster has its factor in the topology.
-        (Hello { factor: 3, topology: Some((ClusterId(1), Epoch::default())), ..other() }, None),
+        (Hello { factor: 3, topology: Some((ClusterId(1), Ballot::default())), ..other() }, None),
     ] {
         let code = mismatch(&own, &other).map(|refusal| refusal.code);
         assert_eq!(code, reason.map(|reason| reason.to_string()), "{other:?}");
@@ -231,7 +231,7 @@ fn the_coordinator_keeps_the_newest_settings_and_drops_requests_that_are_not_rep
 fn a_volume_is_behind_until_its_newest_topology_is_written_and_stuck_after_three_seconds() {
     let mut volume = Volume::new(true);
     for counter in [1, 2] {
-        let topology = Arc::new(Topology { epoch: Epoch { counter, proposer: 1 }, ..topology() });
+        let topology = Arc::new(Topology { ballot: Ballot { counter, proposer: 1 }, ..topology() });
         volume.write(&topology, START, &mut Effects::default());
     }
     volume.written(1);

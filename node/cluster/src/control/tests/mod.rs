@@ -2,7 +2,7 @@
 
 mod departures;
 mod guards;
-mod recoveries;
+mod snapshot_loads;
 
 use mizuya_settings::Environment;
 use mizuya_store::{clock::Millis, partition::Partition};
@@ -17,7 +17,7 @@ use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     protocol::message::{Hello, MemberReport, Path},
     topology::{
-        Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
+        Assignment, Ballot, ClusterId, LiveSettings, SyncState, Topology,
         copy_report::CopyId,
         electorate::MaxVoters,
         next_topology::{CoordinatorInput, first_topology},
@@ -43,7 +43,7 @@ fn topology() -> Topology {
     first_topology(
         Topology {
             cluster: ClusterId(1),
-            epoch: Epoch { counter: 1, proposer: 1 },
+            ballot: Ballot { counter: 1, proposer: 1 },
             hash_seed: 7,
             live: LiveSettings { write_quorum: 2, ..LiveSettings::default() },
             quorum: 2,
@@ -182,8 +182,8 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
             let now = Millis(tick * 100);
             let silent = if heard { vec![] } else { vec![MemberId(2)] };
             let heartbeat = Heartbeat {
-                accepted: Epoch::default(),
-                committed: Epoch::default(),
+                accepted: Ballot::default(),
+                committed: Ballot::default(),
                 report: MemberReport::default(),
                 silent,
                 path: Path::Direct,

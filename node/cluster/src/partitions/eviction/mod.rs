@@ -108,7 +108,7 @@ impl Partitions {
         if self.eviction.is_deal_due(self.account.bytes()) || would_evict_protected {
             self.deal_tickets(cx);
         }
-        if self.waits_for_shedding(needed) {
+        if self.waits_for_dropped_copies(needed) {
             return false;
         }
         if missing > 0 {
@@ -158,7 +158,7 @@ impl Partitions {
 
     /// Whether the removal of dead entries or of spare copies is about to free memory, so that these victims must stay.
     fn frees_instead_of(&self, victims: Victims) -> bool {
-        self.awaits_expiry() || self.sheds_instead_of(victims)
+        self.awaits_expiry() || self.drops_copies_instead_of(victims)
     }
 
     /// Evicts about this many bytes from this member's primaries, and makes a new plan whenever the current one runs

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, MemberId, MemberName},
-    topology::{Epoch, memory_map::Size, saved_state::SavedState},
+    topology::{Ballot, memory_map::Size, saved_state::SavedState},
 };
 
 /// Why a message from a peer cannot be used. Only this message is dropped.
@@ -51,8 +51,8 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Heartbeat { sent, accepted, committed, report, silent, sizes } => {
             Kind::Heartbeat(Box::new(wire::Heartbeat {
                 sent,
-                accepted: Some(epoch_out(accepted)),
-                committed: Some(epoch_out(committed)),
+                accepted: Some(ballot_out(accepted)),
+                committed: Some(ballot_out(committed)),
                 report: Some(report_out(&report)),
                 silent: silent.into_iter().map(|member| member.0).collect(),
                 sizes: sizes
@@ -65,16 +65,16 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::HeartbeatAck { sent, confirms, read_lease } => {
             Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms, read_lease })
         }
-        Message::Prepare(epoch) => Kind::Prepare(epoch_out(epoch)),
+        Message::Prepare(epoch) => Kind::Prepare(ballot_out(epoch)),
         Message::Promise { asked, promised, accepted } => Kind::Promise(Box::new(wire::Promise {
-            asked: Some(epoch_out(asked)),
-            promised: Some(epoch_out(promised)),
+            asked: Some(ballot_out(asked)),
+            promised: Some(ballot_out(promised)),
             accepted: accepted.map(|topology| topology::topology_out(&topology)),
         })),
         Message::Propose(topology) => Kind::Propose(Box::new(topology::topology_out(&topology))),
-        Message::Accepted { epoch, promised, handed_over } => Kind::Accepted(wire::Accepted {
-            epoch: Some(epoch_out(epoch)),
-            promised: Some(epoch_out(promised)),
+        Message::Accepted { ballot, promised, handed_over } => Kind::Accepted(wire::Accepted {
+            ballot: Some(ballot_out(ballot)),
+            promised: Some(ballot_out(promised)),
             handed_over: handed_over_out(handed_over),
         }),
         Message::Committed { topology, handed_over } => Kind::Committed(Box::new(wire::Committed {
@@ -82,8 +82,8 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
             handed_over: handed_over_out(handed_over),
         })),
         Message::ProposeChange(difference) => Kind::ProposeChange(Box::new(topology::difference_out(&difference))),
-        Message::Commit { epoch, handed_over } => {
-            Kind::Commit(wire::Commit { epoch: Some(epoch_out(epoch)), handed_over: handed_over_out(handed_over) })
+        Message::Commit { ballot, handed_over } => {
+            Kind::Commit(wire::Commit { ballot: Some(ballot_out(ballot)), handed_over: handed_over_out(handed_over) })
         }
         Message::TopologyWanted => Kind::TopologyWanted(wire::TopologyWanted {}),
         Message::Request(change) => Kind::Request(topology::change_out(change)),
@@ -127,8 +127,8 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Refused(wire::Refusal { code, message }) => Message::Refused(Refusal { code, message }),
         Kind::Heartbeat(beat) => Message::Heartbeat {
             sent: beat.sent,
-            accepted: epoch_in(need(beat.accepted, "accepted")?),
-            committed: epoch_in(need(beat.committed, "committed")?),
+            accepted: ballot_in(need(beat.accepted, "accepted")?),
+            committed: ballot_in(need(beat.committed, "committed")?),
             report: Box::new(report_in(beat.report.unwrap_or_default())),
             silent: beat.silent.into_iter().map(MemberId).collect(),
             sizes: sizes_in(&beat.sizes, &beat.pinned_bytes)?,
@@ -136,16 +136,16 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms, read_lease }) => {
             Message::HeartbeatAck { sent, confirms: confirms || mutant!("codec_confirms_every_heartbeat"), read_lease }
         }
-        Kind::Prepare(epoch) => Message::Prepare(epoch_in(epoch)),
+        Kind::Prepare(epoch) => Message::Prepare(ballot_in(epoch)),
         Kind::Promise(promise) => Message::Promise {
-            asked: epoch_in(need(promise.asked, "asked")?),
-            promised: epoch_in(need(promise.promised, "promised")?),
+            asked: ballot_in(need(promise.asked, "asked")?),
+            promised: ballot_in(need(promise.promised, "promised")?),
             accepted: promise.accepted.map(|topology| topology::topology_in(topology).map(Arc::new)).transpose()?,
         },
         Kind::Propose(topology) => Message::Propose(Arc::new(topology::topology_in(*topology)?)),
         Kind::Accepted(accepted) => Message::Accepted {
-            epoch: epoch_in(need(accepted.epoch, "epoch")?),
-            promised: epoch_in(need(accepted.promised, "promised")?),
+            ballot: ballot_in(need(accepted.ballot, "epoch")?),
+            promised: ballot_in(need(accepted.promised, "promised")?),
             handed_over: handed_over_in(accepted.handed_over)?,
         },
         Kind::Committed(committed) => Message::Committed {
@@ -154,7 +154,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         },
         Kind::ProposeChange(change) => Message::ProposeChange(Box::new(topology::difference_in(*change)?)),
         Kind::Commit(commit) => Message::Commit {
-            epoch: epoch_in(need(commit.epoch, "epoch")?),
+            ballot: ballot_in(need(commit.ballot, "epoch")?),
             handed_over: handed_over_in(commit.handed_over)?,
         },
         Kind::TopologyWanted(wire::TopologyWanted {}) => Message::TopologyWanted,
@@ -229,12 +229,12 @@ fn sizes_in(sizes: &[u64], pinned_bytes: &[u64]) -> Result<Arc<[(Partition, Size
     sizes.as_chunks().0.iter().enumerate().map(size).collect()
 }
 
-fn epoch_out(epoch: Epoch) -> wire::Epoch {
-    wire::Epoch { counter: epoch.counter, proposer: epoch.proposer }
+fn ballot_out(ballot: Ballot) -> wire::Ballot {
+    wire::Ballot { counter: ballot.counter, proposer: ballot.proposer }
 }
 
-fn epoch_in(epoch: wire::Epoch) -> Epoch {
-    Epoch { counter: epoch.counter, proposer: epoch.proposer }
+fn ballot_in(ballot: wire::Ballot) -> Ballot {
+    Ballot { counter: ballot.counter, proposer: ballot.proposer }
 }
 
 fn version_out(version: Version) -> wire::Version {
@@ -271,7 +271,7 @@ fn hello_out(hello: Hello) -> wire::Hello {
         partitions: u32::from(hello.partitions),
         zone: hello.zone,
         cluster: hello.topology.map(|(cluster, _)| topology::cluster_out(cluster)),
-        epoch: hello.topology.map(|(_, epoch)| epoch_out(epoch)),
+        ballot: hello.topology.map(|(_, epoch)| ballot_out(epoch)),
         joining: hello.joining,
         protocols: Some(topology::protocols_out(hello.protocols)),
         saved: (hello.saved != SavedState::default()).then(|| topology::saved_out(&hello.saved)),
@@ -286,7 +286,7 @@ fn hello_out(hello: Hello) -> wire::Hello {
 fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
     let topology = match hello.cluster {
         None => None,
-        Some(cluster) => Some((topology::cluster_in(cluster), epoch_in(need(hello.epoch, "epoch")?))),
+        Some(cluster) => Some((topology::cluster_in(cluster), ballot_in(need(hello.ballot, "epoch")?))),
     };
     Ok(Hello {
         cluster_name: hello.cluster_name,

@@ -40,8 +40,8 @@ fn name() -> impl Strategy<Value = MemberName> {
     "[a-z]{1,8}".prop_map(|name| MemberName::from(name.as_str()))
 }
 
-fn epoch() -> impl Strategy<Value = Epoch> {
-    any::<(u64, u64)>().prop_map(|(counter, proposer)| Epoch { counter, proposer })
+fn ballot() -> impl Strategy<Value = Ballot> {
+    any::<(u64, u64)>().prop_map(|(counter, proposer)| Ballot { counter, proposer })
 }
 
 fn version() -> impl Strategy<Value = Version> {
@@ -129,7 +129,7 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
 }
 
 fn hello() -> impl Strategy<Value = Hello> {
-    let topology = option::of((any::<u128>().prop_map(ClusterId), epoch()));
+    let topology = option::of((any::<u128>().prop_map(ClusterId), ballot()));
     (name(), any::<(u64, u16, u16, u32, u16, bool, u32, u32)>(), topology, "[a-z]{0,5}", saved()).prop_map(
         |(name, numbers, topology, text, saved)| {
             let (generation, client_port, peer_port, factor, partitions, joining, oldest, newest) = numbers;
@@ -204,12 +204,12 @@ fn topology() -> impl Strategy<Value = Topology> {
         ..Assignment::default()
     });
     let numbers = any::<(u128, u64, u32, u32, bool)>();
-    (epoch(), live(), numbers, vec(member, 0..4), vec(assignment, 1..6)).prop_map(
-        |(epoch, live, numbers, members, partitions)| {
+    (ballot(), live(), numbers, vec(member, 0..4), vec(assignment, 1..6)).prop_map(
+        |(ballot, live, numbers, members, partitions)| {
             let (cluster, hash_seed, quorum, next_member, closed) = numbers;
             Topology {
                 cluster: ClusterId(cluster),
-                epoch,
+                ballot,
                 hash_seed,
                 live,
                 quorum,
@@ -249,7 +249,7 @@ fn control() -> impl Strategy<Value = Message> {
         hello().prop_map(|hello| Message::Hello(Box::new(hello))),
         hello().prop_map(|hello| Message::Welcome(Box::new(hello))),
         any::<(String, String)>().prop_map(|(code, message)| Message::Refused(Refusal { code, message })),
-        (any::<(u64, u64)>(), epoch(), epoch(), vec(any::<u32>().prop_map(MemberId), 0..3)).prop_map(
+        (any::<(u64, u64)>(), ballot(), ballot(), vec(any::<u32>().prop_map(MemberId), 0..3)).prop_map(
             |((sent, keys), accepted, committed, silent)| {
                 let report = Box::new(MemberReport {
                     totals: Totals { keys, ..Totals::default() },
@@ -268,12 +268,12 @@ fn control() -> impl Strategy<Value = Message> {
             confirms,
             read_lease
         }),
-        epoch().prop_map(Message::Prepare),
-        (epoch(), epoch(), option::of(topology().prop_map(Arc::new)))
+        ballot().prop_map(Message::Prepare),
+        (ballot(), ballot(), option::of(topology().prop_map(Arc::new)))
             .prop_map(|(asked, promised, accepted)| Message::Promise { asked, promised, accepted }),
         topology().prop_map(|topology| Message::Propose(Arc::new(topology))),
-        (epoch(), epoch(), handed_over()).prop_map(|(epoch, promised, handed_over)| Message::Accepted {
-            epoch,
+        (ballot(), ballot(), handed_over()).prop_map(|(ballot, promised, handed_over)| Message::Accepted {
+            ballot,
             promised,
             handed_over
         }),
@@ -283,7 +283,7 @@ fn control() -> impl Strategy<Value = Message> {
             let next = Topology { cluster: base.cluster, partitions: base.partitions.clone(), ..next };
             Some(Message::ProposeChange(Box::new(Difference::between(&base, &next)?)))
         }),
-        (epoch(), handed_over()).prop_map(|(epoch, handed_over)| Message::Commit { epoch, handed_over }),
+        (ballot(), handed_over()).prop_map(|(ballot, handed_over)| Message::Commit { ballot, handed_over }),
         Just(Message::TopologyWanted),
         change().prop_map(Message::Request),
     ]

@@ -6,7 +6,7 @@ use mizuya_settings::{ReadFrom, quorum::MemberQuorum};
 use mizuya_store::version::PartitionEpoch;
 use mizuya_wire::peer as wire;
 
-use super::{Malformed, epoch_in, epoch_out, need, partition_in, small, version_in, version_out};
+use super::{Malformed, ballot_in, ballot_out, need, partition_in, small, version_in, version_out};
 use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, Past, ProtocolRange},
     protocol::message::TopologyChange,
@@ -30,7 +30,7 @@ pub(super) fn cluster_in(cluster: wire::ClusterId) -> ClusterId {
 pub fn topology_out(topology: &Topology) -> wire::Topology {
     wire::Topology {
         cluster: Some(cluster_out(topology.cluster)),
-        epoch: Some(epoch_out(topology.epoch)),
+        ballot: Some(ballot_out(topology.ballot)),
         hash_seed: topology.hash_seed,
         live: Some(live_out(topology.live)),
         quorum: topology.quorum,
@@ -52,7 +52,7 @@ pub fn topology_in(topology: wire::Topology) -> Result<Topology, Malformed> {
 
 pub(super) fn difference_out(difference: &Difference) -> wire::ProposeChange {
     wire::ProposeChange {
-        base: Some(epoch_out(difference.base)),
+        base: Some(ballot_out(difference.base)),
         next: Some(topology_out(&difference.next)),
         changed: difference.changed.iter().map(|partition| u32::from(partition.0)).collect(),
     }
@@ -60,7 +60,7 @@ pub(super) fn difference_out(difference: &Difference) -> wire::ProposeChange {
 
 pub(super) fn difference_in(change: wire::ProposeChange) -> Result<Difference, Malformed> {
     Ok(Difference {
-        base: epoch_in(need(change.base, "base")?),
+        base: ballot_in(need(change.base, "base")?),
         next: parts_in(need(change.next, "next")?)?,
         changed: change.changed.into_iter().map(partition_in).collect::<Result<_, _>>()?,
     })
@@ -69,7 +69,7 @@ pub(super) fn difference_in(change: wire::ProposeChange) -> Result<Difference, M
 fn parts_in(topology: wire::Topology) -> Result<Topology, Malformed> {
     Ok(Topology {
         cluster: cluster_in(need(topology.cluster, "cluster")?),
-        epoch: epoch_in(need(topology.epoch, "epoch")?),
+        ballot: ballot_in(need(topology.ballot, "epoch")?),
         hash_seed: topology.hash_seed,
         live: live_in(need(topology.live, "live")?),
         quorum: topology.quorum,
@@ -276,7 +276,7 @@ pub(super) fn change_out(change: TopologyChange) -> wire::TopologyChange {
         TopologyChange::CopyInSync(claim) => Kind::CopyInSync(claim_out(claim)),
         TopologyChange::Close => Kind::Close(true),
         TopologyChange::CopyWanted(partition) => Kind::CopyWanted(partition.0.into()),
-        TopologyChange::CopyLost(claim, Demotion::Shed) => Kind::CopyShed(claim_out(claim)),
+        TopologyChange::CopyLost(claim, Demotion::Dropped) => Kind::CopyDropped(claim_out(claim)),
         TopologyChange::CopyLost(claim, lost) => {
             Kind::CopyLost(wire::Claim { keeps: lost == Demotion::Silent, ..claim_out(claim) })
         }
@@ -295,7 +295,7 @@ pub(super) fn change_in(change: wire::TopologyChange) -> Result<Option<TopologyC
         Kind::CopyInSync(claim) => TopologyChange::CopyInSync(claim_in(claim)?),
         Kind::Close(_) => TopologyChange::Close,
         Kind::CopyWanted(partition) => TopologyChange::CopyWanted(partition_in(partition)?),
-        Kind::CopyShed(claim) => TopologyChange::CopyLost(claim_in(claim)?, Demotion::Shed),
+        Kind::CopyDropped(claim) => TopologyChange::CopyLost(claim_in(claim)?, Demotion::Dropped),
         Kind::CopyLost(claim) => {
             let lost = if claim.keeps { Demotion::Silent } else { Demotion::Diverged };
             TopologyChange::CopyLost(claim_in(claim)?, lost)

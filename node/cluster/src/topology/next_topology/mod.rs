@@ -217,7 +217,7 @@ pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology
     topology.elect(max_voters);
     let seats: Vec<Seat<'_>> = topology.live().map(|m| Seat { id: m.id, zone: &m.zone }).collect();
     let target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
-    let counter = topology.epoch.counter;
+    let counter = topology.ballot.counter;
     for (assignment, members) in topology.partitions.iter_mut().zip(target.copies) {
         let copies = members.into_iter().map(|member| Copy::new(member, SyncState::InSync, counter)).collect();
         *assignment =
@@ -489,8 +489,8 @@ impl Next<'_> {
         }
         let counter = self.counter;
         for (copy_id, lost) in &self.input.lost {
-            if *lost == Demotion::Shed {
-                self.shed(copy_id);
+            if *lost == Demotion::Dropped {
+                self.drop_stand_in(copy_id);
             } else if let Some(copy) = self.reported_copy(copy_id) {
                 let mark =
                     if copy.has_all() && *lost == Demotion::Silent { SyncState::Eligible } else { SyncState::Building };
@@ -499,7 +499,7 @@ impl Next<'_> {
         }
     }
 
-    fn shed(&mut self, copy_id: &CopyId) {
+    fn drop_stand_in(&mut self, copy_id: &CopyId) {
         let Some(copy) = self.reported_copy(copy_id).copied() else { return };
         if self.topology.is_expendable(self.topology.assignment(copy_id.partition), &copy) {
             self.topology.partitions[copy_id.partition.index()].copies.retain(|other| *other != copy);

@@ -261,9 +261,9 @@ impl Next<'_> {
                 }
                 0 => (Purpose::Repair, Limit::PinnedEntries),
                 _ if present < needed && self.spares_keys(partition, homes) => {
-                    (Purpose::Spare, Limit::AllEntries(FOR_WRITE_QUORUM.shed_to))
+                    (Purpose::Spare, Limit::AllEntries(FOR_WRITE_QUORUM.drop_to))
                 }
-                _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.shed_to)),
+                _ if present < needed => (Purpose::Repair, Limit::ProtectedEntries(FOR_WRITE_QUORUM.drop_to)),
                 _ if present < at_home + overdue || mutant!("rebuild_evicts_at_once") => {
                     (Purpose::Repair, Limit::ProtectedEntries(BUILD_BELOW))
                 }

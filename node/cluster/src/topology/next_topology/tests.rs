@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     membership::member::Past,
-    topology::{ClusterId, Epoch, difference::Difference, memory_map::Size},
+    topology::{Ballot, ClusterId, difference::Difference, memory_map::Size},
 };
 
 fn joiner(generation: u64, zone: &str) -> Joiner {
@@ -46,7 +46,7 @@ impl Cluster {
         let topology = first_topology(
             Topology {
                 cluster: ClusterId(1),
-                epoch: Epoch { counter: 1, proposer: 1 },
+                ballot: Ballot { counter: 1, proposer: 1 },
                 hash_seed: 7,
                 live,
                 quorum: 1,
@@ -77,9 +77,9 @@ impl Cluster {
                 votes_may_move: true,
                 ..CoordinatorInput::default()
             };
-            let counter = self.topology.epoch.counter + 1;
+            let counter = self.topology.ballot.counter + 1;
             let Some(mut next) = next_topology(&self.topology, &input, counter, BaseState::Committed) else { return };
-            next.epoch.counter = counter;
+            next.ballot.counter = counter;
             let difference = Difference::between(&self.topology, &next).expect("a difference");
             assert_eq!(difference.apply(&self.topology).as_ref(), Some(&next));
             for (before, after) in self.topology.partitions.iter().zip(&next.partitions) {
@@ -186,16 +186,16 @@ fn after(factor: u32, write_quorum: u32, topologies: &[&[Ask]]) -> Topology {
                 Ask::Ends(id) => drop(input.down.insert((name(*id), Generation(u64::from(*id))))),
             }
         }
-        let counter = topology.epoch.counter + 1;
+        let counter = topology.ballot.counter + 1;
         topology = next_topology(&topology, &input, counter, BaseState::Committed).expect("something changes");
-        topology.epoch.counter = counter;
+        topology.ballot.counter = counter;
     }
     topology
 }
 
 /// Whether the partition started empty in the topology.
 fn started_empty(topology: &Topology) -> bool {
-    topology.partitions[0].copies[0].since == topology.epoch.counter
+    topology.partitions[0].copies[0].since == topology.ballot.counter
 }
 
 #[test]

@@ -187,7 +187,7 @@ fn nodes(topology: &Topology, own: &MemberName) -> String {
         let name = &member.name;
         let client = member.client_port;
         let peer = member.peer_port;
-        let epoch = topology.epoch.counter;
+        let epoch = topology.ballot.counter;
         // Writing to a string does not fail.
         let _ = write!(text, "{id} {name}:{client}@{peer} {myself}master{fail} - 0 0 {epoch} {link}");
         for range in primaries.iter().filter(|range| range.copies == [member.id]) {
@@ -207,7 +207,7 @@ fn info(topology: Option<&Topology>) -> String {
     let state = if assigned == SLOTS { "ok" } else { "fail" };
     let members = topology.map_or(0, |topology| topology.members.len());
     let live = topology.map_or(0, |topology| topology.live().count());
-    let epoch = topology.map_or(0, |topology| topology.epoch.counter);
+    let epoch = topology.map_or(0, |topology| topology.ballot.counter);
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{assigned}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{members}\r\ncluster_size:{live}\r\n\

@@ -41,8 +41,8 @@ pub(super) enum CloseState {
     AfterReplies,
     /// Close after those replies because of a protocol error. The client may keep sending for a while.
     Refused,
-    /// Close the socket immediately: part of a reply or a push is lost, the connection pins memory that is short, or it
-    /// was killed. Commands that have begun still finish.
+    /// Close the socket immediately: part of a reply or a push is lost, the connection holds memory that is short, or
+    /// it was killed. Commands that have begun still finish.
     Broken,
 }
 

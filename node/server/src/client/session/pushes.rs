@@ -69,7 +69,7 @@ impl PushState {
 
     /// Returns the bytes of the queued pushes and of the tracked prefixes.
     #[inline]
-    pub(super) fn pinned_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         /// Memory of a prefix beside its name, here and in the tracking table.
         const PREFIX_OVERHEAD: usize = 96;
         let Some(mailbox) = self.mailbox() else { return 0 };

@@ -2,7 +2,7 @@
 
 use mizuya_cluster::{
     membership::member::{Generation, Past, ProtocolRange},
-    topology::{Epoch, LiveSettings},
+    topology::{Ballot, LiveSettings},
 };
 use mizuya_store::version::PartitionEpoch;
 
@@ -39,7 +39,7 @@ fn topology(copies: &[&[(u32, bool)]]) -> Topology {
     };
     Topology {
         cluster: ClusterId(0xabc),
-        epoch: Epoch { counter: 7, proposer: 1 },
+        ballot: Ballot { counter: 7, proposer: 1 },
         hash_seed: 0,
         live: LiveSettings::default(),
         quorum: 1,

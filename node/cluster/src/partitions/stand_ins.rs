@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Replicas can't make writes wait. Beyond 1/32 above its budget, a member evicts although it is shedding copies.
+/// Replicas can't make writes wait. Beyond 1/32 above its budget, a member evicts although it is dropping copies.
 const TOLERANCE: u64 = 32;
 
 /// The stand-ins that could be dropped, as of the last tick.
@@ -55,15 +55,15 @@ impl StandIn {
 
 impl Partitions {
     /// Whether memory is freed by dropping copies, so that these victims must stay.
-    pub(super) fn sheds_instead_of(&self, victims: Victims) -> bool {
+    pub(super) fn drops_copies_instead_of(&self, victims: Victims) -> bool {
         let Expendable { has_spare, has_repair, .. } = &self.expendable;
         (has_spare.load(Ordering::Relaxed) || victims == Victims::Any && has_repair.load(Ordering::Relaxed))
             && self.account.excess() <= self.budget() / TOLERANCE
     }
 
     /// Whether a write that needs this many bytes must wait until copies are dropped.
-    pub(super) fn waits_for_shedding(&self, bytes: u64) -> bool {
-        let waits = self.account.missing(bytes) > 0 && self.sheds_instead_of(self.eviction.plan().own);
+    pub(super) fn waits_for_dropped_copies(&self, bytes: u64) -> bool {
+        let waits = self.account.missing(bytes) > 0 && self.drops_copies_instead_of(self.eviction.plan().own);
         if waits {
             self.expendable.wanted.fetch_max(bytes, Ordering::Relaxed);
         }
@@ -85,7 +85,7 @@ impl Partitions {
     }
 
     /// Returns the copies to drop. Call it in each tick, before evicting.
-    pub(crate) fn copies_to_shed(&self, routing: &Routing) -> Vec<CopyId> {
+    pub(crate) fn copies_to_drop(&self, routing: &Routing) -> Vec<CopyId> {
         let mut stand_ins = routing.topology.as_ref().map_or_else(Vec::new, |topology| StandIn::all(topology, routing));
         let has = |purpose| stand_ins.iter().any(|stand_in| stand_in.copy.purpose == purpose);
         self.expendable.has_spare.store(has(Purpose::Spare), Ordering::Relaxed);
@@ -105,14 +105,14 @@ impl Partitions {
         stand_ins.sort_by_key(|stand_in| (stand_in.is_needed_for_writes, stand_in.copy.in_sync()));
         stand_ins.retain(|stand_in| {
             let watermarks = if stand_in.is_needed_for_writes { FOR_WRITE_QUORUM } else { FOR_REDUNDANCY };
-            let is_shed = freed_protected < watermarks.excess(protected, self.budget())
+            let is_dropped = freed_protected < watermarks.excess(protected, self.budget())
                 || stand_in.copy.purpose == Purpose::Spare && freed < watermarks.excess(bytes, self.budget());
-            if is_shed {
+            if is_dropped {
                 let store = &self.lock(stand_in.id.partition).store;
                 freed += store.bytes();
                 freed_protected += store.accounting.protected_bytes();
             }
-            is_shed
+            is_dropped
         });
         stand_ins.into_iter().map(|stand_in| stand_in.id).collect()
     }
@@ -130,9 +130,9 @@ impl Partitions {
             }
             let mut copy = copy.lock();
             // A newer topology may have retired the copy, as a last holder.
-            let is_outdated = copy.recovered().is_some_and(|recovered| recovered.final_of != Some(me));
+            let is_outdated = copy.loaded().is_some_and(|loaded| loaded.final_of != Some(me));
             if is_outdated {
-                self.accounted(&mut copy, PartitionCopy::drop_recovered);
+                self.accounted(&mut copy, PartitionCopy::drop_loaded);
             }
         }
     }

@@ -47,14 +47,14 @@ fn load(node: &Node, records: &[Record], coverage: Option<Coverage>) -> (u64, bo
         Section::Entries(records.to_vec()),
     ];
     sections.extend(coverage.map(|coverage| Section::PartitionEnd { entries: records.len() as u64, coverage }));
-    let mut recovery = node.volume().recover(CLOCK);
+    let mut load = node.volume().load(CLOCK);
     for section in &sections {
-        recovery.measure(section);
+        load.measure(section);
     }
     for section in sections {
-        recovery.take(section);
+        load.take(section);
     }
-    recovery.finish(None, &mut Effects::default());
+    load.finish(None, &mut Effects::default());
     let saved = node.shared.partitions.lock(partition).saved();
     assert_eq!(node.shared.counters.snapshot_stored.load(Ordering::Relaxed), saved.is_some());
     saved.map_or((0, false), |saved| (saved.size.keys, saved.digest.is_some()))
@@ -63,7 +63,7 @@ fn load(node: &Node, records: &[Record], coverage: Option<Coverage>) -> (u64, bo
 #[test]
 fn a_snapshot_of_another_member_or_with_other_partitions_is_refused() {
     let node = node();
-    let refusal = |header: Header| node.volume().recover(CLOCK).check_header(&header).unwrap_or_default();
+    let refusal = |header: Header| node.volume().load(CLOCK).check_header(&header).unwrap_or_default();
     assert_eq!(refusal(header(&node)), "");
     assert!(refusal(Header { name: "node-1".into(), ..header(&node) }).contains("belongs to node-1"));
     assert!(refusal(Header { partitions: 999, ..header(&node) }).contains("999 partitions"));

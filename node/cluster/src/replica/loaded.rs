@@ -17,7 +17,7 @@ use crate::{
 
 /// Metadata of restored entries that no topology has assigned a role yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct Loaded {
     /// The version of the last change that the entries contain.
     pub last: Version,
     /// The member that saved the entries as its final state, with every acknowledged write. `None` for a periodic
@@ -33,7 +33,7 @@ pub struct Recovered {
 pub struct PartitionSnapshot {
     /// The last change before the first page. Later pages may contain newer ones.
     pub last: Version,
-    /// As [`Recovered::final_of`].
+    /// As [`Loaded::final_of`].
     pub final_of: Option<MemberId>,
     /// Whether nothing changed between the pages.
     pub exact: bool,
@@ -52,29 +52,29 @@ impl PartitionSnapshot {
 }
 
 impl PartitionCopy {
-    /// Adds entries of a snapshot. Call [`PartitionCopy::finish_recovery`] after the last ones.
-    pub fn recover_entries(&mut self, records: &[Record]) {
+    /// Adds entries of a snapshot. Call [`PartitionCopy::finish_load`] after the last ones.
+    pub fn load_entries(&mut self, records: &[Record]) {
         for record in records {
             self.store.apply(&record.op, record.version);
         }
     }
 
     /// Completes the restore after the snapshot's last entries were added.
-    pub fn finish_recovery(&mut self, recovered: Recovered) {
-        self.restart_log(recovered.last);
-        self.store.restart_window(recovered.last, recovered.last);
-        self.store.invalidated.forget_details(recovered.last);
-        self.recovered = Some(recovered);
+    pub fn finish_load(&mut self, loaded: Loaded) {
+        self.restart_log(loaded.last);
+        self.store.restart_window(loaded.last, loaded.last);
+        self.store.invalidated.forget_details(loaded.last);
+        self.loaded = Some(loaded);
     }
 
     /// Returns `None` once a topology has assigned the partition's roles.
-    pub fn recovered(&self) -> Option<Recovered> {
-        self.recovered
+    pub fn loaded(&self) -> Option<Loaded> {
+        self.loaded
     }
 
     /// Drops entries that still wait for a role.
-    pub fn drop_recovered(&mut self) {
-        if self.recovered.take().is_some() {
+    pub fn drop_loaded(&mut self) {
+        if self.loaded.take().is_some() {
             self.start_from(Version::default());
         }
     }
@@ -84,8 +84,8 @@ impl PartitionCopy {
     pub fn retire(&mut self, me: MemberId, assignment: &Assignment, due: &mut Vec<ReadyReply>) {
         // A role that this member never took has changed nothing: no write was acknowledged without its confirmation.
         let is_vouched_for = assignment.vouches_for(me);
-        if let Some(recovered) = &mut self.recovered {
-            recovered.final_of = is_vouched_for.then_some(me).or(recovered.final_of);
+        if let Some(loaded) = &mut self.loaded {
+            loaded.final_of = is_vouched_for.then_some(me).or(loaded.final_of);
             return;
         }
         let (has_all, exact) = match &self.role {
@@ -107,13 +107,13 @@ impl PartitionCopy {
         // An incomplete copy is only a base for a comparison.
         let last = if has_all || exact { self.last } else { Version::default() };
         self.restart_log(last);
-        self.recovered = Some(Recovered { last, final_of: has_all.then_some(me), exact });
+        self.loaded = Some(Loaded { last, final_of: has_all.then_some(me), exact });
         self.check_invariants();
     }
 
     /// Describes the entries that wait for a role, for the coordinator.
     pub(crate) fn saved(&self) -> Option<SavedPartition> {
-        let Recovered { last, final_of, exact } = self.recovered?;
+        let Loaded { last, final_of, exact } = self.loaded?;
         let digest = exact.then(|| self.store.digest());
         Some(SavedPartition { partition: self.partition, last, final_of, digest, size: Size::of(&self.store) })
     }
@@ -121,13 +121,13 @@ impl PartitionCopy {
     /// Reads about `max_bytes` of a snapshot, after the pages that were read before. Returns `None` if this member has
     /// no complete copy.
     pub fn snapshot_page(&self, before: Option<PartitionSnapshot>, max_bytes: usize) -> Option<PartitionSnapshot> {
-        let state = match (self.recovered, &self.role) {
-            (Some(recovered), _) => recovered,
+        let state = match (self.loaded, &self.role) {
+            (Some(loaded), _) => loaded,
             (None, Role::None) => return None,
             (None, Role::Follower(following)) if following.missing.is_some() => return None,
-            _ => Recovered { last: self.last, final_of: None, exact: true },
+            _ => Loaded { last: self.last, final_of: None, exact: true },
         };
-        let Recovered { last, final_of, exact } = state;
+        let Loaded { last, final_of, exact } = state;
         let first = PartitionSnapshot { last, final_of, exact, entries: Vec::new(), next: Some(0), unfinished: None };
         let mut snapshot = before.unwrap_or(first);
         if let Some((large, from)) = snapshot.unfinished.take() {
@@ -150,7 +150,7 @@ impl PartitionCopy {
 
     /// Adopts the restored entries when a topology gives this member a role. Returns whether they are exactly the
     /// entries at `last`.
-    pub(super) fn adopt_recovered(&mut self) -> bool {
-        self.recovered.take().is_none_or(|recovered| recovered.exact)
+    pub(super) fn adopt_loaded(&mut self) -> bool {
+        self.loaded.take().is_none_or(|loaded| loaded.exact)
     }
 }

@@ -9,16 +9,16 @@ use super::{
     integer,
 };
 
-/// The parser state of a reply that is being relayed.
+/// The parser state of a reply that is being passed on.
 #[derive(Debug, Default)]
-pub struct Relay {
+pub struct Transcoder {
     /// The aggregates that have begun, the innermost last, each with the number of items to come.
     open: Vec<(Aggregate, usize)>,
     /// Bytes of the current string that were not written yet, including its CRLF.
     string_left: usize,
 }
 
-impl Relay {
+impl Transcoder {
     /// Moves the received part of one reply to `out`. Returns whether the reply is complete.
     pub fn pass_on(&mut self, received: &mut BytesMut, protocol: Protocol, out: &mut impl Sink) -> bool {
         loop {
@@ -89,14 +89,14 @@ mod tests {
             let mut expected = BytesMut::new();
             reply.encode(protocol, &mut expected);
             for length in [1, 2, 7, 1000] {
-                let mut relay = Relay::default();
+                let mut transcoder = Transcoder::default();
                 let mut received = BytesMut::new();
                 let mut out = BytesMut::new();
                 let mut has_ended = false;
                 for piece in reply.to_resp3().chunks(length) {
                     assert!(!has_ended);
                     received.extend_from_slice(piece);
-                    has_ended = relay.pass_on(&mut received, protocol, &mut out);
+                    has_ended = transcoder.pass_on(&mut received, protocol, &mut out);
                 }
                 assert!(has_ended);
                 assert_eq!(out, expected);
