@@ -274,7 +274,7 @@ impl Steps<'_> {
     }
 
     async fn add_or_put_back(&mut self, add: &Args<'_>, put_back: &Args<'_>, expiry: i64) -> CommandResult {
-        self.router.uses_reserve = true;
+        self.router.uses_reserve |= self.router.takes_from_pinned(self.database, self.command, self.args);
         let added = self.call(add).await;
         if added.is_err() {
             self.call(put_back).await?;

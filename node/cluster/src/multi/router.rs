@@ -32,6 +32,7 @@ use super::{
     mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
 };
 use crate::{
+    partitions::pinned::takes_from_pinned,
     protocol::origin::{RequestId, RequestOptions},
     task_resources::{
         TaskResources,
@@ -86,7 +87,7 @@ pub(super) struct Router {
     pub(super) awaits_each_write: bool,
     /// The reads of an attempt that took too many round trips, which later attempts prefetch.
     pub(super) scouted: Vec<Read>,
-    /// The script or move has removed something, so its writes may use the reserve (rule W15, pinned entries).
+    /// The script or move has taken from a pinned key, so it may use the reserve (rule W15, pinned entries).
     pub(super) uses_reserve: bool,
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
@@ -161,6 +162,10 @@ impl Router {
     pub(super) async fn call(&mut self, database: Database, args: &Args<'_>) -> CommandResult {
         let part = self.part(database, args)?;
         self.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
+    }
+
+    pub(super) fn takes_from_pinned(&self, database: Database, command: &Command, args: &[impl AsRef<[u8]>]) -> bool {
+        takes_from_pinned(&self.rules, command, database.map(&self.task_resources.default_map), args)
     }
 
     /// Executes commands concurrently, keeping their order within each partition. Returns a reply for each.

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
+    partitions::pinned::has_found_nothing,
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
@@ -157,12 +158,16 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                             slow.will_write();
                         }
                         check_killed(slow.as_deref())?;
-                        router.uses_reserve |= command.may_free_memory();
+                        let may_earn_reserve =
+                            !router.uses_reserve && router.takes_from_pinned(calls.database, command, &args);
+                        let reply_use = if may_earn_reserve { ReplyUse::Used } else { reply_use };
                         let call = ScriptCommand::new(calls.database, command, args);
-                        match call.take_prefetched(router, &mut prefetched) {
+                        let reply = match call.take_prefetched(router, &mut prefetched) {
                             Some(reply) => reply,
                             None => call.execute_or_delay(router, reply_use, &mut pending).await?,
-                        }
+                        };
+                        router.uses_reserve |= may_earn_reserve && !has_found_nothing(&reply);
+                        reply
                     }
                     Err(reply) => reply,
                 }

@@ -10,6 +10,8 @@ use mizuya_settings::memory::PINNED_PERCENT;
 use mizuya_store::{
     commands::{Changes, command_table::Command},
     entries::Change,
+    resp::Reply,
+    rules::Rules,
 };
 use parking_lot::RwLock;
 
@@ -38,8 +40,22 @@ pub(super) struct PinnedMemory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Allowance {
     Normal,
-    /// The command is a step of a script or a move that has removed something.
+    /// The command is a move from a pinned key, or a step of a script that has removed something from one.
     Reserve,
+}
+
+/// Whether a command removes something from a pinned key, unless it [finds nothing](has_found_nothing). `map` is that
+/// of the connection's database.
+pub(crate) fn takes_from_pinned(rules: &Rules, command: &Command, map: &[u8], args: &[impl AsRef<[u8]>]) -> bool {
+    let mut sources = command.keys_in(args).take(if command.moves_data { 1 } else { usize::MAX });
+    rules.pin_keys() && command.may_free_memory() && sources.any(|key| rules.is_pinned(map, key.as_ref()))
+}
+
+pub(crate) fn has_found_nothing(reply: &Reply) -> bool {
+    match reply {
+        Reply::Array(items) | Reply::Set(items) => items.is_empty(),
+        _ => matches!(reply, Reply::Nil | Reply::NilArray | Reply::Integer(0) | Reply::Error(_)),
+    }
 }
 
 /// Returns the bytes of a change's data, plus the zeros with which a `SETRANGE` pads its string.
@@ -136,8 +152,7 @@ impl Partitions {
             // No member needs more memory for a move within a partition.
             (own, room) = (Room::UNLIMITED, Room::UNLIMITED);
         }
-        let uses_reserve = is_move || allowance == Allowance::Reserve;
-        let left = |room: Room| if uses_reserve { room.with_reserve } else { room.normal };
+        let left = |room: Room| if allowance == Allowance::Reserve { room.with_reserve } else { room.normal };
         // One write can exceed a share, and every member may execute such a write at the same moment.
         let is_too_large = bytes * others > room.with_reserve && !mutant!("large_pinned_writes_ignore_each_other");
         let growth = self.pinned.growth.load(Ordering::Relaxed);

@@ -124,12 +124,34 @@ fn full_queues_displace_other_keys_refuse_producers_and_serve_consumers() {
 fn a_script_that_deletes_first_gets_only_the_reserve() {
     let cluster = cluster(1, 8).started();
     let client = &mut cluster.client(1);
+    client.expect(&[(&format!("RPUSH queue:{{a}}other{}", " x".repeat(5000)), ":5000")]);
     fill(client, "queue:");
-    let script = "redis.call('DEL', KEYS[2]) return redis.call('RPUSH', KEYS[1], string.rep('x', 2000))";
-    let mut replies = (0..5000).map(|n| client.ask(&format!("EVAL \"{script}\" 2 queue:{{a}}{} {{a}}other", n % 99)));
+    let script = "redis.call('LPOP', KEYS[2]) return redis.call('RPUSH', KEYS[1], string.rep('x', 2000))";
+    let mut replies =
+        (0..5000).map(|n| client.ask(&format!("EVAL \"{script}\" 2 queue:{{a}}{} queue:{{a}}other", n % 99)));
     assert!(replies.position(|reply| reply.starts_with(OOM)).unwrap() > 50);
     assert!(cluster.status(1).totals.unwrap().pinned_bytes < 8 * MIB * 111 / 100);
     client.expect(&[("LPOP queue:0", "$2000")]);
+}
+
+#[test]
+fn only_what_is_taken_from_a_pinned_key_earns_the_reserve() {
+    let cluster = cluster(1, 8).started();
+    let client = &mut cluster.client(1);
+    fill(client, "queue:");
+    let item = "x".repeat(2 * ITEM_BYTES);
+    let script = format!("redis.call('DEL', KEYS[1]) return redis.call('RPUSH', KEYS[2], '{item}')");
+    for tag in ["{a}", "{b}"] {
+        client.expect(&[
+            (&format!("RPUSH {tag}new {item}"), ":1"),
+            (&format!("LMOVE {tag}new queue:{{a}} LEFT LEFT"), OOM),
+            (&format!("RENAME {tag}new queue:{{a}}"), OOM),
+            (&format!("EVAL \"{script}\" 2 {tag}new queue:{{a}}"), OOM),
+            (&format!("EVAL \"{script}\" 2 queue:{tag}missing queue:{{a}}"), OOM),
+            (&format!("LLEN {tag}new"), ":1"),
+        ]);
+    }
+    client.expect(&[(&format!("EVAL \"{script}\" 2 queue:0 queue:{{a}}"), ":1")]);
 }
 
 #[test]

@@ -37,7 +37,7 @@ use self::{
 use super::{Envelope, Execution, RoutedCommand, near_cache::NearCache};
 use crate::{
     call::{CallContext, Shared},
-    partitions::pinned::Allowance,
+    partitions::pinned::{Allowance, takes_from_pinned},
     protocol::origin::Origin,
     replica::PartitionCopy,
 };
@@ -241,8 +241,12 @@ pub(super) fn execute_on_store(
     copy.counts.count(&outcome);
     protection.count(&rules, &outcome);
     cx.effects.work += outcome.work;
-    if rules.pin_keys() && partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
-        return Executed::unchanged(commands::pinned_memory_full());
+    if rules.pin_keys() {
+        let map = routed.options.database.map(&partitions.default_map);
+        let allowance = if takes_from_pinned(&rules, command, map, args) { Allowance::Reserve } else { allowance };
+        if partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
+            return Executed::unchanged(commands::pinned_memory_full());
+        }
     }
     let is_watched = partitions.events.watches_changes();
     if is_watched {

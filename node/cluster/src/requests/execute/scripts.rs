@@ -29,7 +29,7 @@ use super::{
 use crate::{
     call::{CallContext, Shared},
     effects::Effects,
-    partitions::pinned::Allowance,
+    partitions::pinned::{Allowance, has_found_nothing, takes_from_pinned},
     protocol::origin::Origin,
     replica::{MAX_QUEUE_WAIT, PartitionCopy},
     requests::{BatchContext, Execution, NOT_NOW, RoutedCommand},
@@ -107,10 +107,15 @@ impl Invocation<'_> {
                 return Err(Reply::Declined(Declined::Conflict));
             }
             let routed = scope.in_database(calls.database).route(command, args);
-            if command.may_free_memory() {
+            let result = budget.execute_for_script(copy, origin, routed, cx);
+            let partitions = &cx.shared.partitions;
+            let map = calls.database.map(&partitions.default_map);
+            if takes_from_pinned(&partitions.protection.rules(), command, map, args)
+                && result.as_ref().is_ok_and(|reply| !has_found_nothing(reply))
+            {
                 budget.allowance = Allowance::Reserve;
             }
-            budget.execute_for_script(copy, origin, routed, cx).map_err(|halt| match halt {
+            result.map_err(|halt| match halt {
                 Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
                 _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
