@@ -578,6 +578,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "stream_starts_before_the_log",
         "replica::tests::a_late_report_of_a_gap_does_not_make_the_primary_send_forever",
     ),
+    mutant(
+        "replica_keeps_the_last_changes",
+        "replica::tests::replicas_drop_a_change_that_all_have_without_waiting_for_the_next",
+    ),
     mutant("former_primaries_wait_for_each_other", "tests::forwards::two_former_primaries_do_not_wait_for_each_other"),
     mutant("returned_commands_wait_behind_later_ones", planned_changes_refuse_nothing::NAME),
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),

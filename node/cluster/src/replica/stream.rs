@@ -289,6 +289,7 @@ impl PartitionCopy {
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
         reports.wanted = (now < primary.wants_copy_until).then_some(self.partition);
+        let high_watermark = primary.high_watermark_to_send(last.sequence);
         for copy in &mut primary.copies {
             if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + CONFIRM_TIMEOUT) {
                 mutant!("slow_replica_gets_duplicates", copy.flow.probe(), copy.flow.send_again());
@@ -296,6 +297,9 @@ impl PartitionCopy {
             copy.give_up_chunk(now - CHUNK_TIMEOUT);
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state {
                 *is_comparison_due |= now >= copy.compared_at + COMPARE_EVERY;
+                // Until the next write, the replica's log would keep the last changes, and count against its limit.
+                copy.flow.is_probe_due |= copy.flow.watermark_sent.is_some_and(|sent| sent < high_watermark)
+                    && !mutant!("replica_keeps_the_last_changes");
             }
             let waits = copy.flow.requested_at.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
             if !waits {

@@ -267,15 +267,20 @@ fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
     }
 }
 
-#[test]
-fn a_late_report_of_a_gap_does_not_make_the_primary_send_forever() {
+/// Returns a primary and its two replicas, which are in sync and empty.
+fn three_copies() -> [PartitionCopy; 3] {
     let copies = [A, B, C].map(|member| Copy::new(member, SyncState::InSync, 1)).into();
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
-    let [mut primary, mut fast, mut slow] = [A, B, C].map(|member| {
+    [A, B, C].map(|member| {
         let mut copy = PartitionCopy::new(Partition(0), 7);
         change_role(&mut copy, member, &assignment, 1);
         copy
-    });
+    })
+}
+
+#[test]
+fn a_late_report_of_a_gap_does_not_make_the_primary_send_forever() {
+    let [mut primary, mut fast, mut slow] = three_copies();
     let exchange = |primary: &mut PartitionCopy, member, copy: &mut PartitionCopy| {
         receive(copy, &messages_for(primary, member, None, CLOCK.now), CLOCK.now);
         let confirm = said(copy);
@@ -290,6 +295,22 @@ fn a_late_report_of_a_gap_does_not_make_the_primary_send_forever() {
     // Now that all replicas have the change, the log drops it.
     exchange(&mut primary, C, &mut slow);
     assert!((0..10).any(|_| messages_for(&mut primary, B, None, CLOCK.now).is_empty()));
+}
+
+#[test]
+fn replicas_drop_a_change_that_all_have_without_waiting_for_the_next() {
+    let [mut primary, mut second, mut third] = three_copies();
+    commit(&mut primary, [put(1, b"one")]);
+    for _ in 0..4 {
+        for (member, copy) in [(B, &mut second), (C, &mut third)] {
+            receive(copy, &messages_for(&mut primary, member, None, CLOCK.now), CLOCK.now);
+            for confirm in confirms_of(copy, A) {
+                primary.on_confirm(member, &confirm, CLOCK.now, &mut Vec::new());
+            }
+        }
+        primary.tick(CLOCK.now, Duration::from_hours(1), None);
+    }
+    assert_eq!((second.last(), second.log.len(), third.log.len()), (primary.last(), 0, 0));
 }
 
 /// Returns the first chunk of a primary that assumes an empty replica.
