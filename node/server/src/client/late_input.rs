@@ -20,6 +20,8 @@ const FULL_WINDOW: usize = 32 << 10;
 
 pub(super) struct LateInput {
     pulse: Arc<Pulse>,
+    /// A standstill that ended before this time has delayed none of the input.
+    accepted: Millis,
     /// When the connection last took a command, or was ready to.
     progress: Millis,
     delay: Option<Box<Delay>>,
@@ -72,8 +74,13 @@ impl Delay {
 
 impl LateInput {
     /// `queued_during` is set if the connection has waited in the accept queue of a thread that stood still.
-    pub(super) fn new(pulse: Arc<Pulse>, queued_during: Option<Standstill>, now: Millis) -> Self {
-        Self { pulse, progress: now, delay: queued_during.map(|standstill| Delay::new(Some(standstill), now, now)) }
+    pub(super) fn new(pulse: Arc<Pulse>, queued_during: Option<Standstill>, accepted: Millis) -> Self {
+        Self {
+            pulse,
+            accepted,
+            progress: accepted,
+            delay: queued_during.map(|standstill| Delay::new(Some(standstill), accepted, accepted)),
+        }
     }
 
     /// Decides on the writes that are about to start.
@@ -82,7 +89,7 @@ impl LateInput {
         if !received.is_blocked {
             self.progress = now;
         }
-        let standstill = self.pulse.recent_standstill(now);
+        let standstill = self.pulse.recent_standstill(now).filter(|standstill| standstill.ended >= self.accepted);
         if standstill.is_none() && self.delay.is_none() && now < self.progress + LATE_AFTER {
             return Writes::Start;
         }

@@ -22,7 +22,7 @@ use super::{
     connection,
     late_input::LateInput,
     port::{ClientPort, PortContext},
-    stream::Stream,
+    stream::{Stream, ages},
 };
 use crate::{
     engine::now,
@@ -66,7 +66,10 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                 Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
                 Ok((stream, _)) => {
                     let context = context.clone();
-                    let late = move |pulse| LateInput::new(pulse, queued_during, now());
+                    let accepted = now();
+                    let is_older = |it: &Standstill| ages(&stream).is_none_or(|ages| accepted <= it.ended + ages.sent);
+                    let queued_during = queued_during.filter(is_older);
+                    let late = move |pulse| LateInput::new(pulse, queued_during, accepted);
                     let run = move |stream, pulse| connection::run(stream, context, late(pulse));
                     threads.serve(&mut connections, stream, run).await;
                 }

@@ -198,10 +198,12 @@ impl Writer {
     }
 }
 
-/// How long ago the last segments of a client arrived, to within a few milliseconds.
+/// The age of a socket's last segments, to within a few milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ages {
     pub(super) data: Duration,
+    /// The last data that this side has sent, or else the handshake.
+    pub(super) sent: Duration,
     /// `None` if the socket is open, or if the time of the close is unknown, as after a reset.
     pub(super) close: Option<Duration>,
 }
@@ -227,7 +229,7 @@ fn queued_bytes(socket: &impl AsRawFd, queue: Queue) -> usize {
 
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)] // neither nix nor socket2 wraps this option
-fn ages(socket: &impl AsRawFd) -> Option<Ages> {
+pub(super) fn ages(socket: &impl AsRawFd) -> Option<Ages> {
     const CLOSE_WAIT: u8 = 8;
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: `tcp_info` consists of integers, and the kernel writes at most `length` bytes of it.
@@ -237,12 +239,13 @@ fn ages(socket: &impl AsRawFd) -> Option<Ages> {
         (libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length), info)
     };
     // Every segment is an acknowledgement, including the FIN.
-    let close = (info.tcpi_state == CLOSE_WAIT).then(|| Duration::from_millis(info.tcpi_last_ack_recv.into()));
-    (result == 0).then(|| Ages { data: Duration::from_millis(info.tcpi_last_data_recv.into()), close })
+    let age = |millis: u32| Duration::from_millis(millis.into());
+    let close = (info.tcpi_state == CLOSE_WAIT).then(|| age(info.tcpi_last_ack_recv));
+    (result == 0).then(|| Ages { data: age(info.tcpi_last_data_recv), sent: age(info.tcpi_last_data_sent), close })
 }
 
 #[cfg(not(target_os = "linux"))]
-fn ages(_: &impl AsRawFd) -> Option<Ages> {
+pub(super) fn ages(_: &impl AsRawFd) -> Option<Ages> {
     None
 }
 

@@ -157,8 +157,12 @@ fn right_after_a_pause_a_client_may_send_a_write_and_leave() {
     // The kernel's times are accurate to 10 ms.
     thread::sleep(Duration::from_millis(50));
     (0..CLIENTS).for_each(|number| cluster.client(1).write(format!("SET session:{number} 1\r\n").as_bytes()));
+    let bulk = cluster.client(1);
+    bulk.write(pipeline("session:bulk", MORE_THAN_A_SOCKET).as_bytes());
+    bulk.socket().shutdown(Shutdown::Write).unwrap();
+    assert!(BufReader::new(bulk.socket()).lines().all(|reply| reply.unwrap() == "+OK"));
     until_connections_have_ended(&cluster);
-    assert_eq!(sessions(&cluster), CLIENTS);
+    assert_eq!(sessions(&cluster), CLIENTS + MORE_THAN_A_SOCKET);
 }
 
 #[test]
