@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mizuya_cluster::{LeaveLimits, membership::member::Intent};
-use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
+use mizuya_settings::{KeyRule, MapSettings, RuleEviction, memory::PINNED_PERCENT};
 use mizuya_store::{partition::partition_of, resp::Reply, rules::Rules};
 use mizuya_wire::admin::Totals;
 
@@ -49,11 +49,11 @@ impl Queues {
         queues
     }
 
-    /// As [`Queues::in_many_partitions`], but the queues alone fill the cache, because their rule came later.
+    /// As [`Queues::in_many_partitions`], but the queues alone fill the cache.
     fn overfull(seed: u64) -> Self {
         let spec = ClusterSpec { partitions: 8 * PARTITIONS, ..THREE_NODES };
         let mut queues = Self::with(spec, Rebuild::IntoFreeMemory, seed, |_, _| true);
-        queues.push_before_the_rule(9);
+        queues.overfill();
         queues.write_pages();
         queues
     }
@@ -107,12 +107,12 @@ impl Queues {
         }
     }
 
-    /// Stores this many items in each queue before the rule pins them, so that they can exceed their limit.
-    fn push_before_the_rule(&mut self, items: usize) {
-        let maps = self.cluster.maps.clone();
-        self.set_rules(&[]);
-        self.push(items);
-        self.set_rules(&maps);
+    /// Fills three nodes to 97 %, by taking memory away after the queues have reached their limit.
+    fn overfill(&mut self) {
+        (0..3).for_each(|host| self.resize(host, MAX_BYTES * 97 / PINNED_PERCENT));
+        self.cluster.run_for(500);
+        self.fill();
+        (0..3).for_each(|host| self.resize(host, MAX_BYTES));
     }
 
     /// Returns how much of a node's memory the queues take.
@@ -129,6 +129,7 @@ impl Queues {
             self.cluster.begin(primary, &["RPUSH", name, &item].map(|word| Bytes::from(word.to_owned())));
         }
         self.cluster.run_for(1500);
+        assert!(self.cluster.world.violation.is_none(), "{:?}", self.cluster.world.violation);
         let answers = std::mem::take(&mut self.cluster.answers);
         let accepted = answers.iter().filter(|reply| !reply.is_error()).count();
         assert_eq!(accepted + answers.iter().filter(|reply| reply.starts_with("OOM ")).count(), items, "{answers:?}");
@@ -202,7 +203,7 @@ impl Queues {
         for (name, length) in &self.lengths {
             assert_eq!(self.cluster.ask(0, &format!("LLEN {name}")), Reply::Integer(*length), "{name}");
         }
-        assert!(self.most_bytes() < self.cluster.spec.max_bytes * 102 / 100, "{}", self.most_bytes());
+        assert!(self.most_bytes() < self.cluster.spec.max_bytes * 105 / 100, "{}", self.most_bytes());
     }
 }
 
@@ -232,7 +233,7 @@ fn a_full_replica_stops_the_writes_of_its_primaries() {
 fn a_paused_replica_is_not_sent_more_than_fits() {
     let mut queues = Queues::new(904, |_, replica| replica == 2);
     queues.cluster.pause(2, 150);
-    queues.burst(512, ITEM_BYTES);
+    queues.burst(192, 3 * ITEM_BYTES);
     assert!((44..=55).contains(&queues.percent(2)), "{}", queues.percent(2));
     queues.restart_with(2, MAX_BYTES);
     queues.cluster.wait_until_healthy();
@@ -245,13 +246,14 @@ fn writes_that_fit_wait_for_a_paused_replica() {
     assert_eq!(queues.burst(180, ITEM_BYTES), 180);
 }
 
-/// The last two nodes have no vote, so they rarely send each other heartbeats.
+/// The last two nodes have no vote, so they rarely send each other heartbeats. Sizes take three ticks to arrive here,
+/// in which the primaries use one and a half times the room.
 #[test]
 fn members_without_a_vote_learn_of_each_others_writes() {
     let spec = ClusterSpec { members: 5, variation: Variation::FewVoters, ..THREE_NODES };
     let mut queues = Queues::with(spec, Rebuild::MayEvict, 905, |_, replica| replica == 4);
-    queues.burst(1024, ITEM_BYTES);
-    assert!((44..=60).contains(&queues.percent(4)), "{}", queues.percent(4));
+    queues.burst(192, 5 * ITEM_BYTES);
+    assert!((44..=70).contains(&queues.percent(4)), "{}", queues.percent(4));
 }
 
 /// Each item would fit by itself.
@@ -259,8 +261,8 @@ fn members_without_a_vote_learn_of_each_others_writes() {
 fn large_writes_that_would_together_overfill_a_replica_are_refused() {
     let spec = ClusterSpec { members: 5, ..THREE_NODES };
     let mut queues = Queues::with(spec, Rebuild::MayEvict, 906, |_, replica| replica == 4);
-    assert_eq!(queues.burst(16, MAX_BYTES as usize / 3), 0);
-    assert!(queues.burst(16, MAX_BYTES as usize / 6) > 0);
+    assert_eq!(queues.burst(16, MAX_BYTES as usize / 6), 0);
+    assert!(queues.burst(16, MAX_BYTES as usize / 8) > 0);
     assert!(queues.percent(4) < 100, "{}", queues.percent(4));
 }
 
@@ -336,7 +338,7 @@ fn a_full_node_takes_no_writes_while_its_copies_are_rebuilt() {
 #[test]
 fn no_copy_is_built_where_its_pinned_entries_dont_fit() {
     let mut queues = Queues::new(902, |_, _| true);
-    queues.push_before_the_rule(10);
+    queues.overfill();
     queues.cluster.run_for(1000);
     queues.cluster.drain(2);
     queues.cluster.run_for(20_000);

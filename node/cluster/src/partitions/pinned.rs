@@ -153,8 +153,8 @@ impl Partitions {
             (own, room) = (Room::UNLIMITED, Room::UNLIMITED);
         }
         let left = |room: Room| if allowance == Allowance::Reserve { room.with_reserve } else { room.normal };
-        // One write can exceed a share, and every member may execute such a write at the same moment.
-        let is_too_large = bytes * others > room.with_reserve && !mutant!("large_pinned_writes_ignore_each_other");
+        // One write can exceed a share, and every member may execute such a write in two ticks running.
+        let is_too_large = bytes * 2 * others > room.with_reserve && !mutant!("large_pinned_writes_ignore_each_other");
         let growth = self.pinned.growth.load(Ordering::Relaxed);
         bytes > 0 && (bytes > left(own.min(quota)) || bytes + growth > left(room) || is_too_large)
     }
