@@ -99,7 +99,8 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         for address in cache.pod_addresses().await? {
             let found = self::call(address, Some(&authority), "shop:second", &["GET", "a"]).await?;
             ensure!(found.trim() == "1", "Ready, but {address} has the former permissions: {found}");
-            for (name, value) in [("maxclients", "500"), ("timeout", "70")] {
+            // `maxclients` is the sum of the three nodes.
+            for (name, value) in [("maxclients", "1500"), ("timeout", "70")] {
                 let found = self::call(address, Some(&authority), "default:third", &["CONFIG", "GET", name]).await?;
                 ensure!(found.contains(value), "Ready, but {address} has the former limits: {found}");
             }

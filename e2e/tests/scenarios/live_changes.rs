@@ -90,7 +90,8 @@ fn live_changes_of_logs_limits_and_keyspace_events_are_in_use_when_the_cache_is_
                 );
                 let mut connection = Connection::open(cache.reachable_address(&pod, CLIENT_PORT).await?).await?;
                 let limit = connection.call(&["CONFIG", "GET", "maxclients"]).await?;
-                ensure!(format!("{limit:?}").contains("500"), "Ready, but {pod} has the former limit: {limit:?}");
+                let of_all_nodes = format!("\"{}\"", 500 * pods.len());
+                ensure!(format!("{limit:?}").contains(&of_all_nodes), "Ready, but {pod} has the limit {limit:?}");
                 let slots = connection.call(&["CLUSTER", "SLOTS"]).await;
                 ensure!(slots.is_ok(), "Ready, but {pod} looks like a single Redis: {slots:?}");
             }

@@ -178,7 +178,7 @@ impl Rules {
             serve_stale: rule.serve_stale,
         });
         let limits = all().map(|(_, rule)| rule.max_memory).filter(|limit| *limit > 0).collect();
-        let groups = Groups::new(groups, eviction).with_origin_prefixes(self.origin_prefixes.to_vec());
+        let groups = Groups::new(groups, eviction).with_origin_prefixes(self.origin_prefixes.clone());
         EvictionRules { groups, limits }
     }
 

@@ -185,7 +185,7 @@ impl Queues {
 
     /// Returns the number of this partition's forwards that are in flight.
     pub(super) fn forwards(&self, partition: Partition) -> usize {
-        self.by_partition[partition.index()].forwards.load(Ordering::Acquire) as usize
+        self.by_partition[partition.index()].forwards.load(Ordering::Acquire)
     }
 
     pub(super) fn has_forwards(&self, partition: Partition) -> bool {

@@ -200,7 +200,9 @@ impl Requests {
             self.queues.change(partition, |lanes| {
                 let (late, others) = std::mem::take(&mut lanes.from_clients).into_iter().partition(is_late);
                 lanes.from_clients = others;
-                late.into_iter().for_each(|request: Envelope| cx.reply(request.origin, not_begun(partition)));
+                for request in late {
+                    cx.reply(request.origin, not_begun(partition));
+                }
             });
         }
     }

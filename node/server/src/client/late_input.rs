@@ -51,10 +51,10 @@ pub(super) struct Received<'a> {
 }
 
 impl Delay {
-    fn new(standstill: Option<Standstill>, progress: Millis, now: Millis) -> Box<Self> {
+    fn new(standstill: Option<Standstill>, progress: Millis, now: Millis) -> Self {
         let began = standstill.map_or(progress, |standstill| standstill.began);
         let reads_ahead = standstill.is_some();
-        Box::new(Self { began, held_until: now + MAX_QUEUE_WAIT, bytes: 0, standstill, reads_ahead, has_waited: false })
+        Self { began, held_until: now + MAX_QUEUE_WAIT, bytes: 0, standstill, reads_ahead, has_waited: false }
     }
 
     /// For a socket that was already closed when its thread first looked: whether the client may have timed out, rather
@@ -79,7 +79,7 @@ impl LateInput {
             pulse,
             accepted,
             progress: accepted,
-            delay: queued_during.map(|standstill| Delay::new(Some(standstill), accepted, accepted)),
+            delay: queued_during.map(|standstill| Box::new(Delay::new(Some(standstill), accepted, accepted))),
         }
     }
 
@@ -104,9 +104,9 @@ impl LateInput {
         Received { socket, buffered, .. }: Received<'_>,
         port: &PortContext,
     ) -> Writes {
-        let delay = self.delay.get_or_insert_with(|| Delay::new(standstill, self.progress, now));
+        let delay = self.delay.get_or_insert_with(|| Box::new(Delay::new(standstill, self.progress, now)));
         if standstill.map(|new| new.began) > delay.standstill.map(|known| known.began) {
-            **delay = Delay { began: delay.began, has_waited: delay.has_waited, ..*Delay::new(standstill, now, now) };
+            **delay = Delay { began: delay.began, has_waited: delay.has_waited, ..Delay::new(standstill, now, now) };
         }
         let is_closed = socket.is_closed_by_client();
         if delay.reads_ahead || now >= self.progress + LATE_AFTER {

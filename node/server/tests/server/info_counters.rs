@@ -33,8 +33,8 @@ impl Scraper {
         }
     }
 
-    fn sets(&self) -> f64 {
-        self.0[4]
+    fn sets(&self) -> u64 {
+        self.0[4] as u64
     }
 }
 
@@ -56,7 +56,7 @@ fn no_counter_falls_in_a_pause_a_crash_a_roll_or_a_scale_down() {
     cluster.start(2);
     cluster.settled();
     scraper.scrape(&cluster, &[2]);
-    assert_eq!(scraper.sets(), 4000.0);
+    assert_eq!(scraper.sets(), 4000);
 
     let uptime = number(&info(&cluster, 1)["uptime_in_seconds"]);
     for member in 1..=3 {
@@ -65,7 +65,7 @@ fn no_counter_falls_in_a_pause_a_crash_a_roll_or_a_scale_down() {
         cluster.settled();
     }
     scraper.scrape(&cluster, &[3, 2, 1]);
-    assert_eq!(scraper.sets(), 7000.0);
+    assert_eq!(scraper.sets(), 7000);
     assert!(number(&info(&cluster, 1)["uptime_in_seconds"]) >= uptime);
     assert_eq!(info(&cluster, 2).remove("run_id"), run_id);
     cluster.stop(3);
@@ -82,11 +82,11 @@ fn figures_that_redis_reports_twice_agree() {
     for name in ["maxmemory", "maxclients"] {
         assert_eq!(client.ask_strings(&format!("CONFIG GET {name}")), [name, &info[name]]);
     }
-    let sum = |prefix: &str| -> f64 {
+    let sum = |prefix: &str| {
         let lines = info.iter().filter(|(name, _)| name.starts_with(prefix));
-        lines.map(|(_, value)| number(value.trim_start_matches("count="))).sum()
+        lines.map(|(_, value)| number(value.trim_start_matches("count="))).sum::<f64>().to_string()
     };
-    assert_eq!(sum("cmdstat_"), number(&info["total_commands_processed"]));
-    assert_eq!(sum("errorstat_"), number(&info["total_error_replies"]));
+    assert_eq!(sum("cmdstat_"), info["total_commands_processed"]);
+    assert_eq!(sum("errorstat_"), info["total_error_replies"]);
     assert!(info["db0"].starts_with("keys=100,") && client.ask_text("DBSIZE") == ":100");
 }

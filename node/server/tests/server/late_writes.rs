@@ -35,7 +35,9 @@ fn write_of(client: usize) -> String {
 /// Pauses node 1 and sends it a write from each client. Half of them are still in the accept queue.
 fn send_to_paused_node(cluster: &Cluster) -> Vec<Client> {
     let mut clients: Vec<_> = (0..CLIENTS / 2).map(|_| cluster.client(1)).collect();
-    clients.iter_mut().for_each(|client| client.expect(&[("PING", "+PONG")]));
+    for client in &mut clients {
+        client.expect(&[("PING", "+PONG")]);
+    }
     cluster.pause(1);
     clients.extend((CLIENTS / 2..CLIENTS).map(|_| cluster.client(1)));
     for (number, client) in clients.iter_mut().enumerate() {
@@ -114,7 +116,7 @@ fn after_a_short_pause_only_the_clients_that_still_wait_are_served() {
 /// Returns a pipeline that sets so many keys with this prefix, of 1 KB each.
 fn pipeline(prefix: &str, keys: usize) -> String {
     let value = "x".repeat(1000);
-    (0..keys).map(|key| format!("SET {prefix}:{key} {value}\r\n")).collect()
+    (0..keys).map(|key| format!("SET {prefix}:{key} {value}\r\n")).collect::<Vec<_>>().concat()
 }
 
 #[test]

@@ -86,7 +86,9 @@ impl Peers {
     /// Sends this node's counters before it reports them, so that they outlive it.
     async fn ask_for_counters(&self, own: Option<NodeActivity>) -> CacheActivity {
         let mut members = self.members();
-        own.iter().for_each(|own| self.ledger.lock().record(own));
+        if let Some(own) = &own {
+            self.ledger.lock().record(own);
+        }
         let mut activity = self.exchange(&members, &[], own).await;
         if !activity.unreachable.is_empty() {
             // The others may have later counts of the silent members.

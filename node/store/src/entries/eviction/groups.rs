@@ -30,8 +30,7 @@ pub struct GroupRule {
 pub struct Groups {
     /// Sorted by prefix length, longest first.
     all: Vec<Group>,
-    /// The policy is `volatile-lru`.
-    is_volatile: bool,
+    eviction: Eviction,
     /// Entries of visible maps may be protected.
     protects: bool,
     /// A rule has `eviction: never`.
@@ -69,7 +68,7 @@ impl Group {
 
 impl PartialEq for Groups {
     fn eq(&self, other: &Self) -> bool {
-        self.is_volatile == other.is_volatile
+        self.is_volatile() == other.is_volatile()
             && self.rules().eq(other.rules())
             && self.origin_prefixes == other.origin_prefixes
     }
@@ -84,15 +83,19 @@ impl Groups {
             Group { rule, number, has_matched: AtomicBool::new(false) }
         };
         let all: Vec<Group> = rules.into_iter().map(group).collect();
-        let is_volatile = eviction == Eviction::VolatileLru;
-        let protects = is_volatile || all.iter().any(|group| group.rule.eviction != RuleEviction::Normal);
+        let protects =
+            eviction == Eviction::VolatileLru || all.iter().any(|group| group.rule.eviction != RuleEviction::Normal);
         let pins = all.iter().any(Group::is_pinned);
         let serves_stale = all.iter().any(|group| !group.rule.serve_stale.is_zero());
-        Self { all, is_volatile, protects, pins, serves_stale, origin_prefixes: Vec::new() }
+        Self { all, eviction, protects, pins, serves_stale, origin_prefixes: Vec::new() }
     }
 
     pub(crate) fn with_origin_prefixes(self, origin_prefixes: Vec<String>) -> Self {
         Self { origin_prefixes, ..self }
+    }
+
+    fn is_volatile(&self) -> bool {
+        self.eviction == Eviction::VolatileLru
     }
 
     pub(crate) fn serve_stale(&self) -> bool {
@@ -168,7 +171,7 @@ impl Groups {
             // Hidden maps hold metadata about entries, so they must stay as long as the entries.
             self.protects || is_invalidation(map)
         } else {
-            self.is_volatile && !has_ttl || group.is_some_and(|group| group.rule.eviction != RuleEviction::Normal)
+            self.is_volatile() && !has_ttl || group.is_some_and(|group| group.rule.eviction != RuleEviction::Normal)
         };
         let protection = if is_protected { Protection::Protected } else { Protection::None };
         Class {
