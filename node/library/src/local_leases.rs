@@ -96,7 +96,7 @@ impl LocalLeases {
         for change in &outcome.changes {
             self.store.change(change, version);
         }
-        if let Reply::Error(text) = reply { Err(CacheError::from_reply(text)) } else { Ok(reply) }
+        if let Reply::Error(error) = reply { Err(CacheError::from_reply(error.to_string())) } else { Ok(reply) }
     }
 }
 

@@ -71,7 +71,7 @@ impl Member {
         self.check_open()?;
         check_key(key)?;
         match call.await {
-            Reply::Error(text) => self.check_open().and(Err(CacheError::from_reply(text))),
+            Reply::Error(error) => self.check_open().and(Err(CacheError::from_reply(error.to_string()))),
             reply => Ok(reply),
         }
     }

@@ -36,7 +36,7 @@ fn text(text: &str) -> String {
 fn text_within(limits: Limits, text: &str) -> String {
     match run_within(limits, text) {
         Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Reply::Error(text) => text,
+        Reply::Error(error) => error.to_string(),
         other => format!("{other:?}"),
     }
 }
@@ -306,7 +306,7 @@ fn hostile_scripts_end_with_an_error() {
 #[test]
 fn compiling_has_a_time_limit() {
     let slow = format!("a = a{}", " or a".repeat(200_000));
-    assert!(matches!(check(slow.as_bytes()), Err(Reply::Error(text)) if text.contains("took longer")));
+    assert!(matches!(check(slow.as_bytes()), Err(Reply::Error(error)) if error.text().contains("took longer")));
 }
 
 /// Lua hashes only every other byte of a string of 32 to 63 bytes, beginning with the last one.
@@ -333,7 +333,10 @@ fn strings_that_collide_in_luas_table_count_for_the_time_limit() {
         let ran = super::run(call, &Interrupt::default(), |_| {
             Ok(Reply::Array(strings.iter().map(|text| Reply::text(text)).collect()))
         });
-        assert!(matches!(&ran.result, Err(Reply::Error(text)) if text.contains("took longer")), "{script}: {ran:?}");
+        assert!(
+            matches!(&ran.result, Err(Reply::Error(error)) if error.text().contains("took longer")),
+            "{script}: {ran:?}"
+        );
     }
 }
 
@@ -429,7 +432,7 @@ fn a_script_that_computes_pauses_and_can_be_stopped_there() {
     let ScriptProgress::Ended(ran) = next(&mut suspendable(BRIEF, endless), Ok(Reply::Nil)) else {
         panic!("it goes on")
     };
-    assert!(matches!(ran.result, Err(Reply::Error(text)) if text.contains("took longer")));
+    assert!(matches!(ran.result, Err(Reply::Error(error)) if error.text().contains("took longer")));
 }
 
 #[test]

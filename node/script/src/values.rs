@@ -86,7 +86,7 @@ impl Conversion {
         match reply {
             Reply::Simple(text) => field(lua, &self.fields.ok, *text),
             Reply::Status(text) => field(lua, &self.fields.ok, &text[..]),
-            Reply::Error(text) => field(lua, &self.fields.err, &text[..]),
+            Reply::Error(error) => field(lua, &self.fields.err, &*error.text()),
             Reply::Integer(number) => Ok(Value::Number(*number as f64)),
             Reply::Bulk(value) => lua.create_string(value).map(Value::String),
             Reply::Verbatim(text) => lua.create_string(text).map(Value::String),
@@ -226,7 +226,7 @@ impl ReplyBuilder<'_> {
 
     fn reply_of_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
         if let Value::String(error) = table.raw_get(&self.fields.err)? {
-            return self.text(&error).map(Reply::Error);
+            return self.text(&error).map(Reply::error);
         }
         if let Value::String(status) = table.raw_get(&self.fields.ok)? {
             return self.text(&status).map(Reply::Status);

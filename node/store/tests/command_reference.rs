@@ -64,7 +64,7 @@ fn missing_commands() -> String {
             continue;
         }
         let Err(error) = command_table::lookup(&words) else { continue };
-        let Some(text) = error.error_text().filter(|text| text.starts_with("ERR unknown")) else { continue };
+        let Some(text) = error.command_error().filter(|text| text.starts_with("ERR unknown")) else { continue };
         assert!(text.contains("': "), "the error for {name} has no advice: {text}");
         let (_, advice) = text.split_once("': ").unwrap();
         let cell = format!("`{}`", name.replace('|', " ").to_uppercase());

@@ -93,7 +93,7 @@ impl Cluster {
 
     /// Fails the pending requests of a process that has ended with `OUTCOMEUNKNOWN`.
     pub(super) fn close_client_connections(&mut self, host: usize) {
-        let reply = Reply::Error("OUTCOMEUNKNOWN connection closed".to_owned());
+        let reply = Reply::outcome_unknown("connection closed");
         for request in self.clients.requests_at(host) {
             self.answer_client(host, request, &reply, true);
         }

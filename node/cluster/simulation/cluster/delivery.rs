@@ -254,7 +254,7 @@ impl Cluster {
             }
             LongReply::Lost { .. } => {
                 process.long_replies.remove(&request);
-                return self.answer_client(host, request, &Reply::error("OUTCOMEUNKNOWN connection closed"), true);
+                return self.answer_client(host, request, &Reply::outcome_unknown("connection closed"), true);
             }
         };
         if missing > 0 {

@@ -124,7 +124,7 @@ fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
     let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
     let writes = (1..=30).map(|key| ["redis.call('SET',KEYS[1]..", &key.to_string(), ",ARGV[1]);"].concat());
     let reply = cluster.ask(primary, &format!("EVAL {} 1 {{t}} {}", writes.collect::<String>(), "x".repeat(300 << 10)));
-    assert!(matches!(&reply, Reply::Error(text) if text.contains("too much")), "{reply:?}");
+    assert!(matches!(&reply, Reply::Error(error) if error.text().contains("too much")), "{reply:?}");
     assert_eq!(cluster.ask(primary, "EXISTS {t}1"), Reply::Integer(0));
 }
 
@@ -165,7 +165,8 @@ fn a_script_is_not_repeated_after_its_primary_has_died() {
         cluster.begin(replica, &words(request));
         cluster.crash(primary);
         cluster.wait_until("an answer", |c| !c.answers.is_empty());
-        let is_unknown = matches!(&cluster.answers[0], Reply::Error(text) if text.starts_with("OUTCOMEUNKNOWN"));
+        let is_unknown =
+            matches!(&cluster.answers[0], Reply::Error(error) if error.text().starts_with("OUTCOMEUNKNOWN"));
         assert_eq!(is_unknown, !is_repeated, "{request}: {:?}", cluster.answers);
     }
 }

@@ -375,7 +375,7 @@ impl Clients {
         world.trace.add_to_digest(now);
         let completion = if let Some(error) = error_in(reply) {
             world.statistics.expired_leases += u64::from(error.starts_with("CLUSTERQUORUM"));
-            self.refused(&request, error, world)
+            self.refused(&request, &error, world)
         } else {
             let silence = now - self.last_success;
             world.statistics.longest_unavailable = world.statistics.longest_unavailable.max(silence);
@@ -476,9 +476,9 @@ fn shortened(args: &[Bytes]) -> String {
 }
 
 /// An error, unless it only says that there is no such key.
-fn error_in(reply: &Reply) -> Option<&str> {
+fn error_in(reply: &Reply) -> Option<String> {
     match reply {
-        Reply::Error(text) if !text.starts_with("KEYNOTFOUND") => Some(text),
+        Reply::Error(error) if !reply.starts_with("KEYNOTFOUND") => Some(error.to_string()),
         _ => None,
     }
 }

@@ -234,7 +234,7 @@ impl Events {
                 continue;
             };
             interests[..=added].iter().for_each(|interest| table.decrement(interest));
-            return Err(Reply::Error(error));
+            return Err(Reply::error(error));
         }
         Ok(self.announce(&mut state, interests, effects))
     }

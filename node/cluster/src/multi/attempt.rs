@@ -211,11 +211,7 @@ impl Attempt {
             }
             Err(Reply::Declined(Declined::Conflict)) => Failure::Conflict(vec![(partition, keys)]),
             Err(Reply::Declined(Declined::TooLarge)) => Failure::TooLarge(Limit::Bytes),
-            Err(error)
-                if error.is_error() && !error.starts_with("OUTCOMEUNKNOWN") && !matches!(error, Reply::Declined(_)) =>
-            {
-                Failure::Final(error)
-            }
+            Err(error @ Reply::Error(_)) if !error.is_outcome_unknown() => Failure::Final(error),
             // Whichever message was lost, nothing has been written yet.
             Err(_) => Failure::NotNow,
         };

@@ -11,12 +11,8 @@ pub(super) struct FinalReply(Reply);
 impl FinalReply {
     /// Checks a command's result against the writes of the `router` that it has used.
     pub(super) fn new(result: CommandResult, router: &Router) -> Self {
-        Self(match result {
-            Err(error) if router.has_written => error.after_writes(),
-            // A script may return an error of its own, with any prefix.
-            Ok(reply) if router.has_written && reply.says_not_executed() => reply.after_writes(),
-            Ok(reply) | Err(reply) => reply,
-        })
+        let (Ok(reply) | Err(reply)) = result;
+        Self(if router.has_written { reply.after_writes() } else { reply })
     }
 
     pub(super) fn into_reply(self) -> Reply {

@@ -16,7 +16,7 @@ use mizuya_store::{
         request::{CallAction, KeySet, Script, Transaction, WatchedKey},
     },
     partition::Partition,
-    resp::{Declined, Reply},
+    resp::{Declined, Obstacle, Reply},
 };
 
 use super::{
@@ -92,11 +92,14 @@ impl Body<'_> {
         let report = &router.task_resources.report;
         report.count(self.kind(), Ending::TooLarge);
         if fallback == Fallback::Refuse || router.isolation != Isolation::Auto {
-            return Err(Reply::error(format!(
-                "CROSSSLOT not executed: {} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
-                self.name(),
-                limit.text()
-            )));
+            return Err(Reply::not_executed(
+                Obstacle::CrossSlot,
+                format!(
+                    "{} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
+                    self.name(),
+                    limit.text()
+                ),
+            ));
         }
         report.not_isolated(&self.name(), limit.text(), router.clock().now);
         router.begin_steps()
@@ -181,8 +184,13 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
             if let Some(partition) = contended {
                 task_resources.report.lock_contention(&body.name(), partition, now);
             }
-            let timeout = "UNAVAILABLE not executed: timed out after 2 s waiting for locks or for a primary; try again";
-            return Ok(router.mailbox.lock().quorum_error.clone().unwrap_or_else(|| Reply::error(timeout)));
+            let timeout = "timed out after 2 s waiting for locks or for a primary; try again";
+            return Ok(router
+                .mailbox
+                .lock()
+                .quorum_error
+                .clone()
+                .unwrap_or_else(|| Reply::not_executed(Obstacle::Unavailable, timeout)));
         }
     }
 }
@@ -227,9 +235,9 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
         CommitOutcome::Applied => Ok((reply, Ending::Isolated)),
         CommitOutcome::NotApplied => Err(Failure::NotNow),
         CommitOutcome::Unknown => {
-            let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: a partition lost \
+            let error = "the command may have been executed in some partitions only: a partition lost \
                          its primary or replicas; read before you retry";
-            Ok((Reply::error(error), Ending::OutcomeUnknown))
+            Ok((Reply::outcome_unknown(error), Ending::OutcomeUnknown))
         }
     }
 }

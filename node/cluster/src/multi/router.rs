@@ -22,7 +22,7 @@ use mizuya_store::{
     },
     entries::{Store, mix},
     partition::Partition,
-    resp::{Declined, Reply, count_replies},
+    resp::{Declined, Obstacle, Reply, count_replies},
     rules::Rules,
 };
 use parking_lot::Mutex;
@@ -319,7 +319,10 @@ impl Router {
     pub(super) fn begin_steps(&mut self) -> Result<(), Reply> {
         self.stepwise = self.task_resources.stepwise.begin(self.id.connection);
         if self.stepwise.is_none() {
-            return Err(Reply::error("UNAVAILABLE not executed: all nodes of the cache are stopping; try again later"));
+            return Err(Reply::not_executed(
+                Obstacle::Unavailable,
+                "all nodes of the cache are stopping; try again later",
+            ));
         }
         Ok(())
     }
@@ -422,8 +425,9 @@ impl Router {
             }
             let now = self.clock().now;
             if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.task_resources.memory.pool, now) {
-                return Err(Reply::error(
-                    "OVERLOADED not executed: timed out waiting for memory that other commands use for large values; \
+                return Err(Reply::not_executed(
+                    Obstacle::Overloaded,
+                    "timed out waiting for memory that other commands use for large values; \
                      try again later",
                 ));
             }

@@ -14,7 +14,7 @@ use mizuya_store::{
         route,
         script::{Arguments, Calls, access_of, allows_oom, declared_access, no_script},
     },
-    resp::{Declined, Reply},
+    resp::{Declined, Obstacle, Reply},
 };
 
 use super::{
@@ -108,7 +108,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     };
     let Some(_slot) = router.until(started + max_wait, slots.acquire_arc()).await else {
         router.fail(Failure::NotNow);
-        return Err(Reply::error("OVERLOADED not executed: too many long-running scripts; try again later"));
+        return Err(Reply::not_executed(Obstacle::Overloaded, "too many long-running scripts; try again later"));
     };
     let slow = (!is_isolated).then(|| scripts.add_slow());
     let mut calls =
@@ -264,7 +264,7 @@ impl ScriptCommand {
             Reply::Declined(Declined::TooLarge) => {
                 Err(Reply::error("ERR the script read too much data and was aborted"))
             }
-            reply if reply.promises_no_effect() || reply.starts_with("OUTCOMEUNKNOWN") => Err(reply),
+            reply if reply.promises_no_effect() || reply.is_outcome_unknown() => Err(reply),
             reply => Ok(reply),
         }
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     entries::{Applied, Cause, Change, Evicted, Policy, Record, Store},
-    resp::Reply,
+    resp::{Obstacle, Reply},
     version::Version,
 };
 
@@ -139,19 +139,25 @@ impl PartitionCopy {
         let Role::Primary(primary) = &self.role else { return None };
         let copies = 1 + primary.copies.len();
         if copies < primary.write_quorum {
-            return Some(Reply::Error(format!(
-                "WRITEQUORUM not executed: partition {} has {copies} of the {} copies that a write needs",
-                self.partition.0, primary.write_quorum
-            )));
+            return Some(Reply::not_executed(
+                Obstacle::WriteQuorum,
+                format!(
+                    "partition {} has {copies} of the {} copies that a write needs",
+                    self.partition.0, primary.write_quorum
+                ),
+            ));
         }
         primary.building_since.is_some_and(|since| now >= since + MAX_WAIT_FOR_NEW_COPY).then(|| {
-            Reply::Error(format!(
-                "WRITEQUORUM not executed: partition {} has {} of the {} copies that a write needs, and more replicas \
+            Reply::not_executed(
+                Obstacle::WriteQuorum,
+                format!(
+                    "partition {} has {} of the {} copies that a write needs, and more replicas \
                  are syncing; try again later",
-                self.partition.0,
-                primary.in_sync(),
-                primary.write_quorum
-            ))
+                    self.partition.0,
+                    primary.in_sync(),
+                    primary.write_quorum
+                ),
+            )
         })
     }
 

@@ -1,11 +1,14 @@
 //! Errors of requests that waited for copies or for a primary.
 
-use mizuya_store::{partition::Partition, resp::Reply};
+use mizuya_store::{
+    partition::Partition,
+    resp::{Obstacle, Reply},
+};
 
 /// The command may have been executed. No client library retries on this prefix (rule F1, repeated commands).
 pub fn outcome_unknown(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "OUTCOMEUNKNOWN the command may or may not have been executed: partition {} lost its primary or replicas; read \
+    Reply::outcome_unknown(format!(
+        "the command may or may not have been executed: partition {} lost its primary or replicas; read \
          before you retry",
         partition.0
     ))
@@ -13,51 +16,57 @@ pub fn outcome_unknown(partition: Partition) -> Reply {
 
 /// The command was certainly not executed.
 pub fn not_begun(partition: Partition) -> Reply {
-    Reply::Error(format!("UNAVAILABLE not executed: partition {} has no available primary; try again", partition.0))
+    Reply::not_executed(Obstacle::Unavailable, format!("partition {} has no available primary; try again", partition.0))
 }
 
 /// The command was certainly not executed (rule U3, last holders).
 pub(crate) fn awaits_holder(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "UNAVAILABLE not executed: partition {} waits for the node that has its keys; try again later",
-        partition.0
-    ))
+    Reply::not_executed(
+        Obstacle::Unavailable,
+        format!("partition {} waits for the node that has its keys; try again later", partition.0),
+    )
 }
 
 /// The command was certainly not executed.
 pub(crate) fn copies_behind(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "OVERLOADED not executed: replicas of partition {} are too far behind; try again later",
-        partition.0
-    ))
+    Reply::not_executed(
+        Obstacle::Overloaded,
+        format!("replicas of partition {} are too far behind; try again later", partition.0),
+    )
 }
 
 /// A read has waited in vain for a replica to confirm its value (rule H3, dirty reads).
 pub(super) fn unconfirmed_value(partition: Partition) -> Reply {
-    Reply::Error(format!("UNAVAILABLE not executed: a replica of partition {} does not answer; try again", partition.0))
+    Reply::not_executed(
+        Obstacle::Unavailable,
+        format!("a replica of partition {} does not answer; try again", partition.0),
+    )
 }
 
 pub(super) fn read_quorum_missed(partition: Partition, quorum: usize) -> Reply {
-    Reply::Error(format!("READQUORUM partition {} has fewer than {quorum} copies in sync; try again", partition.0))
+    Reply::not_executed(
+        Obstacle::ReadQuorum,
+        format!("partition {} has fewer than {quorum} copies in sync; try again", partition.0),
+    )
 }
 
 /// The command was certainly not executed.
 pub(crate) fn still_locked(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "UNAVAILABLE not executed: keys in partition {} are locked by other commands; try again",
-        partition.0
-    ))
+    Reply::not_executed(
+        Obstacle::Unavailable,
+        format!("keys in partition {} are locked by other commands; try again", partition.0),
+    )
 }
 
 /// The command was certainly not executed.
 pub(crate) fn stream_broke(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "UNAVAILABLE not executed: lost the connection to the primary of partition {}; try again",
-        partition.0
-    ))
+    Reply::not_executed(
+        Obstacle::Unavailable,
+        format!("lost the connection to the primary of partition {}; try again", partition.0),
+    )
 }
 
 /// The error of a node that no committed topology names.
 pub fn not_a_member() -> Reply {
-    Reply::error("LOADING the node is not a member of a cluster yet; see /readyz for the reason")
+    Reply::not_executed(Obstacle::Loading, "the node is not a member of a cluster yet; see /readyz for the reason")
 }

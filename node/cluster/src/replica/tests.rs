@@ -409,7 +409,8 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
     assert_eq!(primary.answer_write(&origin, Reply::OK, sequence, CLOCK.now), None);
     let late = CLOCK.now + MAX_WAIT_FOR_NEW_COPY;
     assert_eq!(primary.write_quorum_error(Millis(late.0 - 1)), None);
-    let Some(Reply::Error(text)) = primary.write_quorum_error(late) else { panic!("it waits for the copy") };
+    let error = primary.write_quorum_error(late).expect("the primary no longer waits for the copy");
+    let text = error.error_text().unwrap();
     assert!(text.starts_with("WRITEQUORUM not executed: ") && text.contains("1 of the 2 copies"), "{text}");
     // The error persists after the waiting write has timed out.
     let later = CLOCK.now + WRITE_TIMEOUT;

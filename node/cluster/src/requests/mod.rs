@@ -51,7 +51,7 @@ use mizuya_store::{
     },
     entries::{Key, LookupHint},
     partition::Partition,
-    resp::{Declined, Reply, ReplyWriter},
+    resp::{Declined, Obstacle, Reply, ReplyWriter},
 };
 use parking_lot::Mutex;
 
@@ -542,7 +542,7 @@ impl Requests {
 const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
 
 fn overloaded() -> Reply {
-    Reply::Error("OVERLOADED not executed: too many pending requests; try again later".to_owned())
+    Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")
 }
 
 /// Returns the error for a command that has timed out, if this member can't serve any partition now.
@@ -553,6 +553,9 @@ pub(crate) fn quorum_error(cx: &CallContext<'_>) -> Option<Reply> {
     };
     (!cx.shared.view.has_lease(cx.now())).then(|| {
         let needed = problems::needed(topology);
-        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+        Reply::not_executed(
+            Obstacle::ClusterQuorum,
+            format!("{needed} must be reachable for a quorum; see the status page"),
+        )
     })
 }

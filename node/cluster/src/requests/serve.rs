@@ -4,7 +4,7 @@
 use mizuya_store::{
     commands::request::{KeySet, Request},
     partition::Partition,
-    resp::{Declined, OutputBuffer, Reply},
+    resp::{Declined, Obstacle, OutputBuffer, Reply},
 };
 
 use super::{
@@ -249,8 +249,9 @@ fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
         return error;
     }
     if cx.shared.partitions.is_growing_too_fast() {
-        return Reply::error(
-            "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
+        return Reply::not_executed(
+            Obstacle::Overloaded,
+            "large values are written faster than memory is freed; try again later",
         );
     }
     let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));

@@ -123,7 +123,7 @@ fn each_command_of_an_unanswered_batch_times_out_with_its_own_error() {
     net.submit_together(&["GET key", "SET key a"].map(|text| (partition, text)), &mut Effects::default());
     assert_eq!(net.commands_by_message(1), [2]);
     let replies: Vec<_> = (0..400).flat_map(|_| net.step().replies).map(|(_, reply)| reply).collect();
-    assert!(matches!(&replies[..], [read, write] if read.promises_no_effect() && write.starts_with("OUTCOMEUNKNOWN")));
+    assert!(matches!(&replies[..], [read, write] if read.promises_no_effect() && write.is_outcome_unknown()));
     assert_eq!(net.nodes[0].0.reports().backlog().requests, 0);
     assert_eq!(net.set(0, partition), Reply::OK);
 }

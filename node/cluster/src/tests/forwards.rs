@@ -197,7 +197,7 @@ fn a_relayed_write_that_was_given_up_does_not_overwrite_a_later_one() {
         }
         net.mend(0, 2);
         let replies = net.answers(effects.replies, 1, Duration::from_secs(7));
-        assert!(replies[0].starts_with("OUTCOMEUNKNOWN "), "{broken:?}: {replies:?}");
+        assert!(replies[0].is_outcome_unknown(), "{broken:?}: {replies:?}");
         assert_eq!(net.set(0, partition), Reply::OK, "{broken:?}");
         net.inject(1, 2, late);
         assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"value")), "{broken:?}");
@@ -220,7 +220,7 @@ fn a_batched_write_that_a_former_primary_gave_up_does_not_overwrite_a_later_one(
     net.cut_one_way(1, 2);
     net.mend(1, 2);
     let replies = net.answers(effects.replies, 1, Duration::from_secs(1));
-    assert!(replies[0].starts_with("OUTCOMEUNKNOWN "), "{replies:?}");
+    assert!(replies[0].is_outcome_unknown(), "{replies:?}");
     assert_eq!(net.set(0, partition), Reply::OK);
     net.inject(1, 2, late);
     assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"value")));

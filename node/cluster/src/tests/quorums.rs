@@ -44,7 +44,7 @@ impl Net {
     fn timed(&mut self, through: usize, partition: Partition, args: &[&str]) -> (String, u64) {
         let began = self.clock.now;
         let text = match self.call(through, partition, args) {
-            Reply::Error(text) => text,
+            Reply::Error(error) => error.to_string(),
             other => format!("{other:?}"),
         };
         (text, self.clock.now.since(began))
@@ -200,9 +200,9 @@ fn requests_that_wait_are_kept_within_a_bound_and_then_refused() {
         let request_id = RequestId { connection: 1, request, part: 0 };
         assert_eq!(net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     }
-    let [(request_id, Reply::Error(text))] = &effects.replies[..] else { panic!("{:?}", effects.replies.len()) };
+    let [(request_id, error)] = &effects.replies[..] else { panic!("{:?}", effects.replies.len()) };
     assert_eq!(request_id.request, MOST);
-    assert!(text.starts_with("OVERLOADED not executed: "), "{text}");
+    assert!(error.starts_with("OVERLOADED not executed: "), "{error:?}");
 }
 
 /// Returns this node's local reply to a list read with one key of this partition.

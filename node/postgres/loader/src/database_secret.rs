@@ -24,7 +24,7 @@ pub(crate) async fn invalidate_former_rows(shared: &Shared) {
         let settings = shared.settings.borrow().clone().unwrap_or_default();
         for rows in &settings.rows {
             while let Reply::Error(error) = shared.cache.host.invalidate_prefix(rows.key.prefix().as_bytes()).await {
-                tracing::warn!(error, template = %rows.key, "cannot invalidate the previous database's rows; trying \
+                tracing::warn!(%error, template = %rows.key, "cannot invalidate the previous database's rows; trying \
                                                              again");
                 sleep(RETRY_INTERVAL).await;
             }

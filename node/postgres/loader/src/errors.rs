@@ -1,6 +1,6 @@
 //! Error replies for clients. They name no SQL, host or value (rule G6, permissions).
 
-use mizuya_store::resp::Reply;
+use mizuya_store::resp::{Obstacle, Reply};
 
 pub(crate) fn query_failed() -> Reply {
     Reply::error("LOADFAILED cannot read the row from the database; see the cache's status for the reason")
@@ -19,9 +19,12 @@ pub(crate) fn not_utf8() -> Reply {
 }
 
 pub(crate) fn timed_out() -> Reply {
-    Reply::error("OVERLOADED the row was not loaded in time; try again later, or raise loads.maxConnections")
+    Reply::not_executed(
+        Obstacle::Overloaded,
+        "the row was not loaded in time; try again later, or raise loads.maxConnections",
+    )
 }
 
 pub(crate) fn out_of_memory() -> Reply {
-    Reply::error("OVERLOADED too many or too large rows are being loaded; try again with fewer keys")
+    Reply::not_executed(Obstacle::Overloaded, "too many or too large rows are being loaded; try again with fewer keys")
 }

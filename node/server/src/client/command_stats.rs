@@ -163,7 +163,7 @@ impl CommandStats {
     #[inline]
     pub(super) fn count_reply(&self, reply: &Reply) {
         if let Some(text) = reply.error_text() {
-            self.count_error(text);
+            self.count_error(&text);
         }
         refusals_in(reply).for_each(|name| self.count_refusal(name));
     }

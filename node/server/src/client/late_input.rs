@@ -9,11 +9,10 @@ use mizuya_cluster::{LATE_AFTER, Standing, replica::MAX_QUEUE_WAIT};
 use mizuya_store::clock::Millis;
 
 use super::{port::PortContext, session::Writes, stream::Writer};
-use crate::pulse::{Pulse, Standstill};
-
-const CLOSED: &str = "UNAVAILABLE not executed: the command was delayed, and its client has closed the connection";
-const WAS_DOWN: &str = "UNAVAILABLE not executed: the node was declared down while the command waited; try again";
-const NO_LEASE: &str = "CLUSTERQUORUM no quorum: the command was delayed, and the node may have been declared down";
+use crate::{
+    engine::Lateness,
+    pulse::{Pulse, Standstill},
+};
 
 /// With this much input, the receive window may have been full, and the client's close may wait behind more.
 const FULL_WINDOW: usize = 32 << 10;
@@ -119,14 +118,14 @@ impl LateInput {
         delay.has_waited |=
             if is_closed { delay.may_have_timed_out(now, socket, &port.control_pulse) } else { !delay.reads_ahead };
         match port.engine.node().reports().standing(delay.began, now) {
-            _ if is_closed && delay.has_waited => Writes::Refuse(CLOSED),
+            _ if is_closed && delay.has_waited => Writes::Refuse(Lateness::ClientHasClosed),
             // The client has sent its commands and left, without waiting for the one that blocks.
             _ if is_closed && delay.standstill.is_none() => Writes::Start,
             _ if delay.reads_ahead => Writes::Hold,
             Standing::Member => Writes::Start,
             Standing::Unknown if now < delay.held_until => Writes::Hold,
-            Standing::Unknown => Writes::Refuse(NO_LEASE),
-            Standing::WasDown => Writes::Refuse(WAS_DOWN),
+            Standing::Unknown => Writes::Refuse(Lateness::NoLease),
+            Standing::WasDown => Writes::Refuse(Lateness::NodeWasDown),
         }
     }
 

@@ -5,12 +5,12 @@ use std::vec;
 use bytes::{Bytes, BytesMut};
 use mizuya_store::{
     commands::ReplyMerge,
-    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
+    resp::{Obstacle, OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
 };
 
 use super::reply_scope::ReplyScope;
 
-const LOST: &str = "UNAVAILABLE the node that held the value is no longer reachable; try again";
+const LOST: &str = "the node that held the value is no longer reachable; try again";
 
 /// The reply to one part of a request.
 #[derive(Debug)]
@@ -237,7 +237,7 @@ impl LongReply {
                             return WriteProgress::Broken;
                         }
                         // Only reads have lists. Any other command may have written.
-                        let error = Reply::error(LOST);
+                        let error = Reply::not_executed(Obstacle::Unavailable, LOST);
                         *source = Source::Failed(if self.is_list { error } else { error.after_writes() });
                         continue;
                     }

@@ -61,7 +61,7 @@ use super::{
 };
 use crate::{
     engine::{
-        Batch,
+        Batch, Lateness,
         reply_router::{LateReplies, LateReply},
     },
     memory::client_memory::SMALL_COMMAND,
@@ -84,8 +84,7 @@ pub(super) enum Writes {
     Start,
     /// No command is executed for now.
     Hold,
-    /// They get this error.
-    Refuse(&'static str),
+    Refuse(Lateness),
 }
 
 pub(super) struct Session {
@@ -351,7 +350,7 @@ impl Session {
         match judge(batch.context.clock().now) {
             Writes::Start => {}
             Writes::Hold => return 0,
-            Writes::Refuse(error) => batch.refusal = Some(error),
+            Writes::Refuse(lateness) => batch.lateness = Some(lateness),
         }
         let was_answered = self.outbox.queue().is_empty() && !self.has_output();
         let mut executed = 0;

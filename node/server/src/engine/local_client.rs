@@ -86,8 +86,8 @@ impl LocalClient {
             Some(reply) => reply,
             None => match timeout(REPLY_TIMEOUT, receiver).await {
                 Ok(Ok(reply)) => reply,
-                Ok(Err(_)) => Reply::error("OUTCOMEUNKNOWN the node was closed"),
-                Err(_) => Reply::error("OUTCOMEUNKNOWN the node did not answer"),
+                Ok(Err(_)) => Reply::outcome_unknown("the node was closed"),
+                Err(_) => Reply::outcome_unknown("the node did not answer"),
             },
         };
         self.waiting.lock().remove(&request);

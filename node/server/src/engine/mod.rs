@@ -34,7 +34,7 @@ use mizuya_store::{
     entries::{Discarded, Store},
     loaded_keys::LoadedKeys,
     partition::Partition,
-    resp::{Reply, ReplyWriter},
+    resp::{Obstacle, Reply, ReplyWriter},
     rules::Rules,
 };
 use mizuya_wire::admin;
@@ -81,8 +81,33 @@ pub struct Batch {
     pub has_loads: bool,
     /// Whether the HTTP cache owns keys, which clients must not write.
     pub has_origins: bool,
-    /// The error for writes that have not begun, because they are late (rule C10, late writes).
-    pub refusal: Option<&'static str>,
+    /// Set if the writes that have not begun are refused.
+    pub lateness: Option<Lateness>,
+}
+
+/// Why a write that has waited is not executed (rule C10, late writes).
+#[derive(Clone, Copy)]
+pub enum Lateness {
+    ClientHasClosed,
+    NodeWasDown,
+    NoLease,
+}
+
+impl Lateness {
+    pub(crate) fn error(self) -> Reply {
+        let (obstacle, reason) = match self {
+            Self::ClientHasClosed => {
+                (Obstacle::Unavailable, "the command was delayed, and its client has closed the connection")
+            }
+            Self::NodeWasDown => {
+                (Obstacle::Unavailable, "the node was declared down while the command waited; try again")
+            }
+            Self::NoLease => {
+                (Obstacle::ClusterQuorum, "the command was delayed, and the node may have been declared down")
+            }
+        };
+        Reply::not_executed(obstacle, reason)
+    }
 }
 
 impl Engine {
@@ -186,7 +211,7 @@ impl Engine {
             effects: Effects::default(),
             has_loads: !rules.loads().is_empty(),
             has_origins: rules.has_origins(),
-            refusal: None,
+            lateness: None,
         }
     }
 

@@ -9,7 +9,7 @@ use mizuya_cluster::{
     effects::{Effects, LongReply},
     protocol::origin::RequestId,
 };
-use mizuya_store::resp::Reply;
+use mizuya_store::resp::{Obstacle, Reply};
 use parking_lot::RwLock;
 use smallvec::{SmallVec, smallvec};
 
@@ -60,7 +60,10 @@ impl ReplyAssembler {
             LateReply::Close | LateReply::Wake => None,
             LateReply::Long(LongReply::Lost { .. }) => {
                 self.parts.remove(&request_id);
-                Some(Reply::error("UNAVAILABLE the node that held the value is no longer reachable; try again"))
+                Some(Reply::not_executed(
+                    Obstacle::Unavailable,
+                    "the node that held the value is no longer reachable; try again",
+                ))
             }
         }
     }

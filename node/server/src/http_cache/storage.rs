@@ -68,7 +68,7 @@ impl ClusterStorage {
 
 fn checked(reply: Reply) -> Result<Reply, Unavailable> {
     let Reply::Error(error) = reply else { return Ok(reply) };
-    tracing::debug!(error, "a command of the HTTP cache has failed");
+    tracing::debug!(%error, "a command of the HTTP cache has failed");
     Err(Unavailable)
 }
 

@@ -245,8 +245,8 @@ impl AdminService {
         };
         let mut replies = stream::iter(commands).map(run).buffer_unordered(CONCURRENT_CHANGES);
         while let Some(reply) = replies.next().await {
-            if let Reply::Error(text) = reply {
-                return Err(Status::unavailable(text));
+            if let Reply::Error(error) = reply {
+                return Err(Status::unavailable(error.text()));
             }
         }
         Ok(())

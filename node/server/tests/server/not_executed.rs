@@ -102,9 +102,11 @@ fn a_script_whose_message_is_refused_has_written_nothing() {
 #[test]
 fn a_script_that_has_written_keeps_an_error_of_its_own() {
     let cluster = Cluster::new(1).started();
-    let script =
-        "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.error_reply('OVERLOADED slow down')";
-    for keys in ["a a", "a b"] {
-        cluster.client(1).expect(&[(&format!("EVAL \"{script}\" 2 {keys}"), "-OVERLOADED slow down")]);
+    for error in ["OVERLOADED slow down", "UNAVAILABLE not executed: so says the script"] {
+        let script =
+            format!("redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.error_reply('{error}')");
+        for keys in ["a a", "a b"] {
+            cluster.client(1).expect(&[(&format!("EVAL \"{script}\" 2 {keys}"), &format!("-{error}"))]);
+        }
     }
 }

@@ -254,7 +254,7 @@ fn what_a_cache_leaves_out_is_refused_with_advice() {
         let words: Vec<String> =
             name.text.rsplit(r"\n").next().unwrap().to_lowercase().split('|').map(str::to_owned).collect();
         let error = command_table::lookup(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).err();
-        let text = error.as_ref().and_then(|error| error.error_text()).unwrap_or_default();
+        let text = error.as_ref().and_then(|error| error.command_error()).unwrap_or_default();
         if text.starts_with("ERR unknown") && !text.contains(" use ") {
             unexplained.push(text.to_owned());
         }

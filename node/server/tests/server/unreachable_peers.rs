@@ -29,7 +29,9 @@ fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_onc
     assert!(network.client(1).ask("INFO persistence").contains("\r\nloading:1\r\n"));
     // Lettuce fails for good on a reply that lacks the node itself.
     for subcommand in ["NODES", "SLOTS", "SHARDS"] {
-        network.client(1).expect(&[(&format!("CLUSTER {subcommand}"), "-LOADING the node is not a member")]);
+        network
+            .client(1)
+            .expect(&[(&format!("CLUSTER {subcommand}"), "-LOADING not executed: the node is not a member")]);
     }
 }
 

@@ -138,7 +138,7 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
             return Err(Reply::error("ERR Please specify at least one argument for this redis lib call"));
         }
         let resolved = self.resolve_command(args, rules);
-        if let Some(name) = resolved.as_ref().err().and_then(Reply::error_text).and_then(errors::refused_command) {
+        if let Some(name) = resolved.as_ref().err().and_then(Reply::command_error).and_then(errors::refused_command) {
             *self.refused.entry(name).or_default() += 1;
         }
         resolved

@@ -1251,7 +1251,7 @@ fn no_command_does_unbounded_work_on_a_large_value() {
         ([words(&["ZUNION", "1000"]), words(&["set"; 1000])].concat(), "combines at most"),
     ] {
         let reply = world.run(&request);
-        assert!(matches!(&reply, Reply::Error(text) if text.contains(error)), "{:?}: {reply:?}", request[0]);
+        assert!(reply.command_error().is_some_and(|text| text.contains(error)), "{:?}: {reply:?}", request[0]);
     }
     assert_eq!(world.line("LINSERT list BEFORE x first"), r":600004\r\n");
     assert_eq!(world.line("LPOS list x RANK -2"), r":600001\r\n");

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Declined, Reply, integer};
+use super::{Declined, Error, Reply, integer};
 
 /// Deepest nesting that is accepted. Replies of commands have up to three levels.
 pub const MAX_DEPTH: usize = 16;
@@ -87,8 +87,11 @@ impl<'a> Decoder<'a> {
         let line = self.line()?;
         match kind {
             b'+' => Ok(status(&text(line)?)),
-            b'-' => Ok(Reply::Error(text(line)?)),
+            b'-' => Ok(Reply::error(text(line)?)),
             b':' => Ok(Reply::Integer(number(line)?)),
+            b'!' if line.contains(&b' ') => {
+                Error::from_peer(&text(line)?).map(Reply::Error).ok_or(DecodeError::Malformed)
+            }
             b'!' => Declined::from_number(number(line)?).map(Reply::Declined).ok_or(DecodeError::Malformed),
             b'$' => Ok(Reply::Bulk(self.buffer.slice_ref(self.block(line)?))),
             b'=' => Ok(Reply::Verbatim(text(self.block(line)?.strip_prefix(b"txt:").ok_or(DecodeError::Malformed)?)?)),
@@ -178,7 +181,7 @@ mod tests {
             Just(Reply::OK),
             Just(Reply::Simple("none")),
             "[a-zé ]{5,20}".prop_map(Reply::Status),
-            "[A-Z]{1,9} [ -~]{0,20}".prop_map(Reply::Error),
+            "[A-Z]{1,9} [ -~]{0,20}".prop_map(Reply::error),
             any::<i64>().prop_map(Reply::Integer),
             prop::collection::vec(any::<u8>(), 0..40).prop_map(|value| Reply::Bulk(value.into())),
             ".{0,20}".prop_map(Reply::Verbatim),

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    Reply,
+    Error, Reply,
     listing::{Listing, Shape},
 };
 use crate::entries::{MIN_SHARED_VALUE, collection::Measure};
@@ -252,7 +252,8 @@ impl Reply {
         match self {
             Self::Bulk(value) => value.len() + 16,
             Self::Verbatim(text) => text.len() + 20,
-            Self::Status(text) | Self::Error(text) => text.len() + 3,
+            Self::Status(text) => text.len() + 3,
+            Self::Error(error) => error.size_hint() + 3,
             Self::Array(items) | Self::Set(items) | Self::NextItems(items) | Self::Push(items) => {
                 16 + items.iter().map(Self::size_hint).sum::<usize>()
             }
@@ -271,7 +272,7 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Simple("OK") => out.put(b"+OK\r\n"),
         Reply::Simple(text) => line(b'+', text, out),
         Reply::Status(text) => line(b'+', text, out),
-        Reply::Error(text) => line(b'-', text, out),
+        Reply::Error(error) => write_error(error, dialect, out),
         Reply::Integer(n) => header(b':', *n, out),
         Reply::Bulk(value) if value.len() < MIN_SHARED_VALUE => out.put_string(value),
         Reply::Bulk(value) => {
@@ -306,10 +307,15 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Map(items) => pairs(Aggregate::Map, items, dialect, out),
         Reply::Pairs(items) => pairs(Aggregate::Pairs, items, dialect, out),
         Reply::Listing(listing) => write_listing(listing, dialect, out),
-        // No command replies with a bulk error, so that type marks `Declined`.
         Reply::Declined(reason) if dialect == Dialect::Peer => header(b'!', *reason as i64, out),
-        Reply::Declined(reason) => line(b'-', reason.text(), out),
+        Reply::Declined(reason) => write_error(&reason.error(), dialect, out),
     }
+}
+
+#[cold]
+fn write_error(error: &Error, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    let (kind, text) = if dialect == Dialect::Peer { error.for_peer() } else { (b'-', error.text()) };
+    line(kind, &text, out);
 }
 
 #[inline(never)]

@@ -5,6 +5,7 @@
 
 pub mod decode;
 pub mod encode;
+mod error;
 pub mod inline;
 pub mod integer;
 mod listing;
@@ -15,6 +16,7 @@ mod transcoder;
 
 pub use decode::{DecodeError, count_replies};
 pub use encode::{Protocol, ReplyWriter, Sink, double};
+pub use error::{Error, Obstacle};
 pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;
 pub use reply::{Declined, Reply};

@@ -1,8 +1,13 @@
 //! The reply to a command, independent of the protocol version that the client uses.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
-use super::listing::{Listing, Shape};
+use super::{
+    error::{Error, Obstacle},
+    listing::{Listing, Shape},
+};
 
 /// A reply. Types that only RESP3 has are written as the nearest RESP2 type to older clients.
 #[derive(Clone, Debug, PartialEq)]
@@ -12,7 +17,7 @@ pub enum Reply {
     /// As `Simple`, with a text that isn't constant. CR and LF become spaces.
     Status(String),
     /// `-PREFIX text`; CR and LF become spaces.
-    Error(String),
+    Error(Error),
     /// `:n`.
     Integer(i64),
     /// A bulk string, such as a value.
@@ -50,8 +55,7 @@ pub enum Reply {
     Declined(Declined),
 }
 
-/// Why a request was not executed. Unlike an error's text, no script or value can imitate it. The numbers are sent
-/// between nodes.
+/// Why a request was not executed, for the node that sent it. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Declined {
@@ -79,16 +83,21 @@ impl Declined {
     }
 
     /// Returns the error that a client gets if its node can't retry the request.
-    pub(super) fn text(self) -> &'static str {
+    pub(super) fn error(self) -> Error {
         match self {
-            Self::TooLarge => {
+            Self::TooLarge => Error::Command(
                 "ERR this command was skipped, because earlier commands in its transaction read or rewrote too much \
                  data; send it separately"
-            }
-            Self::NeedsLoad => {
+                    .into(),
+            ),
+            Self::NeedsLoad => Error::Command(
                 "NOTLOADED the row is not in the cache; load it first with GET or MGET, outside of MULTI and scripts"
-            }
-            _ => "UNAVAILABLE not executed: the keys are in use or moving to another node; try again",
+                    .into(),
+            ),
+            _ => Error::NotExecuted(
+                Obstacle::Unavailable,
+                "the keys are in use or moving to another node; try again".into(),
+            ),
         }
     }
 }
@@ -102,9 +111,19 @@ impl Reply {
         Self::Bulk(Bytes::copy_from_slice(text.as_bytes()))
     }
 
-    /// An error. `text` starts with a prefix by which clients tell errors apart, such as `ERR`.
+    /// An error of a command. `text` starts with a prefix by which clients tell errors apart, such as `ERR`.
     pub fn error(text: impl Into<String>) -> Self {
-        Self::Error(text.into())
+        Self::Error(Error::Command(text.into()))
+    }
+
+    /// An error that guarantees that nothing was executed. `reason` also names the remedy.
+    pub fn not_executed(obstacle: Obstacle, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::Error(Error::NotExecuted(obstacle, reason.into()))
+    }
+
+    /// The error of a request that may have been executed.
+    pub fn outcome_unknown(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::Error(Error::OutcomeUnknown(reason.into()))
     }
 
     /// Whether the command failed.
@@ -114,12 +133,18 @@ impl Reply {
 
     /// The text that a client gets, if this is an error.
     #[inline]
-    pub fn error_text(&self) -> Option<&str> {
+    pub fn error_text(&self) -> Option<Cow<'_, str>> {
         match self {
-            Self::Error(text) => Some(text),
-            Self::Declined(reason) => Some(reason.text()),
+            Self::Error(error) => Some(error.text()),
+            Self::Declined(reason) => Some(reason.error().to_string().into()),
             _ => None,
         }
+    }
+
+    /// Returns the text of an error of the command itself.
+    #[inline]
+    pub fn command_error(&self) -> Option<&str> {
+        if let Self::Error(Error::Command(text)) = self { Some(text) } else { None }
     }
 
     /// Whether a read has missed a row that the client's node can load.
@@ -132,37 +157,34 @@ impl Reply {
     /// loaded there.
     #[must_use]
     pub fn without_loading(self) -> Self {
-        if self.needs_load() { Self::error(Declined::NeedsLoad.text()) } else { self }
+        if self.needs_load() { Self::Error(Declined::NeedsLoad.error()) } else { self }
     }
 
     /// Whether this is an error with this prefix.
     pub fn starts_with(&self, prefix: &str) -> bool {
-        matches!(self, Self::Error(text) if text.starts_with(prefix))
+        matches!(self, Self::Error(error) if error.text().starts_with(prefix))
     }
 
-    /// Whether this is a cluster error that guarantees that nothing was executed.
+    /// Whether this is an error that guarantees that nothing was executed.
     pub fn promises_no_effect(&self) -> bool {
-        const PREFIXES: [&str; 6] =
-            ["LOADING ", "CLUSTERQUORUM ", "UNAVAILABLE ", "WRITEQUORUM ", "READQUORUM ", "OVERLOADED "];
-        PREFIXES.iter().any(|prefix| self.starts_with(prefix))
+        matches!(self, Self::Error(Error::NotExecuted(..)))
     }
 
-    /// Whether this is an error with the words "not executed" after its prefix, whatever that is.
-    pub fn says_not_executed(&self) -> bool {
-        self.error_text()
-            .and_then(|text| text.split_once(' '))
-            .is_some_and(|(_, rest)| rest.starts_with("not executed:"))
+    /// Whether this is an error that leaves open what was executed.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Error(Error::OutcomeUnknown(_)))
     }
 
     /// Adapts an error of a request whose other parts may write: an error that guarantees no effect becomes
     /// `OUTCOMEUNKNOWN`. Otherwise clients would retry the request.
     #[must_use]
     pub fn after_writes(self) -> Self {
-        match self.error_text() {
-            Some(text) if self.promises_no_effect() || self.says_not_executed() => {
-                let cause = text.replacen(" not executed:", "", 1);
-                Self::Error(format!("OUTCOMEUNKNOWN the command was executed in part; read before you retry ({cause})"))
-            }
+        match self {
+            Self::Error(Error::NotExecuted(obstacle, reason)) => Self::outcome_unknown(format!(
+                "the command was executed in part; read before you retry ({} {reason})",
+                obstacle.prefix()
+            )),
+            Self::Declined(reason) => Self::Error(reason.error()).after_writes(),
             _ => self,
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{Access, command_table::CommandId, redis::pubsub::check_publish},
-    resp::Reply,
+    resp::{Obstacle, Reply},
 };
 
 use super::admission::Requirements;
@@ -87,8 +87,9 @@ pub(super) fn publish(
     let reply = Reply::Integer(addressing.receivers as i64);
     let recipients = addressing.event.as_ref().map(|event| event.recipients.clone()).unwrap_or_default();
     if recipients.backlog() > MAX_PUBLISH_BACKLOG {
-        return Err(Reply::error(
-            "OVERLOADED not executed: messages are published faster than a node can deliver them; try again later",
+        return Err(Reply::not_executed(
+            Obstacle::Overloaded,
+            "messages are published faster than a node can deliver them; try again later",
         ));
     }
     copy.counts.commands += 1;

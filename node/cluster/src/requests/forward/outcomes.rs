@@ -69,7 +69,7 @@ impl OutcomeHandler<'_> {
         }
         let OpenForward { request, read, .. } = open?;
         // The peer may have passed the write on, and then given it up.
-        if reply.starts_with("OUTCOMEUNKNOWN ") {
+        if reply.is_outcome_unknown() {
             self.fences.advance();
         }
         if let Some(read) = &read {
@@ -196,5 +196,5 @@ impl OutcomeHandler<'_> {
 }
 
 pub(crate) fn unreadable_reply(error: DecodeError) -> Reply {
-    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent an unreadable reply: {error}"))
+    Reply::outcome_unknown(format!("the primary sent an unreadable reply: {error}"))
 }

@@ -22,7 +22,7 @@ use mizuya_store::{
         command_table::{Command, CommandId},
         parse_database, refused_command, script,
     },
-    resp::{Protocol, Reply, integer},
+    resp::{Obstacle, Protocol, Reply, integer},
 };
 use mizuya_wire::admin::{ActivityRequest, CacheActivity};
 
@@ -107,9 +107,13 @@ impl Answer {
     /// Builds a query that fails if any node does not answer, because the client would mistake a partial result for the
     /// total.
     fn of_all_nodes(request: ActivityRequest, reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static) -> Self {
-        Self::of_reachable_nodes(request, |cache| match &cache.unreachable[..] {
-            [] => reply(cache),
-            names => Reply::error(format!("UNAVAILABLE no answer from {}; try again", names.join(", "))),
+        let has_effect = request.kill_clients.is_some() || request.reset_slow_log;
+        Self::of_reachable_nodes(request, move |cache| {
+            if cache.unreachable.is_empty() {
+                return reply(cache);
+            }
+            let reason = format!("no answer from {}; try again", cache.unreachable.join(", "));
+            if has_effect { Reply::outcome_unknown(reason) } else { Reply::not_executed(Obstacle::Unavailable, reason) }
         })
     }
 }
@@ -192,7 +196,8 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
 /// Returns the reply to a request that the command table has rejected with `error`. A single Redis gives every
 /// subcommand of `CLUSTER` the same reply, including those that the cache lacks.
 pub(super) fn rejection(error: Reply, access: &Access) -> Reply {
-    let is_of_cluster = error.error_text().and_then(refused_command).is_some_and(|name| name.starts_with("cluster|"));
+    let is_of_cluster =
+        error.command_error().and_then(refused_command).is_some_and(|name| name.starts_with("cluster|"));
     if is_of_cluster && !access.connections.is_redis_cluster() { cluster_disabled() } else { error }
 }
 

@@ -70,7 +70,7 @@ impl Monitors {
     /// Delivers a line from any node to this node's monitors.
     pub(in crate::client) fn deliver(&self, line: &Bytes, wakeups: &mut Wakeups) {
         let line = String::from_utf8_lossy(line).into_owned();
-        let reply = if line.starts_with(OVERLOADED) { Reply::Error(line) } else { Reply::Status(line) };
+        let reply = if line.starts_with(OVERLOADED) { Reply::error(line) } else { Reply::Status(line) };
         self.mailboxes.lock().values().for_each(|mailbox| mailbox.push(reply.clone(), PushKind::MonitorLine, wakeups));
     }
 }

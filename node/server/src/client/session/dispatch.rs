@@ -60,7 +60,7 @@ impl Session {
             || self.is_in_transaction()
             || batch.has_loads
             || batch.has_origins
-            || batch.refusal.is_some()
+            || batch.lateness.is_some()
             || self.gets_pushes();
         if is_special
             && let Some((command, args)) = group.resolve(parsed)
@@ -142,9 +142,10 @@ impl Session {
             return true;
         }
         // `EXEC` has to end its transaction first.
-        if let Some(error) = batch.refusal.filter(|_| command.access == Access::Write && command.id != CommandId::Exec)
+        if let Some(lateness) =
+            batch.lateness.filter(|_| command.access == Access::Write && command.id != CommandId::Exec)
         {
-            self.answer(Reply::error(error));
+            self.answer(lateness.error());
             return true;
         }
         if let Some(tracking) = self.pushes.tracking_mut()

@@ -71,8 +71,8 @@ impl Session {
 
     /// Starts the task of `EXEC`.
     pub(super) fn start_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Watched) {
-        if let Some(error) = batch.refusal {
-            return self.answer(Reply::error(error));
+        if let Some(lateness) = batch.lateness {
+            return self.answer(lateness.error());
         }
         // Permissions may have changed meanwhile.
         if let Err(error) = self.authorizer().check_transaction(batch, self.database, &queue) {
@@ -135,11 +135,11 @@ impl Session {
         if self.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
             return true;
         }
-        if let Some(error) = batch.refusal
+        if let Some(lateness) = batch.lateness
             && !self.waits.is_blocked()
             && matches!(wait, Wait::Begin(_) | Wait::Output(Output::Command(_)))
         {
-            self.answer(Reply::error(error));
+            self.answer(lateness.error());
             return true;
         }
         let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {

@@ -12,7 +12,7 @@ use mizuya_store::{
         command_table::{Command, CommandId},
         transaction::{CommandQueue, selected_by},
     },
-    resp::Reply,
+    resp::{Obstacle, Reply},
 };
 
 use crate::memory::client_memory::ClientMemory;
@@ -114,15 +114,16 @@ impl TransactionState {
         let known = watch.keys.iter().map(|watched| &watched.key[..]);
         let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
         let error = if bytes > MAX_WATCHED_BYTES {
-            "ERR too many keys are watched; send UNWATCH, and watch fewer"
+            Reply::error("ERR too many keys are watched; send UNWATCH, and watch fewer")
         } else if memory.try_watch(&mut watch.reservation, bytes) {
             return Ok(());
         } else {
-            "OVERLOADED not executed: the clients of this node watch too many keys; send UNWATCH, and try again later"
+            let reason = "the clients of this node watch too many keys; send UNWATCH, and try again later";
+            Reply::not_executed(Obstacle::Overloaded, reason)
         };
         // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
         watch.is_incomplete = true;
-        Err(Reply::error(error))
+        Err(error)
     }
 
     /// Adds watched keys. A key that is already watched keeps its first version.

@@ -55,7 +55,7 @@ pub fn refused_command(error: &str) -> Option<&'static str> {
 /// Returns the [`refused_command`] of a reply, or of each item of an array.
 pub fn refusals_in(reply: &Reply) -> impl Iterator<Item = &'static str> {
     let replies = if let Reply::Array(items) = reply { items } else { std::slice::from_ref(reply) };
-    replies.iter().filter_map(Reply::error_text).filter_map(refused_command)
+    replies.iter().filter_map(Reply::command_error).filter_map(refused_command)
 }
 
 /// The reply of a single Redis to the commands of Redis Cluster.
@@ -132,7 +132,7 @@ fn with_advice(start: &str, name: &str) -> Option<Reply> {
 /// Turns the error of [`lookup`](super::command_table::lookup) into the one that a script gets. Redis' text names no
 /// command, which would leave the user of a library guessing, so the name is added if Redis has the command.
 pub(super) fn in_script(error: &Reply) -> Reply {
-    match error.error_text().and_then(refused_command) {
+    match error.command_error().and_then(refused_command) {
         Some(name) => with_advice(UNKNOWN_IN_SCRIPT, name).unwrap_or_else(|| Reply::error(UNKNOWN_IN_SCRIPT)),
         None => Reply::error("ERR Wrong number of args calling Redis command from script"),
     }
@@ -174,7 +174,7 @@ mod tests {
             let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
             let error = command_table::lookup(&args).unwrap_err();
             for error in [in_script(&error), error] {
-                assert_eq!(refused_command(error.error_text().unwrap()), name, "{error:?}");
+                assert_eq!(refused_command(error.command_error().unwrap()), name, "{error:?}");
             }
         }
     }

@@ -34,7 +34,7 @@ use crate::{
         Cause, Change, DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, Tags,
         invalidation, mix,
     },
-    resp::Reply,
+    resp::{Obstacle, Reply},
     rules::{CRC, Visibility},
     version::{PartitionEpoch, Version},
 };
@@ -393,11 +393,14 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     // The change stream falls back on these prefixes, so no client may crowd them out. The settings limit their number.
     let is_reserved = kind == INVALIDATIONS && call.context.rules.names_prefix(name);
     if first.is_none() && !is_reserved && !call.store.invalidated.has_capacity(kind, name, MAX_INVALIDATIONS) {
-        return Err(Reply::error(format!(
-            "OVERLOADED too many prefixes or tags were invalidated in the last {} seconds; try again later, with fewer \
+        return Err(Reply::not_executed(
+            Obstacle::Overloaded,
+            format!(
+                "too many prefixes or tags were invalidated in the last {} seconds; try again later, with fewer \
              or shorter prefixes and tags",
-            lasts.as_secs() + 1
-        )));
+                lasts.as_secs() + 1
+            ),
+        ));
     }
     if kind == INVALIDATED_TAGS {
         call.context.samples.invalidated_tag(name);
