@@ -35,7 +35,7 @@ fn is_shipped_logic(path: &str) -> bool {
 
 /// Whether a file belongs to code that must do no IO: whole crates of the node, and a folder of the operator.
 fn is_logic(path: &str) -> bool {
-    ["node/store/src/", "node/cluster/src/", "operator/controller/src/logic/"]
+    ["node/store/src/", "node/cluster/src/", "node/session/src/", "operator/controller/src/logic/"]
         .iter()
         .any(|folder| path.starts_with(folder))
 }

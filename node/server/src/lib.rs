@@ -11,7 +11,7 @@
 //!
 //! # Where a request goes
 //!
-//! A `SET` arrives at the [`client`] port, whose documentation lists the steps from the socket to the engine. If this
+//! A `SET` arrives at the [`client`] port, and [`mizuya_session`] lists the steps from there to the protocol. If this
 //! member is the partition's primary, the protocol changes the entry and the [`peer`] streams carry the change to the
 //! replicas; when they have confirmed it, the reply goes back to the connection. If another member is the primary, the
 //! command is forwarded to it over the peer stream.
@@ -25,7 +25,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`process`] | the lifecycle of a node: arguments, startup, and shutdown on SIGTERM |
-//! | [`client`] | the client port, which speaks Redis' protocol |
+//! | [`client`] | the sockets of the client port |
 //! | [`peer`] | streams between members, the admin service, and why a peer cannot be reached |
 //! | `gossip` | sends and receives the datagrams of the failure detector |
 //! | `volume` | writes topologies and snapshots to disk, and reads them at the start |
@@ -49,7 +49,6 @@ pub mod memory;
 mod open_files;
 pub mod peer;
 pub mod process;
-mod pulse;
 pub mod security;
 mod threads;
 mod volume;

@@ -17,6 +17,10 @@ use std::{
 };
 
 use futures::future::OptionFuture;
+use mizuya_session::{
+    dispatcher::Scheduler,
+    pulse::{BEAT, Pulse},
+};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     runtime::{Builder, Handle},
@@ -25,7 +29,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::pulse::Pulse;
+use crate::engine::now;
 
 /// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;
@@ -127,7 +131,7 @@ struct Thread {
 
 impl Thread {
     fn new(handle: Handle) -> Self {
-        let pulse = Pulse::start(&handle);
+        let pulse = start_pulse(&handle);
         Self { handle, pulse, has_work: Arc::default(), is_asked: Arc::default(), stalled: Arc::default() }
     }
 }
@@ -257,6 +261,32 @@ fn start_runtime(name: String, stop: CancellationToken) -> io::Result<Handle> {
     };
     thread::Builder::new().name(name).spawn(serve)?;
     handle.recv().map_err(|_| io::Error::other("the thread ended before it was ready"))?
+}
+
+impl Scheduler for Threads {
+    fn thread_count(&self) -> usize {
+        self.count()
+    }
+
+    async fn yield_now(&self) {
+        tokio::task::yield_now().await;
+    }
+
+    async fn until_woken_tasks_ran(&self) {
+        Self::until_woken_tasks_ran(self).await;
+    }
+}
+
+/// Returns a pulse that beats on this runtime until it is dropped.
+pub(crate) fn start_pulse(runtime: &Handle) -> Arc<Pulse> {
+    let pulse = Arc::new(Pulse::new(now()));
+    let beating = Arc::downgrade(&pulse);
+    runtime.spawn(async move {
+        while beating.upgrade().inspect(|pulse| pulse.beat(now())).is_some() {
+            tokio::time::sleep(BEAT).await;
+        }
+    });
+    pulse
 }
 
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! Accepts connections of clients and gives each to a thread.
 
-use std::{
-    future::poll_fn,
-    io,
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{future::poll_fn, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use mizuya_session::{
+    LateInput, Port,
+    pulse::{Pulse, Standstill},
+};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -17,17 +15,12 @@ use tokio::{
 };
 
 use super::{
-    access::{deny, is_denied},
-    clients::Clients,
     connection,
-    late_input::LateInput,
+    gate::{deny, is_denied},
     port::{ClientPort, PortContext},
     stream::{Stream, ages},
 };
-use crate::{
-    engine::now,
-    pulse::{Pulse, Standstill},
-};
+use crate::{engine::now, threads::start_pulse};
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -52,18 +45,18 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     let ClientPort { threads, context } = port;
     let mut connections = JoinSet::new();
     let mut denying = JoinSet::new();
-    let pulse = Pulse::start(&Handle::current());
+    let pulse = start_pulse(&Handle::current());
     let mut queued_during = None;
     loop {
         tokio::select! {
             accepted = accept(&listener, &pulse, &mut queued_during) => match accepted {
-                Ok((stream, _)) if !context.admits() => drop(stream),
-                Ok((stream, client)) if is_denied(context.engine.settings(), context.access.data_port(), client) => {
+                Ok((stream, _)) if !context.port.admits() => drop(stream),
+                Ok((stream, client)) if is_denied(context.engine.settings(), context.gate.data_port(), client) => {
                     if denying.len() < MAX_DENYING {
                         denying.spawn(deny_remote(stream, context.clone()));
                     }
                 }
-                Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
+                Ok((stream, _)) if connections.len() >= context.gate.access.max_connections() => refuse(stream, &context.port).await,
                 Ok((stream, _)) => {
                     let context = context.clone();
                     let accepted = now();
@@ -80,14 +73,14 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
             },
             Some(_) = connections.join_next() => {}
             Some(_) = denying.join_next() => {}
-            () = context.admission.closed.cancelled() => break,
+            () = context.closed.cancelled() => break,
         }
     }
     drop(listener);
     if have_ended(&mut connections, CLOSE_TIMEOUT).await {
         return;
     }
-    context.admission.is_overdue.store(true, Ordering::Relaxed);
+    context.port.set_overdue();
     if !have_ended(&mut connections, FINISH_TIMEOUT).await {
         tracing::warn!(connections = connections.len(), "clients did not finish in time; closing their connections");
     }
@@ -111,7 +104,7 @@ async fn accept(
 }
 
 async fn deny_remote(stream: TcpStream, context: Arc<PortContext>) {
-    match context.access.accept(stream, DENIED).await {
+    match context.gate.accept(stream, DENIED).await {
         Ok(Stream::Plain(stream)) => deny(stream, DENIED).await,
         Ok(Stream::Tls(stream)) => deny(stream, DENIED).await,
         Err(_) => {}
@@ -124,8 +117,8 @@ async fn have_ended(connections: &mut JoinSet<()>, within: Duration) -> bool {
 
 /// Sends the max-clients error and closes the connection. The error is short and the socket's buffer is empty, so in
 /// practice this doesn't wait.
-async fn refuse(mut stream: TcpStream, clients: &Clients) {
-    clients.count_refused();
+async fn refuse(mut stream: TcpStream, port: &Port) {
+    port.count_refused();
     let text = b"-ERR max number of clients reached\r\n";
     let _ = timeout(REFUSE_TIMEOUT, stream.write_all(text)).await;
 }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use mizuya_session::{Ages, Transport};
 use mizuya_store::resp::OutputBuffer;
 use nix::{
     libc,
@@ -46,13 +47,6 @@ pub(super) enum Writer {
         /// TLS may hold bytes that the socket has not taken.
         is_unflushed: bool,
     },
-}
-
-/// Whether a connection is encrypted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Transport {
-    Plain,
-    Tls,
 }
 
 impl Stream {
@@ -161,8 +155,6 @@ impl Writer {
         }
     }
 
-    /// Whether the client has closed at least its sending side, or has reset the connection. The kernel knows that
-    /// before the preceding bytes are read.
     pub(super) fn is_closed_by_client(&self) -> bool {
         #[cfg(target_os = "linux")]
         const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
@@ -171,21 +163,18 @@ impl Writer {
         self.with_socket(|socket| poll(&mut [PollFd::new(socket.as_fd(), CLOSED)], PollTimeout::ZERO) == Ok(1))
     }
 
-    /// Returns `None` if the system doesn't tell.
     pub(super) fn ages(&self) -> Option<Ages> {
         let ages = self.with_socket(ages)?;
         // With TLS, the last data may be the `close_notify` of a client that has waited.
         Some(Ages { close: ages.close.filter(|_| self.is_plain()), ..ages })
     }
 
-    /// Returns at least the number of bytes that have arrived and were not read.
     pub(super) fn unread_bytes(&self) -> usize {
         const TLS_RECORD: usize = 16 << 10;
         let is_decrypted = matches!(self, Self::Tls { writer, .. } if !writer.lock().get_ref().1.wants_read());
         self.with_socket(|socket| queued_bytes(socket, Queue::Unread)) + if is_decrypted { TLS_RECORD } else { 0 }
     }
 
-    /// Returns the written bytes that the client's kernel has not acknowledged.
     pub(super) fn unacknowledged_bytes(&self) -> usize {
         self.with_socket(|socket| queued_bytes(socket, Queue::Unacknowledged))
     }
@@ -196,16 +185,11 @@ impl Writer {
     pub(super) fn cork(&self) -> io::Result<()> {
         self.with_socket(|socket| SockRef::from(socket).set_tcp_cork(true))
     }
-}
 
-/// The age of a socket's last segments, to within a few milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Ages {
-    pub(super) data: Duration,
-    /// The last data that this side has sent, or else the handshake.
-    pub(super) sent: Duration,
-    /// `None` if the socket is open, or if the time of the close is unknown, as after a reset.
-    pub(super) close: Option<Duration>,
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn cork(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy)]

@@ -9,24 +9,12 @@ use mizuya_cluster::{
     effects::{Effects, LongReply},
     protocol::origin::RequestId,
 };
+use mizuya_session::{LateReplies, LateReply};
 use mizuya_store::resp::{Obstacle, Reply};
 use parking_lot::RwLock;
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 
 use super::Engine;
-
-/// A message to a connection about a request that was not answered immediately.
-#[derive(Debug)]
-pub enum LateReply {
-    /// The complete reply.
-    Whole(Reply),
-    /// An event of a reply that another member buffers: its announcement, a piece of it, or its loss.
-    Long(LongReply),
-    /// Not a reply: the connection must end, because it pins memory and the process is near its limit.
-    Close,
-    /// Not a reply: pushes wait for the connection, or all members have confirmed what it subscribes to or tracks.
-    Wake,
-}
 
 /// Reassembles replies that another member buffers, for callers that need the complete reply.
 #[derive(Default)]
@@ -69,10 +57,7 @@ impl ReplyAssembler {
     }
 }
 
-/// Replies for one connection that became ready together.
-pub type LateReplies = SmallVec<[(RequestId, LateReply); 1]>;
-
-/// The channel for one connection's late replies. It is unbounded, because `client::MAX_IN_FLIGHT` already limits a
+/// The channel for one connection's late replies. It is unbounded, because `MAX_IN_FLIGHT` already limits a
 /// connection's unanswered requests, and so that an idle connection preallocates no capacity.
 pub type ReplySender = UnboundedSender<LateReplies>;
 
@@ -113,16 +98,7 @@ impl ReplyRouter {
         }
     }
 
-    /// Tells a slow reader's connection to close. It stays open if its client has caught up meanwhile.
-    pub(crate) fn end(&self, id: u64) {
-        self.signal(id, LateReply::Close);
-    }
-
-    pub(crate) fn wake(&self, id: u64) {
-        self.signal(id, LateReply::Wake);
-    }
-
-    fn signal(&self, id: u64, signal: LateReply) {
+    pub(super) fn signal(&self, id: u64, signal: LateReply) {
         if let Some(connection) = self.connections.read().get(&id) {
             // Fails only if the connection is already closing.
             let _ = connection.unbounded_send(smallvec![(RequestId { connection: id, request: 0, part: 0 }, signal)]);

@@ -96,27 +96,31 @@ impl CrossSlot {
 }
 
 impl Values {
-    pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins, security, clients }: &HttpPort) -> Self {
+    pub(super) fn read(HttpPort { engine, refusals, throttle, gate, origins, security, clients }: &HttpPort) -> Self {
         let secrets = security.secrets();
         let expiries = [
             ("ca", secrets.as_ref().map(|secrets| secrets.authority_expires_at)),
             ("peer", secrets.map(|secrets| secrets.expires_at)),
-            ("client", access.certificate_expiry()),
+            ("client", gate.certificate_expiry()),
         ];
         let known = |(name, expiry): (&str, Option<i64>)| Some((name.to_owned(), expiry?.try_into().ok()?));
         Self {
-            status: access.complete(engine.status()),
+            status: gate.complete(engine.status()),
             connections: engine.replies().connection_count(),
-            traffic: clients.traffic(),
+            traffic: clients.shared().traffic(),
             evicted_ages: engine.node().reports().evicted_ages(),
             cpu_cores: usable_cores(clients.thread_count()),
-            refused: Refused { peers: refusals.callers(), datagrams: refusals.datagrams(), requests: access.denials() },
+            refused: Refused {
+                peers: refusals.callers(),
+                datagrams: refusals.datagrams(),
+                requests: gate.access.denials(),
+            },
             resident: resident(),
             near_cache_hits: engine.node().reports().near_cache_hits(),
             replica_hits: engine.node().reports().replica_hits(),
             protection: engine.node().protection().metrics(),
             slowed_reads: throttle.waits(),
-            limited_reads: access.limited_reads(),
+            limited_reads: gate.access.limited_reads(),
             budget: engine.node().memory().budget(),
             volume: Volume::read(engine),
             loads: clients.loads().loader.statistics().unwrap_or_default(),

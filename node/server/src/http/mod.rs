@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::{ClientPort, access::Access},
+    client::{ClientPort, gate::Gate},
     engine::Engine,
     http_cache::Origins,
     memory::read_throttle::ReadThrottle,
@@ -30,7 +30,7 @@ pub(crate) struct HttpPort {
     pub(crate) engine: Arc<Engine>,
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) throttle: Arc<ReadThrottle>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) security: Arc<Security>,
     pub(crate) clients: ClientPort,
@@ -59,7 +59,7 @@ async fn healthz(State(port): State<HttpPort>) -> impl IntoResponse {
 }
 
 async fn readyz(State(port): State<HttpPort>) -> impl IntoResponse {
-    match port.access.ready().and_then(|()| port.engine.ready()) {
+    match port.gate.ready().and_then(|()| port.engine.ready()) {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
     }
@@ -71,9 +71,9 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 }
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
-    let status = port.access.complete(port.engine.status());
-    let mut stats = Stats::new(status, &port.engine.node().reports().topology(), port.clients.traffic());
-    port.access.complete_stats(&mut stats);
+    let status = port.gate.complete(port.engine.status());
+    let mut stats = Stats::new(status, &port.engine.node().reports().topology(), port.clients.shared().traffic());
+    port.gate.complete_stats(&mut stats);
     stats.origins = port.origins.traffic();
     Json(stats)
 }

@@ -25,7 +25,7 @@ use self::{
 };
 use crate::{
     client::{
-        access::{Access, deny, is_denied},
+        gate::{Gate, deny, is_denied},
         stream::Stream,
     },
     engine::Engine,
@@ -82,14 +82,14 @@ impl Origins {
 pub(crate) async fn run(
     engine: Arc<Engine>,
     threads: Arc<Threads>,
-    access: Arc<Access>,
+    gate: Arc<Gate>,
     origins: Arc<Origins>,
     mut settings: watch::Receiver<Settings>,
 ) {
     let node = engine.clone();
     let body_memory = BodyMemory::new(move || HTTP_BODIES.of(node.node().memory().max_bytes()));
     let resources = Resources { body_memory: Arc::new(body_memory), fallback: Arc::default() };
-    let ports = OriginPorts { engine, threads, access, origins: origins.clone(), resources };
+    let ports = OriginPorts { engine, threads, gate, origins: origins.clone(), resources };
     let mut running: Vec<(Origin, AbortHandle)> = Vec::new();
     let mut tasks = JoinSet::new();
     loop {
@@ -125,7 +125,7 @@ struct OriginPorts {
     engine: Arc<Engine>,
     threads: Arc<Threads>,
     /// Has the current certificate, which is that of the client port.
-    access: Arc<Access>,
+    gate: Arc<Gate>,
     origins: Arc<Origins>,
     resources: Resources,
 }
@@ -163,14 +163,14 @@ impl OriginPorts {
                     let Some(permit) = self.origins.connections.admit(max_bytes) else { continue };
                     let is_denied = is_denied(self.engine.settings(), DataPort::Origin, client);
                     let proxy = (!is_denied).then(|| proxy.clone());
-                    let access = self.access.clone();
+                    let gate = self.gate.clone();
                     let socket = SockRef::from(&stream);
                     #[cfg(target_os = "linux")]
                     let _ = socket.set_tcp_user_timeout(Some(SILENCE));
                     // A tunnel has no idle timeout that would notice a vanished client.
                     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE));
                     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
-                    let serve = |stream, _| async move { serve_client(stream, &access, proxy, permit).await };
+                    let serve = |stream, _| async move { serve_client(stream, &gate, proxy, permit).await };
                     self.threads.serve(&mut connections, stream, serve).await;
                 }
                 Err(error) => {
@@ -184,8 +184,8 @@ impl OriginPorts {
 }
 
 /// `proxy` is `None` for a client that protected mode refuses.
-async fn serve_client(stream: TcpStream, access: &Access, proxy: Option<Arc<Proxy>>, permit: ConnectionPermit) {
-    let stream = match access.accept(stream, NO_TLS).await {
+async fn serve_client(stream: TcpStream, gate: &Gate, proxy: Option<Arc<Proxy>>, permit: ConnectionPermit) {
+    let stream = match gate.accept(stream, NO_TLS).await {
         Ok(Stream::Plain(stream)) => Either::Left(stream),
         Ok(Stream::Tls(stream)) => Either::Right(stream),
         Err(error) => return tracing::debug!(%error, "cannot set up an HTTP client connection"),

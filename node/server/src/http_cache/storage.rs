@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use mizuya_cluster::Standing;
 use mizuya_http_cache::{Cluster, Comparison, Storage, StorageResult, Unavailable};
+use mizuya_session::pulse::Pulse;
 use mizuya_settings::Mode;
 use mizuya_store::{
     commands::{command_table::CommandId, decode_fetched, was_lease_valid},
@@ -22,7 +23,7 @@ use tokio::{runtime::Handle, time::sleep};
 
 use crate::{
     engine::{Engine, local_client::LocalClient, now},
-    pulse::Pulse,
+    threads::start_pulse,
 };
 
 /// For this long after the node has lost its lease, commands wait for it to return. Most losses are that short, and
@@ -44,7 +45,7 @@ pub(super) struct ClusterStorage {
 impl ClusterStorage {
     /// Must be called in a Tokio runtime.
     pub(super) fn new(engine: Arc<Engine>) -> Self {
-        let pulse = Pulse::start(&Handle::current());
+        let pulse = start_pulse(&Handle::current());
         Self { client: LocalClient::new(engine.clone()), pulse, engine, lease_lost_at: AtomicU64::new(HAS_LEASE) }
     }
 

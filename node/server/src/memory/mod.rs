@@ -3,10 +3,9 @@
 //! Entries have a budget, but connections, buffers and fragmentation use memory too. The [`watch`] compares the
 //! resident memory with the [`limit`]. Near the limit, the [`allocator`] returns free pages, the entries' budget
 //! shrinks, and the [`read_throttle`] slows heavy writers. [`defrag`] reduces fragmentation. Client buffers have their
-//! own accounts in [`client_memory`].
+//! own accounts in [`mizuya_session::memory`].
 
 pub mod allocator;
-pub mod client_memory;
 mod defrag;
 mod huge_pages;
 pub mod limit;

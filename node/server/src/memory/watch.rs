@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::{Headroom, Shedding};
+use mizuya_session::{LogLimit, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
 use tokio::{
@@ -12,13 +13,12 @@ use tokio::{
 
 use super::{
     allocator::return_free_memory,
-    client_memory::ClientMemory,
     defrag::{Defrag, Slice},
     huge_pages::HugePages,
     limit::{CgroupLimit, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
 };
-use crate::{engine::Engine, log::LogLimit, threads::Threads};
+use crate::{engine::Engine, threads::Threads};
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Check interval while the process is short of memory.

@@ -105,8 +105,8 @@ impl AdminService {
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        let PeerPort { engine, access, security, clients, .. } = &self.port;
-        let mut status = access.complete(engine.status());
+        let PeerPort { engine, gate, security, clients, .. } = &self.port;
+        let mut status = gate.complete(engine.status());
         status.loads = clients.loads().status();
         status.stream_position = clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();

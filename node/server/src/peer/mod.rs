@@ -20,7 +20,7 @@ use mizuya_cluster::membership::member::MemberName;
 use tokio::sync::mpsc;
 
 use crate::{
-    client::{ClientPort, access::Access},
+    client::{ClientPort, gate::Gate},
     engine::Engine,
     security::{Security, refusals::Refusals},
     threads::Threads,
@@ -40,7 +40,7 @@ pub(crate) struct PeerPort {
     pub(crate) threads: Arc<Threads>,
     pub(crate) security: Arc<Security>,
     pub(crate) refusals: Arc<Refusals>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) clients: ClientPort,
     /// To the failure detector in `gossip`.
     pub(crate) events: mpsc::Sender<StreamEvent>,

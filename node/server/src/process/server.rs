@@ -22,7 +22,7 @@ use super::{
 use crate::{
     client::{
         self, AccessError, ClientPort,
-        access::{Access, reload::AccessFiles},
+        gate::{Gate, reload::AccessFiles},
     },
     engine::{Engine, problems::FoundBy, read_clock, volume_queue::VolumeQueue},
     gossip,
@@ -128,7 +128,7 @@ impl Server {
         let StartOptions { settings, settings_file, zone, machine, owns_process, threads, log_filter } = options;
         let security = Arc::new(load_security(&settings)?);
         settings.check_protected_mode()?;
-        let access = Arc::new(Access::load(&settings)?);
+        let gate = Arc::new(Gate::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
         let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
         let threads = start_threads(threads)?;
@@ -150,7 +150,7 @@ impl Server {
                 engine.clone(),
                 threads.clone(),
                 throttle.clone(),
-                access.clone(),
+                gate.clone(),
                 security.clone(),
             ),
             leave_gossip,
@@ -164,37 +164,43 @@ impl Server {
         server.spawn(tick_data(server.client_port.clone(), refusals.clone()));
         server.spawn(security.clone().follow_files());
         server.spawn(server.client_port.clone().keep_counters());
-        server.spawn_on(threads.least_busy(), client::dispatcher::run(server.client_port.clone()));
+        server.spawn_on(threads.least_busy(), server.client_port.clone().dispatch_events());
+        server.spawn_on(threads.least_busy(), server.client_port.clone().check_tracking());
         server.spawn_on(threads.least_busy(), server.client_port.loads().clone().run());
         let origins = Arc::<Origins>::default();
         let (reloads, live) = watch::channel(engine.settings().clone());
-        server.spawn(http_cache::run(engine.clone(), threads.clone(), access.clone(), origins.clone(), live.clone()));
-        server.follow_settings(settings_file, reloads, access.clone(), log_filter);
+        server.spawn(http_cache::run(engine.clone(), threads.clone(), gate.clone(), origins.clone(), live.clone()));
+        server.follow_settings(settings_file, reloads, gate.clone(), log_filter);
         if owns_process {
             let port = server.client_port.clone();
-            let watch =
-                memory::watch::Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.memory(), live);
-            server.spawn(watch.run(move |shedding| port.shed_clients(shedding)));
+            let watch = memory::watch::Watch::new(
+                engine.clone(),
+                threads.clone(),
+                throttle.clone(),
+                port.shared().memory(),
+                live,
+            );
+            server.spawn(watch.run(move |shedding| port.shared().shed_clients(shedding)));
         }
         let peer_port = PeerPort {
             engine: engine.clone(),
             threads,
             security: security.clone(),
             refusals: refusals.clone(),
-            access: access.clone(),
+            gate: gate.clone(),
             clients: server.client_port.clone(),
             events,
         };
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });
         if let Some(listener) = listeners.http {
             let clients = server.client_port.clone();
-            let port = HttpPort { engine, refusals, throttle, access, origins, security, clients };
+            let port = HttpPort { engine, refusals, throttle, gate, origins, security, clients };
             server.tasks.spawn(http::serve(listener, port, server.stop.clone()));
         }
         if let Some(listener) = listeners.client {
             server.spawn(client::serve(listener, server.client_port.clone()));
             if server.engine.settings().mode == Mode::Ha {
-                server.spawn(client::balance::run(server.client_port.clone()));
+                server.spawn(server.client_port.clone().balance());
             }
         }
         Ok(server)
@@ -206,7 +212,7 @@ impl Server {
         &mut self,
         file: Option<SettingsFile>,
         reloads: watch::Sender<Settings>,
-        access: Arc<Access>,
+        gate: Arc<Gate>,
         mut log_filter: Option<LogFilter>,
     ) {
         let engine = self.engine.clone();
@@ -216,7 +222,7 @@ impl Server {
             return;
         }
         let mut reloader = file.map(|file| Reloader::new(file, running.clone()));
-        let mut access_files = AccessFiles::new(access, &running);
+        let mut access_files = AccessFiles::new(gate, &running);
         self.spawn(async move {
             loop {
                 time::sleep(RELOAD_INTERVAL).await;
@@ -237,7 +243,7 @@ impl Server {
                 }
                 let problem = reloader.as_ref().and_then(|it| it.problem(&engine.identity().name.to_string()));
                 engine.problems().update(Vec::from_iter(problem), FoundBy::Reload, engine.clock().now);
-                access_files.poll(&running, || port.disconnect_removed_users());
+                access_files.poll(&running, || port.shared().disconnect_removed_users());
             }
         });
     }
@@ -372,9 +378,9 @@ async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
                 connections: engine.replies().connection_count(),
                 rejected_callers: refusals.callers(),
                 cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
-                oversized_values: clients.oversized_values(),
+                oversized_values: clients.shared().oversized_values(),
             });
-            clients.sample_usage();
+            clients.shared().sample_usage();
         }
         engine.tick_data();
     }

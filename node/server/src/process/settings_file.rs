@@ -11,7 +11,7 @@ use mizuya_wire::{Reason, admin::Problem};
 use tracing_subscriber::EnvFilter;
 
 use super::arguments::Run;
-use crate::client::access::reload;
+use crate::client::gate::reload;
 
 /// A settings file, and the flags that override it.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! 1. hands its primaries over to in-sync replicas, as long as that makes progress, and keeps serving;
 //! 2. in a pod, waits until 5 s after the signal, because new connections still arrive until then;
-//! 3. closes client connections between two commands (see `client/draining.rs`), and waits for long commands and
+//! 3. closes client connections between two commands (rule L3, closed connections), and waits for long commands and
 //!    replies;
 //! 4. announces that it has left, writes a snapshot if it has a volume, and exits.
 //!
@@ -11,6 +11,7 @@
 use std::{env, time::Duration};
 
 use mizuya_cluster::{LeaveLimits, LeaveProgress, membership::member::Intent};
+use mizuya_session::LONGEST_REPLY;
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
 use tokio::{
@@ -19,7 +20,7 @@ use tokio::{
 };
 
 use super::server::Server;
-use crate::{client::draining::LONGEST_REPLY, engine::Engine};
+use crate::engine::Engine;
 
 /// How long a pod may get new connections after it was removed from the endpoints (rule L2, shutdown).
 const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
@@ -102,11 +103,14 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     let left_behind = wait_for_handover(&engine, limits).await;
     engine.node().requests().unblock_fetches();
     server.client_port().close();
-    until(commands_end.min(Instant::now() + 2 * LONGEST_COMMAND), || server.client_port().has_finished_commands())
-        .await;
+    until(commands_end.min(Instant::now() + 2 * LONGEST_COMMAND), || {
+        server.client_port().shared().has_finished_commands()
+    })
+    .await;
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     // The long replies that this node holds are read by the clients of other nodes.
-    let are_replies_read = || !server.client_port().has_readers() && !engine.node().admin().holds_long_replies();
+    let are_replies_read =
+        || !server.client_port().shared().has_readers() && !engine.node().admin().holds_long_replies();
     until(commands_end.min(Instant::now() + LONGEST_REPLY), are_replies_read).await;
     // The node may also have joined while its clients were draining, and a closing cluster may wait for a script.
     until_drained(&engine, |progress| limits.last_deadline(progress)).await;

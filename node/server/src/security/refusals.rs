@@ -5,9 +5,8 @@ use std::{
     time::Duration,
 };
 
+use mizuya_session::LogLimit;
 use mizuya_store::clock::Millis;
-
-use crate::log::LogLimit;
 
 /// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_secs(10);

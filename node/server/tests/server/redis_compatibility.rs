@@ -8,7 +8,8 @@ use mizuya_cluster::{
     ReadSource, RoutedCommand,
     protocol::origin::{RequestId, RequestOptions},
 };
-use mizuya_node::{client::MAX_IN_FLIGHT, engine::Engine, memory::client_memory::MAX_UNREAD};
+use mizuya_node::engine::Engine;
+use mizuya_session::{MAX_IN_FLIGHT, memory::MAX_UNREAD};
 use mizuya_settings::{Eviction, Mode, Settings};
 use mizuya_store::{
     commands::{borrow_args, command_table},

@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use mizuya_node::client::MAX_IN_FLIGHT;
+use mizuya_session::MAX_IN_FLIGHT;
 use mizuya_testkit::{Client, Cluster};
 
 use crate::embedded::Embedded;

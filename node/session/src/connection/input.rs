@@ -1,0 +1,131 @@
+//! The bytes that a connection has read and not processed yet.
+
+use std::{cell::Cell, ops::RangeInclusive};
+
+use bytes::{Buf, BytesMut};
+
+/// Bytes per read: starts with the minimum and doubles while reads fill it.
+pub const READ_BYTES: RangeInclusive<usize> = (4 << 10)..=(64 << 10);
+
+thread_local! {
+    /// The read buffer of the next connection that this thread serves. Reusing one keeps it in the core's cache.
+    static READ_BUFFER: Cell<Option<Box<BytesMut>>> = const { Cell::new(None) };
+}
+
+/// Bytes that were read and not processed yet.
+#[derive(Default)]
+pub struct Input {
+    bytes: Option<Box<BytesMut>>,
+    /// The bytes are the beginning of a command, in a buffer of exactly their size.
+    is_compact: bool,
+    /// The most bytes that the buffer has held. It keeps their memory however few remain.
+    peak: u32,
+    /// How often the size of a read is doubled.
+    doublings: u8,
+}
+
+impl Input {
+    pub(super) fn len(&self) -> usize {
+        self.bytes.as_ref().map_or(0, |bytes| bytes.len())
+    }
+
+    /// Removes as many bytes from the front as `process` returns.
+    #[inline]
+    pub(super) fn process(&mut self, process: impl FnOnce(&[u8]) -> usize) {
+        self.peak = self.peak.max(self.len() as u32);
+        match &mut self.bytes {
+            Some(bytes) => bytes.advance(process(bytes)),
+            None => drop(process(&[])),
+        }
+        if self.len() == 0 {
+            self.release_buffer();
+        } else if self.peak as usize > 2 * self.len().max(*READ_BYTES.end()) {
+            // Only the remaining bytes are reserved, so they must not keep the buffer of a long command.
+            self.bytes = self.bytes.as_deref().map(|bytes| Box::new(BytesMut::from(&bytes[..])));
+            self.peak = 0;
+        }
+    }
+
+    /// Removes all bytes, and returns their number.
+    pub(super) fn discard(&mut self) -> usize {
+        let length = self.len();
+        self.release_buffer();
+        length
+    }
+
+    pub(super) fn read_size(&self) -> usize {
+        *READ_BYTES.start() << self.doublings
+    }
+
+    /// Doubles the size after a read that filled the buffer, and halves it after one that used less than a quarter.
+    pub(super) fn adapt_read_size(&mut self, count: usize) {
+        let size = self.read_size();
+        if count >= size && size < *READ_BYTES.end() {
+            self.doublings += 1;
+        } else if count < size / 4 {
+            self.doublings = self.doublings.saturating_sub(1);
+        }
+    }
+
+    /// Estimates the buffer's memory. Bytes that are too many to be compacted keep a whole read buffer.
+    pub(super) fn held_bytes(&self) -> usize {
+        if self.len() < *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
+    }
+
+    /// Returns the buffer with space for about `wanted` more bytes. A large buffer doubles.
+    pub fn reserve(&mut self, wanted: usize) -> &mut BytesMut {
+        let compact = if std::mem::take(&mut self.is_compact) { self.bytes.take() } else { None };
+        let bytes = self.bytes.get_or_insert_with(|| READ_BUFFER.take().unwrap_or_default());
+        if let Some(compact) = compact {
+            bytes.extend_from_slice(&compact);
+        }
+        if bytes.capacity() - bytes.len() < wanted / 2 + 1 {
+            let more = if bytes.len() > *READ_BYTES.end() { wanted.max(bytes.len()) } else { wanted };
+            bytes.reserve(more);
+        }
+        bytes
+    }
+
+    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one.
+    pub fn compact(&mut self) {
+        match self.len() {
+            0 => self.release_buffer(),
+            length if length < *READ_BYTES.start() && !self.is_compact => {
+                let bytes = self.bytes.as_deref().map(|bytes| Box::new(BytesMut::from(&bytes[..])));
+                self.release_buffer();
+                self.bytes = bytes;
+                self.is_compact = true;
+            }
+            _ => {}
+        }
+    }
+
+    fn release_buffer(&mut self) {
+        self.peak = 0;
+        self.is_compact = false;
+        if let Some(mut bytes) = self.bytes.take() {
+            bytes.clear();
+            // A larger buffer is freed, because other connections don't need that much.
+            if !bytes.try_reclaim(2 * *READ_BYTES.end()) {
+                READ_BUFFER.set(Some(bytes));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BufMut;
+
+    use super::*;
+
+    #[test]
+    fn the_start_of_a_command_does_not_keep_the_buffer_of_a_long_one() {
+        const LONG: usize = 1 << 20;
+        let mut input = Input::default();
+        input.reserve(LONG).put_bytes(b'x', LONG + 5000);
+        input.process(|_| LONG);
+        assert_eq!(input.len(), 5000);
+        assert!(!input.bytes.unwrap().try_reclaim(LONG / 2));
+    }
+}

@@ -1,0 +1,320 @@
+//! Accounts for the memory that connections hold for their clients: unread replies, unanswered commands and watched
+//! keys.
+//!
+//! All connections share one account per kind. While an account is full, each connection may hold only a little, so
+//! backpressure slows the slow client and not the others.
+//!
+//! Commands are counted as their bytes arrive, not by their announced length. A connection may hold as many bytes as
+//! remain free, so a few clients never take everything: one alone gets half, and three get a quarter each, leaving a
+//! quarter. One connection at a time may overdraw the pool. A client that holds memory that others wait for must keep
+//! sending or reading, or it is disconnected.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use mizuya_limits::{Overdraft, Pool, Reservation};
+use mizuya_settings::memory::CLIENTS;
+use mizuya_store::clock::Millis;
+
+/// Smaller changes are not charged, so that small connections don't contend on the account.
+const STEP: usize = 16 << 10;
+/// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
+/// It is generous, because some clients send a long pipeline before they read.
+pub const MAX_UNREAD: usize = 8 << 20;
+const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
+/// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
+/// hold requests from the clients of all others.
+const MAX_SENT_WHEN_FULL: usize = 4 << 10;
+/// While the account is not full, one client may use 1/8 of it.
+const SENT_SHARE: usize = 8;
+/// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
+const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
+/// Bytes of commands that every connection may hold without a reservation.
+pub(crate) const SMALL_COMMAND: usize = 64 << 10;
+/// Bytes of watched keys that every connection may hold without a reservation.
+const SMALL_WATCH: usize = 1 << 10;
+/// How long a client with a reservation may stall. Each 256 KiB that it sends or reads earns another second.
+const MAX_STALL: Duration = Duration::from_secs(10);
+const SLOWEST: usize = 256 << 10;
+
+/// The memory of one kind that all connections hold together.
+pub(crate) struct Account {
+    bytes: AtomicUsize,
+    /// The total at which the account is full.
+    limit: AtomicUsize,
+    /// The limit for each connection.
+    most: AtomicUsize,
+    most_when_full: usize,
+}
+
+impl Account {
+    fn new(most_when_full: usize) -> Self {
+        Self { bytes: AtomicUsize::new(0), limit: AtomicUsize::new(0), most: AtomicUsize::new(0), most_when_full }
+    }
+
+    fn resize(&self, limit: usize, most: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+        self.most.store(most, Ordering::Relaxed);
+    }
+
+    /// Updates a connection's charge to `now` bytes. `charged` is its previous charge, capped at 4 GiB.
+    #[inline]
+    pub(crate) fn charge(&self, charged: &mut u32, now: usize) {
+        let now = u32::try_from(now).unwrap_or(u32::MAX);
+        if now.abs_diff(*charged) as usize >= STEP || (now == 0 && *charged > 0) {
+            self.bytes.fetch_add(now as usize, Ordering::Relaxed);
+            self.bytes.fetch_sub(*charged as usize, Ordering::Relaxed);
+            *charged = now;
+        }
+    }
+
+    /// Charges memory that several connections share.
+    pub(crate) fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn subtract(&self, bytes: usize) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account is
+    /// full.
+    #[inline]
+    pub(crate) fn limit(&self) -> usize {
+        if self.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
+    }
+
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed)
+    }
+}
+
+/// The accounts of replies and commands.
+pub struct ClientMemory {
+    pub(crate) replies: Account,
+    /// Unanswered requests. Other members may keep them until they can be executed.
+    pub(crate) requests: Account,
+    /// Bytes received and not yet answered.
+    received: Pool,
+    /// Counts the connections that wait for `received`.
+    waiting: Pool,
+    watched: Pool,
+}
+
+impl ClientMemory {
+    /// Creates the accounts. `max_bytes` is the budget of the entries.
+    pub fn new(max_bytes: u64) -> Self {
+        let memory = Self {
+            replies: Account::new(MAX_UNREAD_WHEN_FULL),
+            requests: Account::new(MAX_SENT_WHEN_FULL),
+            received: Pool::default(),
+            waiting: Pool::default(),
+            watched: Pool::default(),
+        };
+        memory.resize(max_bytes);
+        memory
+    }
+
+    /// Derives the limits from a new `max_memory`. Connections keep what they already hold.
+    pub fn resize(&self, max_bytes: u64) {
+        let limit = CLIENTS.of(max_bytes);
+        self.replies.resize(limit, MAX_UNREAD);
+        self.requests.resize(limit, MAX_UNREAD.min(limit / SENT_SHARE));
+    }
+
+    /// Returns the limit that each of the accounts has.
+    pub(crate) fn limit(&self) -> usize {
+        self.replies.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of requests in flight, which are short-lived.
+    pub fn sent(&self) -> usize {
+        // A request may be in both accounts.
+        self.requests.bytes.load(Ordering::Relaxed).max(self.received.reserved())
+    }
+
+    /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
+    /// account.
+    pub(crate) fn push_limit(&self) -> usize {
+        self.replies.limit().min(self.limit() / 2)
+    }
+
+    /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it.
+    pub(crate) fn window(&self) -> usize {
+        let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
+        (free / 64).clamp(WINDOW.0, WINDOW.1)
+    }
+
+    /// Returns an empty reservation for [`ClientMemory::try_watch`].
+    pub(crate) fn watch_reservation(&self) -> Reservation {
+        self.watched.empty()
+    }
+
+    /// Tries to grow a reservation for `bytes` of watched keys. Waiting wouldn't help: a client may watch forever.
+    pub(crate) fn try_watch(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        reservation.try_grow(bytes.saturating_sub(SMALL_WATCH), self.limit())
+    }
+}
+
+/// Memory reserved for a connection's commands beyond [`SMALL_COMMAND`]. Released on drop.
+pub(crate) struct InputReservation {
+    memory: Arc<ClientMemory>,
+    reserved: Reservation,
+    /// The deadline for the client to make progress.
+    until: Millis,
+    waiting: Option<Waiting>,
+}
+
+/// A connection's place in the queue for the overdraft.
+struct Waiting {
+    _counted: Reservation,
+    overdraft: Pin<Box<dyn Future<Output = Overdraft> + Send + Sync>>,
+}
+
+impl InputReservation {
+    pub(crate) fn new(memory: &Arc<ClientMemory>, now: Millis) -> Self {
+        Self { reserved: memory.received.empty(), memory: memory.clone(), until: now + MAX_STALL, waiting: None }
+    }
+
+    /// Tries to grow the reservation to `bytes` in total, without waiting.
+    fn try_grow(&mut self, bytes: usize) -> bool {
+        self.reserved.try_grow(bytes, self.memory.limit().saturating_sub(bytes))
+    }
+
+    /// Grows the reservation to `bytes` in total, or queues for the pool's overdraft and returns false. `waker` is
+    /// woken when the overdraft is free, but not when other memory is.
+    pub(crate) fn grow(&mut self, bytes: usize, waker: &Waker, now: Millis) -> bool {
+        if !self.try_grow(bytes) {
+            let waiting = self.waiting.get_or_insert_with(|| {
+                let pool = self.memory.received.clone();
+                Waiting {
+                    _counted: self.memory.waiting.count_one(),
+                    overdraft: Box::pin(async move { pool.overdraft().await }),
+                }
+            });
+            let Poll::Ready(overdraft) = waiting.overdraft.as_mut().poll(&mut Context::from_waker(waker)) else {
+                return false;
+            };
+            self.reserved.overdraw(overdraft);
+        }
+        if self.waiting.take().is_some() {
+            self.reset_stall_timer(now);
+        }
+        true
+    }
+
+    /// Leaves the queue of [`InputReservation::grow`].
+    pub(crate) fn stop_waiting(&mut self) {
+        self.waiting = None;
+    }
+
+    /// Shrinks the reservation to `bytes`.
+    pub(crate) fn shrink(&mut self, bytes: usize) {
+        self.reserved.shrink(bytes);
+    }
+
+    /// Extends the deadline after the client has sent or read `bytes`.
+    pub(crate) fn on_client_progress(&mut self, bytes: usize, now: Millis) {
+        let more = Duration::from_secs(1).mul_f64(bytes as f64 / SLOWEST as f64);
+        self.until = (self.until + more).min(now + MAX_STALL);
+    }
+
+    /// Restarts the deadline after a delay that the node caused.
+    pub(crate) fn reset_stall_timer(&mut self, now: Millis) {
+        self.until = now + MAX_STALL;
+    }
+
+    /// Returns the deadline by which the client must make progress.
+    pub(crate) fn until(&self) -> Millis {
+        self.until
+    }
+
+    /// Whether other connections wait for memory.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.memory.waiting.reserved() > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAX_BYTES: u64 = 64 << 20;
+    const NOW: Millis = Millis(1000);
+    const LIMIT: usize = CLIENTS.of(MAX_BYTES);
+
+    #[test]
+    fn while_the_account_is_full_each_client_may_hold_only_a_little() {
+        let memory = ClientMemory::new(MAX_BYTES);
+        let mut one = 0;
+        let mut other = 0;
+        memory.replies.charge(&mut one, STEP - 1);
+        assert_eq!((one, memory.replies.limit()), (0, MAX_UNREAD));
+        memory.replies.charge(&mut one, LIMIT - STEP);
+        memory.replies.charge(&mut other, STEP);
+        assert_eq!((memory.replies.limit(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
+        memory.replies.charge(&mut one, 0);
+        assert_eq!((memory.replies.limit(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
+        // A full request account does not limit replies.
+        let mut requests = 0;
+        memory.requests.charge(&mut requests, LIMIT);
+        assert_eq!((memory.requests.limit(), memory.replies.limit()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
+        assert_eq!(memory.sent(), LIMIT);
+        memory.requests.charge(&mut requests, 0);
+        assert_eq!(memory.requests.limit(), LIMIT / SENT_SHARE);
+    }
+
+    #[test]
+    fn clients_that_stop_in_a_long_command_leave_room_for_others() {
+        let memory = Arc::new(ClientMemory::new(MAX_BYTES));
+        let share = || InputReservation::new(&memory, NOW);
+        let mut one = share();
+        let mut other = share();
+        let mut third = share();
+        assert!(one.try_grow(LIMIT / 2) && !one.try_grow(LIMIT / 2 + 1));
+        assert!(other.try_grow(LIMIT / 4) && !other.try_grow(LIMIT / 4 + 1));
+        assert!(third.try_grow(LIMIT / 8));
+        assert_eq!(memory.sent(), LIMIT / 8 * 7);
+        assert!(!third.is_wanted());
+        // One connection may always overdraw, and the next waits for it.
+        assert!(one.grow(8 * LIMIT, Waker::noop(), NOW) && one.try_grow(9 * LIMIT));
+        assert!(!other.grow(LIMIT, Waker::noop(), NOW) && one.is_wanted());
+        one.shrink(1);
+        assert!(other.grow(LIMIT, Waker::noop(), NOW));
+        assert!(!one.is_wanted());
+        drop((one, other, third));
+        assert_eq!(memory.sent(), 0);
+    }
+
+    #[test]
+    fn a_client_that_overdraws_from_its_first_byte_lets_others_have_their_turn() {
+        let memory = Arc::new(ClientMemory::new(MAX_BYTES));
+        let share = || InputReservation::new(&memory, NOW);
+        let mut streaming = share();
+        assert!(streaming.grow(LIMIT, Waker::noop(), NOW));
+        // Each command ends with the beginning of the next one in the buffer.
+        for _ in 0..2 {
+            streaming.shrink(STEP);
+            assert!(streaming.try_grow(LIMIT / 4));
+        }
+        assert!(share().grow(LIMIT, Waker::noop(), NOW));
+    }
+
+    #[test]
+    fn a_client_has_to_go_on_at_a_minimum_rate() {
+        let mut share = InputReservation::new(&Arc::new(ClientMemory::new(MAX_BYTES)), NOW);
+        share.until = NOW;
+        share.on_client_progress(SLOWEST, NOW);
+        assert_eq!(share.until(), NOW + Duration::from_secs(1));
+        share.on_client_progress(100 * SLOWEST, NOW);
+        assert_eq!(share.until(), NOW + MAX_STALL);
+    }
+}

@@ -1,0 +1,570 @@
+//! Per-connection state: parsing, dispatch and reply order.
+//!
+//! Commands are processed in groups of up to 16. A group is first parsed and looked up, then its entries are
+//! prefetched, and then its commands are executed in order. The effects of all groups are applied at the end.
+//!
+//! A command must wait if an earlier one for the same partition is unanswered and the topology has changed since,
+//! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
+//! processed until it is sent.
+//!
+//! [`Session`] has its methods in three files: this one processes the input, [`dispatch`] executes a command, and
+//! [`tasks`] resumes blocked commands. Each of the other files has one part of a session's state and its logic. Those
+//! don't depend on `Session`: they take their dependencies as arguments, such as the `Outbox` for replies.
+
+mod confirmation;
+mod dispatch;
+mod loads;
+mod long_list;
+mod monitor;
+mod outbox;
+mod parsing;
+mod permissions;
+mod pushes;
+mod subscriptions;
+mod tasks;
+mod timing;
+mod tracking;
+mod tracking_options;
+mod transactions;
+mod waits;
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use bytes::Buf;
+use mizuya_cluster::{multi::Task, protocol::origin::RequestId};
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        Args, Database,
+        command_table::{Command, CommandId},
+    },
+    resp::{OutputBuffer, Reply, RequestParser},
+};
+
+pub use self::outbox::MAX_IN_FLIGHT;
+use self::{
+    loads::PendingLoads,
+    outbox::{CloseState, Outbox},
+    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
+    permissions::Authorizer,
+    pushes::PushState,
+    timing::Timings,
+    transactions::TransactionState,
+    waits::Waits,
+};
+use crate::{
+    access::{CommandRate, Login},
+    clients::Client,
+    port::Port,
+    pushes::{Mailbox, trackers::invalidate},
+};
+use crate::{
+    backend::{Batch, LateReplies, LateReply, Lateness},
+    jobs::Job,
+    memory::SMALL_COMMAND,
+};
+
+/// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
+const PUSH_WINDOW: usize = 16 << 10;
+
+/// Whether a command was executed or sent to the partition's primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dispatch {
+    Accepted,
+    /// It must wait for earlier commands; nothing was done.
+    MustWait,
+}
+
+/// What becomes of the writes that have not begun (rule C10, late writes).
+#[derive(Clone, Copy)]
+pub(crate) enum Writes {
+    Start,
+    /// No command is executed for now.
+    Hold,
+    Refuse(Lateness),
+}
+
+pub(crate) struct Session {
+    port: Arc<Port>,
+    client: Arc<Client>,
+    login: Login,
+    database: Database,
+    parser: RequestParser,
+    outbox: Outbox,
+    transaction: TransactionState,
+    waits: Waits,
+    timings: Timings,
+    loads: PendingLoads,
+    pushes: PushState,
+    /// Oldest first.
+    jobs: VecDeque<Job>,
+    /// Bytes of the client's names, which are behind a lock in `client`.
+    label_bytes: u16,
+    /// A limit stopped processing before the end of the input.
+    has_unprocessed_input: bool,
+    /// The last commands took long, so other clients of this thread go first.
+    yields: bool,
+}
+
+impl Session {
+    pub(crate) fn new(port: Arc<Port>, client: Arc<Client>) -> Self {
+        let login = Login::new(&port.access);
+        let limits = limits(&login, &port);
+        Self {
+            port,
+            client,
+            login,
+            database: Database::default(),
+            parser: RequestParser::new(limits),
+            outbox: Outbox::default(),
+            transaction: TransactionState::default(),
+            waits: Waits::default(),
+            timings: Timings::default(),
+            loads: PendingLoads::default(),
+            pushes: PushState::default(),
+            jobs: VecDeque::new(),
+            label_bytes: 0,
+            has_unprocessed_input: false,
+            yields: false,
+        }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn port(&self) -> &Port {
+        &self.port
+    }
+
+    pub(crate) fn now(&self) -> Millis {
+        self.port.backend.clock().now
+    }
+
+    #[inline]
+    pub(crate) fn next_job(&mut self) -> Option<Job> {
+        let job = self.jobs.pop_front()?;
+        if self.jobs.is_empty() {
+            self.jobs = VecDeque::new();
+        }
+        Some(job)
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        !self.outbox.is_open()
+    }
+
+    /// Whether the socket must be closed immediately, which is the only way to tell the client that a reply is
+    /// incomplete or a push was lost.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.outbox.close_state() == CloseState::Broken
+    }
+
+    /// Starts no further command, and sends no further reply.
+    pub(crate) fn break_off(&mut self) {
+        self.outbox.close(CloseState::Broken);
+    }
+
+    /// Starts no further command, and closes the connection after the replies to the others.
+    pub(crate) fn refuse_further_commands(&mut self) {
+        if self.outbox.is_open() {
+            self.outbox.close(CloseState::AfterReplies);
+        }
+    }
+
+    /// Whether [`Session::discard_replies`] was called.
+    #[inline]
+    pub(crate) fn discards_replies(&self) -> bool {
+        self.outbox.discards()
+    }
+
+    /// Drops the replies so far, because the socket is closed. Call it again after each [`Session::process`].
+    pub(crate) fn discard_replies(&mut self) {
+        self.outbox.discard();
+        self.report_unread_bytes();
+    }
+
+    /// Whether a command continues only when the client has read more.
+    pub(crate) fn is_held_up_by_client(&self) -> bool {
+        self.has_output() && (self.waits_for_reader() || !self.outbox.is_within_limits(&self.port.memory, &self.login))
+    }
+
+    /// Whether the connection is closing because of a protocol error, such as an oversized request.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.outbox.close_state() == CloseState::Refused
+    }
+
+    /// Whether every command has its reply; replies may still wait to be written.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.outbox.queue().is_empty() && !self.waits.is_blocked()
+    }
+
+    /// Whether a command keeps the later ones from starting.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.waits.is_blocked()
+    }
+
+    /// Whether the last call of [`Session::process`] has left commands in the input.
+    pub(crate) fn has_unprocessed_input(&self) -> bool {
+        self.has_unprocessed_input
+    }
+
+    /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
+    pub(crate) fn can_resume(&self) -> bool {
+        self.has_unprocessed_input && self.accepts_commands()
+            || self.waits_for_reader() && !self.has_output()
+            || self.gets_pushes() && self.has_pushes_to_take()
+    }
+
+    /// Bytes of commands that were taken from the input and are not answered.
+    pub(crate) fn pending_request_bytes(&self) -> usize {
+        self.transaction.queued_bytes() + self.waits.blocking_bytes() + self.outbox.queue().request_bytes()
+    }
+
+    /// Returns how many bytes of commands may be buffered until the client reads its replies. Commands of
+    /// unauthenticated clients are never buffered.
+    pub(crate) fn max_queued_bytes(&self) -> usize {
+        if self.login.is_authenticated() { limits(&self.login, &self.port).request } else { 0 }
+    }
+
+    /// How many bytes the command that is being read needs at least.
+    pub(crate) fn missing_bytes(&self, buffered: usize) -> usize {
+        self.parser.missing_bytes(buffered)
+    }
+
+    pub(crate) fn output(&mut self) -> &mut OutputBuffer {
+        self.outbox.output_mut()
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        self.outbox.output().has_remaining()
+    }
+
+    /// Whether the only unwritten reply answers a `PING`, as when a pool tests the connection.
+    pub(crate) fn has_only_pong(&self) -> bool {
+        const PONG: &[u8] = b"+PONG\r\n";
+        let output = self.outbox.output();
+        self.client.has_just_pinged() && output.remaining() == PONG.len() && PONG.starts_with(output.chunk())
+    }
+
+    /// Whether the connection closes with the pending reply, for rebalancing.
+    pub(crate) fn ends_with_this_reply(&self) -> bool {
+        self.has_output() && self.client.should_move() && self.transaction.is_empty() && !self.gets_pushes()
+    }
+
+    /// Whether a long reply continues only when the client has read more.
+    pub(crate) fn waits_for_reader(&self) -> bool {
+        self.outbox.waits_for_reader()
+    }
+
+    /// Whether replies are held back, by a drill or for the rest of their pipeline.
+    #[inline]
+    pub(crate) fn is_delayed(&mut self) -> bool {
+        self.outbox.is_delayed(|| self.port.backend.clock().now)
+    }
+
+    pub(crate) fn delayed_until(&self) -> Option<Millis> {
+        self.outbox.delayed_until()
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
+    pub(crate) fn interruptible_task(&mut self) -> Option<&mut Task> {
+        self.waits.interruptible_task()
+    }
+
+    /// Returns when a task must wake up even without a reply.
+    pub(crate) fn task_deadline(&self) -> Option<Millis> {
+        self.waits.deadline()
+    }
+
+    #[inline]
+    fn gets_pushes(&self) -> bool {
+        self.pushes.has_mailbox()
+    }
+
+    /// Subscribers and monitors have none (rule P6, subscribers in a roll).
+    #[inline]
+    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
+        self.port
+            .access
+            .connections
+            .idle_timeout()
+            .filter(|_| !self.pushes.is_subscribed() && !self.pushes.is_monitor())
+    }
+
+    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed
+    /// connection while it serves hits, but it reads pushes (rule I5, missed changes).
+    pub(crate) fn invalidate_before_close(&mut self) {
+        if self.pushes.tracking().is_some() {
+            self.outbox.write_push(&invalidate(Reply::Nil));
+        }
+    }
+
+    /// Returns the user's rate limit, if any.
+    #[inline]
+    pub(crate) fn rate(&self) -> Option<&Arc<CommandRate>> {
+        self.login.rate()
+    }
+
+    pub(crate) fn count_read(&self, count: usize) {
+        self.port.clients.count_bytes(count, 0);
+        self.client.record_progress(|| self.port.backend.clock().now);
+    }
+
+    /// Publishes all memory that the connection keeps alive while it waits, by which the node selects the clients to
+    /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
+    pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
+        let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
+        let replies = self.outbox.output().held_bytes() + self.outbox.queue().held_bytes() + self.waits.reply_bytes();
+        let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
+        self.client.set_held(bytes, || self.port.backend.clock().now);
+    }
+
+    /// Publishes the number of unwritten reply bytes, and updates this connection's share of the memory of all clients.
+    pub(crate) fn report_unread_bytes(&mut self) {
+        self.client.set_unread(self.outbox.output().remaining());
+        self.outbox.charge_memory(&self.port.memory);
+    }
+
+    pub(crate) fn count_written(&self, count: usize) {
+        self.port.clients.count_bytes(0, count);
+        self.client.record_progress(|| self.port.backend.clock().now);
+    }
+
+    /// Whether the client's next command can be executed now.
+    #[inline]
+    pub(crate) fn accepts_commands(&self) -> bool {
+        self.outbox.is_open()
+            && !self.waits.is_blocked()
+            && self.outbox.is_within_limits(&self.port.memory, &self.login)
+    }
+
+    /// Whether a command has to yield to other clients of this thread.
+    pub(crate) fn should_yield(&self) -> bool {
+        self.yields || !self.waits.is_empty() && self.waits.has_ready_task()
+    }
+
+    /// Executes the commands in `input` as far as limits allow. Returns the number of bytes consumed. `judge` is called
+    /// with the time if there is anything to execute.
+    pub(crate) fn process(&mut self, input: &[u8], judge: impl FnOnce(Millis, &Port) -> Writes) -> usize {
+        self.outbox.continue_long_reply(&self.port);
+        self.finish_timing();
+        self.yields = false;
+        self.loads.release_if_answered(self.outbox.queue());
+        self.outbox.charge_memory(&self.port.memory);
+        self.refresh_login();
+        if self.gets_pushes() {
+            self.receive_pushes();
+        }
+        if input.is_empty() && self.waits.is_empty() {
+            self.client.set_buffered(0, self.outbox.output().remaining());
+            self.has_unprocessed_input = false;
+            return 0;
+        }
+        let mut batch = self.port.backend.batch();
+        match judge(batch.context.clock().now, &self.port) {
+            Writes::Start => {}
+            Writes::Hold => return 0,
+            Writes::Refuse(lateness) => batch.lateness = Some(lateness),
+        }
+        let was_answered = self.outbox.queue().is_empty() && !self.has_output();
+        let mut executed = 0;
+        let mut last = None;
+        let mut taken = 0;
+        let node = self.port.backend.node();
+        let is_observed = node.protection().delays_reads() || node.events().has_monitors();
+        let mut group = CommandGroup::new();
+        loop {
+            if !self.waits.is_empty() {
+                self.continue_waits(&mut batch);
+            }
+            if self.gets_pushes() && taken < input.len() {
+                self.take_pushes();
+            }
+            self.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
+            if self.has_unprocessed_input {
+                break;
+            }
+            let max_commands = self.max_commands_to_parse();
+            group.parse(&mut self.parser, &input[taken..], max_commands, &self.port.backend, &batch.context);
+            if group.commands.is_empty() {
+                break;
+            }
+            group.prefetch(&self.port.backend);
+            for parsed in &group.commands {
+                if !self.accepts_commands() || batch.effects.exceeds_time_slice() {
+                    // The rest of the group is parsed again later.
+                    self.parser.reset();
+                    break;
+                }
+                if is_observed {
+                    self.observe(&mut batch, &group, parsed);
+                }
+                let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
+                if is_timed {
+                    self.start_timing_parsed(&group, parsed);
+                }
+                let command = self.execute_parsed(&mut batch, &group, parsed);
+                if is_timed {
+                    self.finish_timing();
+                }
+                taken += parsed.length;
+                let is_command = !matches!(parsed.kind, ParsedKind::Empty | ParsedKind::ProtocolError(_));
+                executed += u64::from(is_command);
+                last = command.or(last);
+            }
+        }
+        if !self.outbox.queue().is_empty() && was_answered && executed > 1 && !self.has_unprocessed_input {
+            self.outbox.write_replies_together(batch.context.clock().now);
+        }
+        if let Some(command) = last {
+            self.client.set_last_command(command, batch.context.clock().now);
+            self.client.count_commands(executed);
+            if self.login.rate().is_some_and(|rate| rate.count(executed, batch.context.clock().now)) {
+                self.port.access.count_limited_read();
+            }
+        }
+        self.client.set_buffered(input.len() - taken, self.outbox.output().remaining());
+        self.outbox.charge_memory(&self.port.memory);
+        self.finish_timing();
+        self.yields = batch.effects.exceeds_time_slice();
+        self.port.backend.finish(batch);
+        taken
+    }
+
+    /// Picks up changed users, and ends the connection if its user was removed.
+    #[inline]
+    fn refresh_login(&mut self) {
+        if !self.login.refresh(&self.port.access) {
+            self.break_off();
+        }
+    }
+
+    /// Returns how many commands to parse: no more than can be accepted, or the rest would have to be parsed again.
+    fn max_commands_to_parse(&self) -> usize {
+        let max = MAX_IN_FLIGHT - self.outbox.queue().in_flight();
+        // Before login, parse one command at a time: a login changes the parser's limits for the next command.
+        if self.login.is_authenticated() { max } else { max.min(1) }
+    }
+
+    /// Applies a drill's read delay to a command, and reports the command to monitors.
+    #[cold]
+    fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+        let node = self.port.backend.node();
+        if node.protection().delays_reads()
+            && let Some((command, args)) = group.resolve(parsed)
+        {
+            self.outbox.delay_for_drill(node.protection().read_delay(command, args), batch.context.clock().now);
+        }
+        // Unauthenticated clients must not be able to trip a monitor's rate limit.
+        if node.events().has_monitors() && self.login.is_authenticated() {
+            monitor::report(&self.port, &self.client, self.next_database(), batch, group, parsed);
+        }
+    }
+
+    /// Starts timing a parsed command. Call this before the command is executed.
+    #[cold]
+    fn start_timing_parsed(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+        if let Some((command, args)) = group.resolve(parsed) {
+            self.start_timing(command, args);
+        }
+    }
+
+    fn start_timing(&mut self, command: &'static Command, args: &Args<'_>) {
+        // A command in a transaction is only queued now. `EXEC` is timed.
+        if self.is_in_transaction() && command.id != CommandId::Exec {
+            return;
+        }
+        self.timings.start(&self.port, self.outbox.queue().next_request(), command, args);
+    }
+
+    /// Records the latency of each timed command whose reply has reached the output. Unanswered commands stay timed.
+    #[inline]
+    fn finish_timing(&mut self) {
+        self.timings.finish(&self.port, &self.client, self.outbox.queue());
+    }
+
+    pub(crate) fn receive_replies(&mut self, replies: LateReplies) {
+        for (request_id, reply) in replies {
+            self.receive_reply(request_id, reply);
+        }
+    }
+
+    /// Handles a reply that was not ready immediately.
+    fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
+        // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
+        if matches!(reply, LateReply::Wake) || matches!(reply, LateReply::Close) && self.client.held_bytes() == 0 {
+            return;
+        }
+        let Some(reply) = self.waits.receive_for_task(request_id, reply) else { return };
+        let Some(reply) = self.loads.receive_miss(request_id, reply, &mut self.jobs) else { return };
+        self.outbox.receive(&self.port, request_id, reply);
+    }
+
+    /// Whether pushes may be added to the output now. They may not while a multi-step command could be in the middle of
+    /// its reply (rule E7, order of pushes), or while `max_unread` bytes are unread.
+    fn can_buffer_pushes(&self, max_unread: usize) -> bool {
+        self.accepts_commands() && self.outbox.unread_bytes() < max_unread && !self.outbox.discards()
+    }
+
+    /// Whether [`Session::receive_pushes`] would move a push to the output.
+    fn has_pushes_to_take(&self) -> bool {
+        self.pushes.mailbox().is_some_and(|mailbox| mailbox.queued_bytes() > 0) && self.can_buffer_pushes(PUSH_WINDOW)
+    }
+
+    /// Takes as many pushes as the client is likely to read soon, or ends the connection if its mailbox was closed.
+    #[cold]
+    fn receive_pushes(&mut self) {
+        if self.pushes.mailbox().is_some_and(Mailbox::is_closed) {
+            self.outbox.close(CloseState::Broken);
+        }
+        self.take_pushes_up_to(PUSH_WINDOW);
+    }
+
+    /// Puts the waiting pushes before the replies to later commands.
+    #[cold]
+    fn take_pushes(&mut self) {
+        self.take_pushes_up_to(usize::MAX);
+    }
+
+    fn take_pushes_up_to(&mut self, max_unread: usize) {
+        while self.can_buffer_pushes(max_unread)
+            && let Some(push) = self.pushes.mailbox().and_then(Mailbox::pop)
+        {
+            self.pushes.write(&push, &self.login, self.database, &mut self.outbox);
+        }
+    }
+
+    /// Answers the newest command.
+    fn answer(&mut self, reply: Reply) {
+        self.outbox.push_ready(reply, &self.port.command_stats);
+    }
+
+    /// Returns the id for the command that is being dispatched, so it must be called before that command enters the
+    /// reply queue. `part` numbers the parts of a command that is split over partitions, and is 0 otherwise.
+    fn request_id(&self, part: u32) -> RequestId {
+        RequestId { connection: self.client.id, request: self.outbox.queue().next_request(), part }
+    }
+
+    /// The database of the client's next command, also within a transaction.
+    fn next_database(&self) -> Database {
+        self.transaction.selected_database().unwrap_or(self.database)
+    }
+
+    fn authorizer(&self) -> Authorizer<'_> {
+        Authorizer { port: &self.port, client: &self.client, login: &self.login }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.waits.abandon_all(&self.port.backend);
+        self.pushes.end(&self.port, &self.client);
+        self.outbox.release_memory(&self.port.memory);
+        self.port.clients.remove(self.client.id);
+    }
+}

@@ -1,0 +1,592 @@
+//! Routes and executes a command: on the connection, on one partition, on several in parallel, or as a task.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use mizuya_cluster::{
+    ListPart, LocalScript, ReadSource, RoutedCommand,
+    multi::{Output, Task},
+    protocol::origin::RequestOptions,
+};
+use mizuya_settings::Isolation;
+use mizuya_store::{
+    commands::{
+        self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
+        command_table::{self, Command, CommandId},
+        copy_args, http_keys, partition,
+        request::size_of_args,
+        transaction::only_partition,
+    },
+    entries::LookupHint,
+    partition::Partition,
+    resp::{ProtocolError, Reply},
+};
+use smallvec::{SmallVec, smallvec};
+
+use super::{
+    Dispatch, Session,
+    confirmation::{Confirmation, InterestReply},
+    loads,
+    long_list::{MgetParts, is_long_list},
+    outbox::CloseState,
+    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
+    subscriptions::{publish_weight, reply_for_subscriber},
+    tasks::script_request,
+    tracking::{self, is_tracked, is_tracking_command},
+    transactions::{TransactionAction, TransactionState},
+    waits::Wait,
+};
+use crate::{
+    backend::{Batch, LateReply},
+    commands::{self as connection_commands, Answer, CommandContext, may_ask_all_nodes},
+    jobs::{Job, Query},
+    long_reply::PartReply,
+    reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
+};
+
+/// First words of the lines of an HTTP request. A web page could make a browser send commands in a request's body.
+const HTTP: [&[u8]; 2] = [b"post", b"host:"];
+
+impl Session {
+    /// Executes a command of a group, or defers it if it must wait. Returns its entry in the command table, if any.
+    pub(super) fn execute_parsed(
+        &mut self,
+        batch: &mut Batch,
+        group: &CommandGroup<'_>,
+        parsed: &ParsedCommand,
+    ) -> Option<&'static Command> {
+        let is_special = !self.login.is_unrestricted()
+            || self.is_in_transaction()
+            || batch.has_loads
+            || batch.has_origins
+            || batch.lateness.is_some()
+            || self.gets_pushes();
+        if is_special
+            && let Some((command, args)) = group.resolve(parsed)
+            && self.reject_or_queue(batch, command, args)
+        {
+            return Some(command);
+        }
+        match &parsed.kind {
+            ParsedKind::Valid { command, args, partition, hint } => {
+                let args = &group.args[args.clone()];
+                let dispatch = match partition {
+                    Some(partition) => self.execute_on_partition(batch, command, *partition, *hint, args),
+                    None => self.execute(batch, command, args),
+                };
+                if dispatch == Dispatch::MustWait {
+                    self.waits.defer(Output::Command(copy_args(args)));
+                }
+                Some(command)
+            }
+            ParsedKind::Inline => self.execute_inline(batch, &group.inline),
+            ParsedKind::Invalid(error, command) => {
+                self.refuse_transaction();
+                self.answer(connection_commands::rejection((**error).clone(), &self.port.access));
+                *command
+            }
+            ParsedKind::Empty => None,
+            ParsedKind::ProtocolError(error) => {
+                if matches!(error, ProtocolError::LongArg { .. }) && self.login.is_authenticated() {
+                    self.port.command_stats.count_oversized_value();
+                }
+                self.answer(Reply::error(format!("ERR Protocol error: {error}")));
+                self.outbox.close(CloseState::Refused);
+                None
+            }
+        }
+    }
+
+    fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
+        if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
+            self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
+            self.outbox.close(CloseState::Refused);
+            return None;
+        }
+        let args = borrow_args(line);
+        match command_table::lookup(&args) {
+            Ok(command) => {
+                if self.port.command_stats.count_call(command) {
+                    self.start_timing(command, &args);
+                }
+                if !self.reject_or_queue(batch, command, &args)
+                    && self.execute(batch, command, &args) == Dispatch::MustWait
+                {
+                    self.waits.defer(Output::Command(line.to_vec()));
+                }
+                Some(command)
+            }
+            Err(error) => {
+                self.refuse_transaction();
+                self.answer(connection_commands::rejection(error, &self.port.access));
+                args.first().and_then(|name| command_table::find(name))
+            }
+        }
+    }
+
+    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key or
+    /// a key of the HTTP cache, it is a late write, or it was queued in a transaction.
+    #[cold]
+    fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        if let Err(reply) = self.admit(batch, command, args) {
+            self.answer(reply);
+            self.refuse_transaction();
+            return true;
+        }
+        if let Some(reply) = self.transaction.queue(command, args, limits(&self.login, &self.port).request) {
+            if reply.is_error() {
+                self.refuse_transaction();
+            }
+            self.answer(reply);
+            return true;
+        }
+        // `EXEC` has to end its transaction first.
+        if let Some(lateness) =
+            batch.lateness.filter(|_| command.access == Access::Write && command.id != CommandId::Exec)
+        {
+            self.answer(lateness.error());
+            return true;
+        }
+        if let Some(tracking) = self.pushes.tracking_mut()
+            && is_tracked(command, &self.transaction)
+        {
+            tracking.track(&self.port, self.client.id, command, args, &mut self.outbox);
+        }
+        false
+    }
+
+    /// Checks that the connection's user and mode allow a command. `Err` has the reply that the command gets instead.
+    fn admit(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> Result<(), Reply> {
+        let database = self.next_database();
+        self.authorizer().check(batch, database, command, args)?;
+        http_keys::check_client_command(command, args, &self.port.backend.node().protection().rules())?;
+        loads::check_command(&self.port.backend, database, command, args, &mut self.jobs)?;
+        let subscriptions = self.pushes.subscriptions();
+        if let Some(reply) =
+            reply_for_subscriber(subscriptions, self.outbox.protocol(), &self.transaction, command, args)
+        {
+            return Err(reply);
+        }
+        tracking::check_command(self.pushes.tracking(), &self.transaction, command, args)
+    }
+
+    /// Makes the open transaction fail at `EXEC`, and ends the effect of `CLIENT CACHING`. Call this when a command is
+    /// rejected.
+    fn refuse_transaction(&mut self) {
+        self.pushes.end_caching_exception();
+        self.transaction.refuse();
+    }
+
+    /// Executes a command whose arguments were validated.
+    pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
+        let is_long_list = is_long_list(command, args.len());
+        if command.id == CommandId::Mget && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
+            return Dispatch::Accepted;
+        }
+        if self.is_strict() && self.needs_isolation(command, args) {
+            self.start(batch, Task::several_keys(self.task_context(), command, args));
+            return Dispatch::Accepted;
+        }
+        if is_long_list {
+            self.start(batch, Task::long_list(self.task_context(), args));
+            return Dispatch::Accepted;
+        }
+        if command.id == CommandId::Watch
+            && let Err(error) = self.transaction.check_watch(args, &self.port.memory)
+        {
+            self.answer(error);
+            return Dispatch::Accepted;
+        }
+        if command.id == CommandId::Mget && batch.has_loads {
+            return self.execute_list(batch, args, ReplyMerge::InOrder).unwrap_or_else(|error| {
+                self.answer(error);
+                Dispatch::Accepted
+            });
+        }
+        match commands::route(command, args, self.port.backend.partitions()) {
+            Ok(route) if self.awaits_earlier_commands(command, args, &route) => Dispatch::MustWait,
+            Ok(route) => self.execute_routed(batch, command, args, route),
+            Err(error) => {
+                self.answer(error);
+                Dispatch::Accepted
+            }
+        }
+    }
+
+    /// Whether a command must wait until earlier commands of the connection are answered.
+    fn awaits_earlier_commands(&self, command: &Command, args: &Args<'_>, route: &Route<'_>) -> bool {
+        let queue = self.outbox.queue();
+        match route {
+            // `WAIT` covers earlier writes, and earlier commands must still see the old subscriptions. Statistics of
+            // all nodes must reflect every earlier command.
+            Route::Connection => {
+                (command.id == CommandId::Wait || command.changes_subscriptions()) && !queue.awaited().is_empty()
+                    || may_ask_all_nodes(command, args) && !queue.is_empty()
+            }
+            // Subscribers must see the connection's earlier writes (rule P2, order after writes).
+            Route::Partition(partition) => command.is_publish() && !queue.awaited().has_only(*partition),
+            Route::Script => self.would_script_overtake(command, args),
+            Route::Split(..) | Route::CrossSlot(_) | Route::AllPartitions(_) | Route::Scan(_) => false,
+        }
+    }
+
+    /// Executes a command directly if its route allows that, and otherwise as a task.
+    fn execute_routed(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        args: &Args<'_>,
+        route: Route<'_>,
+    ) -> Dispatch {
+        if command.needs_task {
+            return self.execute_as_task(batch, command, args, route);
+        }
+        match route {
+            Route::Connection => {
+                self.execute_in_session(batch, command, args);
+                Dispatch::Accepted
+            }
+            Route::Partition(partition) => self.execute_on_partition(batch, command, partition, None, args),
+            Route::Split(parts, merge) if command.id == CommandId::Mget || args.len() <= MAX_KEYS_AT_ONCE => {
+                let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
+                self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part])
+            }
+            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted
+            // user's `RANDOMKEY`, whose task hides keys that the user may not read.
+            Route::AllPartitions(merge)
+                if command.access == Access::Read
+                    && (command.id != CommandId::Randomkey || self.login.is_unrestricted()) =>
+            {
+                let all: Vec<_> = (0..self.port.backend.partitions()).map(Partition).collect();
+                self.execute_in_parts(batch, command, &all, merge, |_| args)
+            }
+            Route::Script if self.try_local_script(batch, command, args) => Dispatch::Accepted,
+            route => self.execute_as_task(batch, command, args, route),
+        }
+    }
+
+    fn execute_as_task(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        args: &Args<'_>,
+        route: Route<'_>,
+    ) -> Dispatch {
+        self.start(batch, Task::command(self.task_context(), command, args, route));
+        Dispatch::Accepted
+    }
+
+    /// Executes a command that needs no partition.
+    fn execute_in_session(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
+        match command.id {
+            CommandId::Multi | CommandId::Exec | CommandId::Discard => self.control_transaction(batch, command, args),
+            CommandId::Client if is_tracking_command(command, args) => {
+                let protocol = self.outbox.protocol();
+                let reply = self.pushes.execute_tracking_command(&self.port, &self.client, protocol, batch, args);
+                self.answer_interest_change(reply);
+            }
+            CommandId::Monitor => {
+                let reply = self.pushes.begin_monitor(&self.port, &self.client, batch);
+                self.answer_interest_change(reply);
+            }
+            CommandId::Config if args[1].eq_ignore_ascii_case(b"set") => self.set_config(batch, &args[2..]),
+            _ if command.changes_subscriptions() => {
+                let reply = self.pushes.change_subscriptions(&self.port, &self.client, batch, command, args);
+                self.answer_interest_change(reply);
+            }
+            _ => match self.execute_on_connection(command, &copy_args(args)) {
+                Answer::Ready(reply) => self.answer(reply),
+                Answer::OfNodes(query) => self.ask_all_nodes(batch, query),
+            },
+        }
+    }
+
+    #[inline]
+    pub(super) fn request_options(&self) -> RequestOptions {
+        RequestOptions { database: self.database, no_touch: self.client.no_touch.load(Ordering::Relaxed) }
+    }
+
+    #[inline]
+    fn is_strict(&self) -> bool {
+        self.port.backend.node().task_resources().isolation() == Isolation::Strict
+    }
+
+    /// Whether `isolation: strict` has to isolate a command that other levels split into parts (rule X11, levels). Only
+    /// the loader writes loaded keys, and an isolated read could not load them.
+    fn needs_isolation(&self, command: &Command, args: &Args<'_>) -> bool {
+        let backend = &self.port.backend;
+        command.is_isolated_when_strict()
+            && !(command.id == CommandId::Mget
+                && args[1..].iter().all(|key| loads::is_loadable(backend, self.database, key)))
+            && (is_long_list(command, args.len())
+                || matches!(commands::route(command, args, backend.partitions()), Ok(Route::Split(..))))
+    }
+
+    /// Whether a script of one partition has to wait for the connection's earlier commands in other partitions (rule
+    /// F2, order of commands). Other scripts run as tasks, which wait anyway.
+    fn would_script_overtake(&self, command: &Command, args: &Args<'_>) -> bool {
+        let queue = self.outbox.queue();
+        !queue.awaited().is_empty()
+            && only_partition(command, args, self.port.backend.partitions()).is_some_and(|partition| {
+                !queue.awaited().has_only(partition)
+                    && (queue.awaits_commands_outside(partition)
+                        || self.port.backend.node().task_resources().may_publish(command, args))
+            })
+    }
+
+    /// Executes `MULTI`, `EXEC` and `DISCARD`.
+    fn control_transaction(&mut self, batch: &mut Batch, command: &Command, args: &Args<'_>) {
+        match self.transaction.control(command, args) {
+            TransactionAction::Answer(reply) => self.answer(reply),
+            TransactionAction::Execute { queue, watched } => self.start_transaction(batch, queue, watched),
+        }
+        if !self.is_in_transaction() {
+            self.pushes.end_caching_exception();
+        }
+    }
+
+    /// `CONFIG SET`. Answers when all members have the value (rule Y2, keyspace flags).
+    fn set_config(&mut self, batch: &mut Batch, pairs: &Args<'_>) {
+        let node = self.port.backend.node();
+        match connection_commands::parse_config_set(pairs, node.events()) {
+            Ok(flags) => {
+                let ticket =
+                    node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
+                self.answer_interest_change(InterestReply::WhenConfirmed { reply: Reply::OK, ticket });
+            }
+            Err(error) => self.answer(error),
+        }
+    }
+
+    /// Answers the newest command, and blocks later ones while the reply waits for a confirmation.
+    fn answer_interest_change(&mut self, reply: InterestReply) {
+        match reply {
+            InterestReply::Immediate(reply) => self.answer(reply),
+            InterestReply::WhenConfirmed { reply, ticket } => {
+                self.waits.defer(Output::Reply(reply));
+                self.waits.push(Wait::Interests(Confirmation::new(self.port.clone(), self.client.id, ticket)));
+            }
+        }
+    }
+
+    /// Answers the newest command when the nodes have replied or timed out.
+    fn ask_all_nodes(&mut self, batch: &Batch, query: Box<Query>) {
+        let request_id = self.request_id(0);
+        let parts =
+            Parts { partitions: smallvec![], replies: smallvec![None], merge: None, values: 1, request_bytes: 0 };
+        self.outbox.push_pending(parts, batch.context.epoch());
+        self.jobs.push_back(Job::AskNodes(request_id, query));
+        self.waits.push(Wait::Nodes);
+    }
+
+    /// Executes a command about the connection or the whole server.
+    fn execute_on_connection(&mut self, command: &Command, args: &[Bytes]) -> Answer {
+        let mut context = CommandContext {
+            backend: &self.port.backend,
+            client: &self.client,
+            access: &self.port.access,
+            login: &mut self.login,
+            protocol: self.outbox.protocol(),
+            database: self.database,
+            is_closing: false,
+        };
+        let reply = connection_commands::answer(command, args, &mut context);
+        self.outbox.set_protocol(context.protocol);
+        self.database = context.database;
+        if matches!(command.id, CommandId::Reset | CommandId::Unwatch) {
+            self.transaction = TransactionState::default();
+        }
+        if context.is_closing {
+            self.end_after_reply();
+        }
+        if command.id == CommandId::Reset {
+            self.pushes.end(&self.port, &self.client);
+        }
+        if matches!(command.id, CommandId::Client | CommandId::Hello | CommandId::Reset) {
+            let labels = self.client.labels.lock();
+            self.label_bytes = (labels.name.len() + labels.library.0.len() + labels.library.1.len()) as u16;
+        }
+        if command.is_for_login() {
+            // The user may have been removed meanwhile, when `CLIENT LIST` didn't show it for this connection yet.
+            self.refresh_login();
+            self.parser.set_limits(limits(&self.login, &self.port));
+        }
+        reply
+    }
+
+    /// Writes the values of an `MGET` directly from the store to the output. Returns false, without any effect, if this
+    /// fast path doesn't apply.
+    pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
+        if !self.outbox.queue().is_empty() || self.request_options() != RequestOptions::default() {
+            return false;
+        }
+        let partition = |key: &&'a [u8]| Some((partition(key, self.port.backend.partitions()).ok()?, *key));
+        let Some(keys) = args[1..].iter().map(partition).collect::<Option<SmallVec<[_; 64]>>>() else { return false };
+        let writer = self.outbox.writer();
+        let is_written = self.port.backend.try_local_mget(batch, &keys, part, writer);
+        if is_written {
+            self.answer(Reply::Written);
+        }
+        is_written
+    }
+
+    /// Executes `EVAL` or one of its variants on this node, if it is the primary of the keys (rule C6, scripts).
+    /// Returns false, without any effect, if the script needs a task.
+    fn try_local_script(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        let partition = only_partition(command, args, self.port.backend.partitions());
+        let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
+        let routed = RoutedCommand::new(command, partition, self.request_options(), args);
+        let permissions = self.login.permissions();
+        let node = self.port.backend.node();
+        let id = self.request_id(0);
+        match node.requests().try_local_script(
+            &mut batch.context,
+            id,
+            routed,
+            permissions.as_deref(),
+            &mut batch.effects,
+        ) {
+            LocalScript::Answered(reply) => self.answer(reply),
+            LocalScript::AwaitsReplicas => {
+                self.outbox.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
+            }
+            LocalScript::NeedsTask => return false,
+        }
+        true
+    }
+
+    /// Whether a command for these partitions may be sent now (rule F2, order of commands; rule X11, levels).
+    #[inline]
+    pub(super) fn may_send(&self, partitions: &[Partition]) -> bool {
+        let awaited = self.outbox.queue().awaited();
+        if awaited.is_empty() {
+            return true;
+        }
+        if self.is_strict() && !matches!(partitions, [partition] if awaited.has_only(*partition)) {
+            return false;
+        }
+        let epoch = self.port.backend.node().epoch();
+        partitions.iter().all(|partition| awaited.may_send(*partition, epoch))
+    }
+
+    /// Submits a command for one partition to the backend, which executes, forwards or queues it. Answers the command
+    /// if its reply is ready, and otherwise reserves its slot in the reply queue.
+    #[inline]
+    fn execute_on_partition(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        partition: Partition,
+        hint: Option<LookupHint>,
+        args: &Args<'_>,
+    ) -> Dispatch {
+        if !self.may_send(&[partition]) {
+            return Dispatch::MustWait;
+        }
+        let request_id = self.request_id(0);
+        let may_use_near_cache = self.database.is_default() && !self.gets_pushes();
+        let source = if may_use_near_cache { ReadSource::NearCache } else { ReadSource::Replica };
+        let request = RoutedCommand {
+            hint: hint.filter(|_| self.database.is_default()),
+            source: self.outbox.queue().awaited().read_source(partition, source),
+            ..RoutedCommand::new(command, partition, self.request_options(), args)
+        };
+        // Only the reply to the oldest command can be written directly.
+        let writer = self.outbox.queue().is_empty().then_some(self.outbox.writer());
+        let mut reply = self.port.backend.submit_in_batch(batch, request_id, request, writer);
+        if let Some(reply) = reply.take_if(|reply| !reply.needs_load()) {
+            self.answer(reply);
+        } else {
+            if batch.has_loads {
+                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args);
+            }
+            self.reserve_reply_slot(command, partition, args, batch.context.epoch());
+            if let Some(miss) = reply {
+                self.receive_reply(request_id, LateReply::Whole(miss));
+            }
+        }
+        Dispatch::Accepted
+    }
+
+    /// Reserves the newest command's slot in the reply queue.
+    fn reserve_reply_slot(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
+        let values = command.values_in_reply(args.len());
+        let weight = if command.is_publish() {
+            publish_weight(&self.port.backend, command, args)
+        } else if command.may_take_long() {
+            SLOW_COMMAND_WEIGHT
+        } else {
+            values.unwrap_or(1) as u32
+        };
+        let bytes = size_of_args(args) as u32;
+        let Some(values) = values else {
+            return self.outbox.push_single(SingleRequest { partition, weight, bytes, is_script: false }, epoch);
+        };
+        // Another member may buffer the reply, so the queue must know that it is a list.
+        let parts = Parts {
+            partitions: smallvec![partition],
+            replies: smallvec![None],
+            merge: Some(ReplyMerge::InOrder(vec![(0..values).collect()])),
+            values: weight,
+            request_bytes: bytes,
+        };
+        self.outbox.push_pending(parts, epoch);
+    }
+
+    /// Sends the parts of an `MGET` to their partitions. `merge` takes the positions of each part's keys.
+    pub(super) fn execute_list(
+        &mut self,
+        batch: &mut Batch,
+        args: &Args<'_>,
+        merge: fn(Vec<Vec<usize>>) -> ReplyMerge,
+    ) -> Result<Dispatch, Reply> {
+        let command = CommandId::Mget.row();
+        let MgetParts { partitions, requests, positions } = MgetParts::split(&self.port.backend, self.database, args)?;
+        Ok(self.execute_in_parts(batch, command, &partitions, merge(positions), |part| &requests[part]))
+    }
+
+    /// Sends one part of a command to each of the partitions. `args` returns a part's arguments by its index.
+    fn execute_in_parts<'a>(
+        &mut self,
+        batch: &mut Batch,
+        command: &'static Command,
+        partitions: &[Partition],
+        merge: ReplyMerge,
+        args: impl Fn(usize) -> &'a Args<'a>,
+    ) -> Dispatch {
+        if !self.may_send(partitions) {
+            return Dispatch::MustWait;
+        }
+        let submit = |(part, partition): (usize, &Partition)| {
+            let request = RoutedCommand {
+                source: self.outbox.queue().awaited().read_source(*partition, ReadSource::Replica),
+                ..RoutedCommand::new(command, *partition, self.request_options(), args(part))
+            };
+            self.port.backend.submit_in_batch(batch, self.request_id(part as u32), request, None)
+        };
+        let mut replies: SmallVec<[Option<Reply>; 1]> = partitions.iter().enumerate().map(submit).collect();
+        let mut misses = Vec::new();
+        for (part, reply) in replies.iter_mut().enumerate() {
+            misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (self.request_id(part as u32), miss)));
+            if reply.is_none() && batch.has_loads {
+                let request_id = self.request_id(part as u32);
+                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args(part));
+            }
+        }
+        let is_answered = replies.iter().all(Option::is_some);
+        let replies = replies.into_iter().map(|reply| reply.map(PartReply::Here)).collect();
+        let values = merge.positions().map_or(1, |positions| positions.iter().map(|part| part.len() as u32).sum());
+        let request_bytes =
+            (0..partitions.len()).map(|part| size_of_args(args(part)) as u32).fold(0, u32::saturating_add);
+        let parts = Parts { partitions: partitions.into(), replies, merge: Some(merge), values, request_bytes };
+        if is_answered {
+            self.outbox.push_answered(parts, &self.port.command_stats);
+        } else {
+            self.outbox.push_pending(parts, batch.context.epoch());
+        }
+        for (request_id, miss) in misses {
+            self.receive_reply(request_id, LateReply::Whole(miss));
+        }
+        Dispatch::Accepted
+    }
+}

@@ -1,0 +1,167 @@
+//! Parses a client's next commands, looks each up once, and prefetches their entries.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use mizuya_cluster::{BatchContext, MIN_PREFETCH_BATCH};
+use mizuya_settings::memory::REQUEST;
+use mizuya_store::{
+    commands::{
+        self, Args,
+        command_table::{self, Command},
+    },
+    entries::LookupHint,
+    partition::Partition,
+    resp::{Limits, ProtocolError, Reply, Request, RequestParser},
+};
+use smallvec::SmallVec;
+
+use crate::{access::Login, backend::Backend, port::Port};
+
+/// Maximum number of commands in a group. The next constant is its approximate limit in bytes.
+const GROUP: usize = 16;
+const GROUP_BYTES: usize = 64 << 10;
+/// The parser's limits for unauthenticated clients.
+const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
+/// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
+/// memory overhead.
+const BYTES_PER_ARG: usize = 12;
+const MAX_ARGS: usize = 2 << 20;
+
+pub(super) fn limits(login: &Login, port: &Port) -> Limits {
+    if !login.is_authenticated() {
+        return BEFORE_LOGIN;
+    }
+    let arg = port.backend.node().max_value();
+    let request = REQUEST.of(port.backend.node().memory().max_bytes());
+    Limits { arg, args: (request / BYTES_PER_ARG).min(MAX_ARGS), request, ..Limits::default() }
+}
+
+/// A group of commands that were parsed and are not executed yet.
+pub(super) struct CommandGroup<'a> {
+    pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
+    /// The arguments of all commands, one after the other.
+    pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
+    /// Arguments of the last command, if it is an inline command.
+    pub(super) inline: Vec<Bytes>,
+}
+
+pub(super) struct ParsedCommand {
+    pub(super) kind: ParsedKind,
+    /// Length of the command in the input, in bytes.
+    pub(super) length: usize,
+}
+
+impl ParsedCommand {
+    /// Returns the command's table entry, or `None` if its name is unknown or was not looked up yet.
+    #[inline]
+    pub(super) fn command(&self) -> Option<&'static Command> {
+        match self.kind {
+            ParsedKind::Valid { command, .. } => Some(command),
+            ParsedKind::Invalid(_, command) => command,
+            ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
+        }
+    }
+}
+
+pub(super) enum ParsedKind {
+    Valid {
+        command: &'static Command,
+        /// Where the arguments are in [`CommandGroup::args`].
+        args: Range<usize>,
+        /// `None` unless the command has exactly one key.
+        partition: Option<Partition>,
+        /// Where that key is in its partition; only for keys of the default map that this node will probably read.
+        hint: Option<LookupHint>,
+    },
+    /// An unknown command or a wrong number of arguments. Holds the error, and the command if its name is known.
+    Invalid(Box<Reply>, Option<&'static Command>),
+    /// An inline command, as typed into telnet. It is looked up when it is executed.
+    Inline,
+    Empty,
+    /// The rest of the input cannot be parsed.
+    ProtocolError(ProtocolError),
+}
+
+impl<'a> CommandGroup<'a> {
+    #[inline]
+    pub(super) fn new() -> Self {
+        Self { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() }
+    }
+
+    /// Replaces the group with the first commands in `buffer`, at most `max_commands` of them.
+    #[inline]
+    pub(super) fn parse(
+        &mut self,
+        parser: &mut RequestParser,
+        buffer: &'a [u8],
+        max_commands: usize,
+        backend: &Backend,
+        batch: &BatchContext,
+    ) {
+        self.commands.clear();
+        self.args.clear();
+        let mut at = 0;
+        let max = GROUP.min(max_commands);
+        while self.commands.len() < max && at < GROUP_BYTES {
+            let first = self.args.len();
+            let (kind, length) = match parser.next(&buffer[at..], |arg| self.args.push(arg)) {
+                Ok(None) => break,
+                Ok(Some((Request::Empty, length))) => (ParsedKind::Empty, length),
+                Ok(Some((Request::Inline(args), length))) => {
+                    self.inline = args;
+                    (ParsedKind::Inline, length)
+                }
+                Ok(Some((Request::Multibulk, length))) => {
+                    let range = first..self.args.len();
+                    (look_up(&self.args[first..], range, backend, batch), length)
+                }
+                Err(error) => (ParsedKind::ProtocolError(error), 0),
+            };
+            let is_last = matches!(kind, ParsedKind::Inline | ParsedKind::ProtocolError(_));
+            self.commands.push(ParsedCommand { kind, length });
+            at += length;
+            if is_last {
+                break;
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&mut self, backend: &Backend) {
+        if self.commands.len() < MIN_PREFETCH_BATCH {
+            return;
+        }
+        backend.node().requests().prefetch(&mut self.commands, |parsed| match &mut parsed.kind {
+            ParsedKind::Valid { partition: Some(partition), hint: Some(hint), .. } => Some((*partition, hint)),
+            _ => None,
+        });
+    }
+
+    /// Returns a command's table entry and arguments, unless the command is invalid or inline.
+    #[inline]
+    pub(super) fn resolve(&self, parsed: &ParsedCommand) -> Option<(&'static Command, &Args<'a>)> {
+        let ParsedKind::Valid { command, args, .. } = &parsed.kind else { return None };
+        Some((*command, &self.args[args.clone()]))
+    }
+}
+
+/// Finds a command in the command table, and its partition if it has exactly one key. Reads no entry. `range` is the
+/// position of `args` in `CommandGroup::args`.
+#[inline]
+fn look_up(args: &Args<'_>, range: Range<usize>, backend: &Backend, batch: &BatchContext) -> ParsedKind {
+    let command = match command_table::lookup(args) {
+        Ok(command) => command,
+        Err(error) => return invalid(error, args),
+    };
+    let partition = commands::partition_of_only_key(command, args, backend.partitions());
+    let is_local = partition.is_some_and(|partition| batch.executes_here(command, partition));
+    let key = command.key_of_default_map(args).filter(|_| is_local);
+    let hint = key.map(|key| backend.node().requests().lookup_hint(key));
+    ParsedKind::Valid { command, args: range, partition, hint }
+}
+
+#[cold]
+fn invalid(error: Reply, args: &Args<'_>) -> ParsedKind {
+    ParsedKind::Invalid(Box::new(error), args.first().and_then(|name| command_table::find(name)))
+}

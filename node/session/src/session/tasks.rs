@@ -1,0 +1,243 @@
+//! Drives multi-step commands ([`Task`]s), and resumes commands that had to wait.
+//!
+//! The partitions that a task will visit are not known in advance. So it starts when the connection's earlier commands
+//! are answered, and later commands wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one
+//! pipeline would miss. A task that is expected to send one request to one partition is pipelined instead, like a
+//! single-key command.
+
+use mizuya_cluster::{
+    ListPart,
+    multi::{Output, Task, TaskContext, Watched},
+    protocol::origin::RequestId,
+};
+use mizuya_store::{
+    commands::{
+        Access, Args, ReplyMerge, borrow_args,
+        command_table::{self, CommandId},
+        transaction::CommandQueue,
+    },
+    partition::Partition,
+    resp::Reply,
+};
+
+use super::{
+    Dispatch, Session,
+    outbox::CloseState,
+    waits::{OF_TASK, Wait, advance},
+};
+use crate::{
+    backend::{Batch, LateReply},
+    reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
+    reply_scope::ReplyScope,
+};
+
+/// Estimated nanoseconds per output of a task.
+const OUTPUT_WORK: usize = 1000;
+
+/// Describes a script on one partition for the reply queue.
+pub(super) fn script_request(partition: Partition, bytes: usize) -> SingleRequest {
+    SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: bytes as u32, is_script: true }
+}
+
+impl Session {
+    /// Builds the context for the newest command's task.
+    pub(super) fn task_context(&self) -> TaskContext {
+        let id =
+            RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue().next_request(), part: 0 };
+        self.port.backend.node().requests().task_context(
+            id,
+            self.request_options(),
+            self.login.permissions(),
+            self.port.backend.host().random(),
+        )
+    }
+
+    /// Starts the newest command's task, or queues it behind the connection's earlier commands.
+    pub(super) fn start(&mut self, batch: &mut Batch, task: Task) {
+        let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
+            return self.waits.push(Wait::Begin(task));
+        };
+        let request = SingleRequest { is_script: task.is_script, ..script_request(partition, task.request_bytes) };
+        match advance(&self.port.backend, batch, &mut self.jobs, task) {
+            Ok(reply) => self.answer(reply),
+            Err((wait, _)) => {
+                self.outbox.push_single(request, batch.context.epoch());
+                self.waits.push_pipelined(wait);
+            }
+        }
+    }
+
+    /// Starts the task of `EXEC`.
+    pub(super) fn start_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Watched) {
+        if let Some(lateness) = batch.lateness {
+            return self.answer(lateness.error());
+        }
+        // Permissions may have changed meanwhile.
+        if let Err(error) = self.authorizer().check_transaction(batch, self.database, &queue) {
+            return self.answer(error);
+        }
+        if let Some(tracking) = self.pushes.tracking() {
+            tracking.track_transaction(&self.port, self.client.id, &queue, &mut self.outbox);
+        }
+        let context = self.task_context();
+        let task = match queue.partition_of_short_writes(self.port.backend.partitions()).filter(|_| watched.is_empty())
+        {
+            Some(partition) => Task::short_transaction(context, queue, partition),
+            None => Task::transaction(context, queue, watched),
+        };
+        self.start(batch, task);
+    }
+
+    /// Closes the connection after the reply to the present command, or to the transaction that contains it.
+    pub(super) fn end_after_reply(&mut self) {
+        if self.waits.is_blocked() {
+            self.waits.end_connection_afterwards();
+        } else if self.outbox.is_open() {
+            self.outbox.close(CloseState::AfterReplies);
+        }
+    }
+
+    /// Resumes everything that is no longer blocked.
+    pub(super) fn continue_waits(&mut self, batch: &mut Batch) {
+        let now = batch.context.clock().now;
+        for wait in self.waits.take_pipelined() {
+            match wait.into_ready_task(self.outbox.queue(), now) {
+                Ok(task) => {
+                    let request_id =
+                        RequestId { connection: self.client.id, request: task.number() & !OF_TASK, part: 0 };
+                    match advance(&self.port.backend, batch, &mut self.jobs, task) {
+                        Ok(reply) => {
+                            self.receive_reply(request_id, LateReply::Whole(reply));
+                            // A long reply may be the next one now, and nothing else would start it.
+                            self.outbox.continue_long_reply(&self.port);
+                        }
+                        Err((wait, _)) => self.waits.push_pipelined(wait),
+                    }
+                }
+                Err(wait) => self.waits.push_pipelined(wait),
+            }
+        }
+        while let Some(wait) = self.waits.pop() {
+            if !self.continue_stack(batch, wait) || batch.effects.exceeds_time_slice() {
+                break;
+            }
+        }
+        if self.waits.ends_connection_now() {
+            self.end_after_reply();
+        }
+        self.waits.release_if_done();
+    }
+
+    /// Resumes `wait`, which was popped from the stack. Returns whether the next wait can be resumed immediately.
+    fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
+        // Without a task below it, this is a client's command that has not begun.
+        if self.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
+            return true;
+        }
+        if let Some(lateness) = batch.lateness
+            && !self.waits.is_blocked()
+            && matches!(wait, Wait::Begin(_) | Wait::Output(Output::Command(_)))
+        {
+            self.answer(lateness.error());
+            return true;
+        }
+        let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {
+            Ok(task) => match advance(&self.port.backend, batch, &mut self.jobs, task) {
+                Ok(reply) => {
+                    if !self.waits.is_blocked() {
+                        self.outbox.set_scope(ReplyScope::Request);
+                    }
+                    if reply != Reply::Written {
+                        self.answer(reply);
+                    }
+                    return true;
+                }
+                Err(stopped) => stopped,
+            },
+            Err(Wait::Output(output)) => match self.take_output(batch, output) {
+                Ok(()) => return true,
+                Err(output) => (Wait::Output(output), None),
+            },
+            Err(Wait::Nodes) if self.outbox.queue().is_empty() => return true,
+            Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards() => return true,
+            Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {
+                self.outbox.close(CloseState::Broken);
+                (Wait::Interests(confirmation), None)
+            }
+            Err(wait) => (wait, None),
+        };
+        self.waits.push(wait);
+        let Some(output) = output else { return false };
+        self.waits.push(Wait::Output(output));
+        true
+    }
+
+    /// Handles a task's output or a deferred command. Returns it as `Err` if it still has to wait.
+    fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
+        if !self.outbox.is_within_limits(&self.port.memory, &self.login) {
+            self.outbox.wait_for_reader();
+            return Err(output);
+        }
+        batch.effects.work += OUTPUT_WORK;
+        match output {
+            Output::Reply(reply) => self.answer(reply),
+            Output::Watched(keys) => self.transaction.add_watched(keys),
+            Output::Transaction { count, access } => {
+                self.answer(Reply::ArrayHeader(count));
+                if access == Access::Write {
+                    self.outbox.set_scope(ReplyScope::Transaction);
+                }
+            }
+            Output::Items { .. } if self.outbox.discards() => self.waits.abandon_top(&self.port.backend),
+            Output::Items { args, length } => {
+                if self.read_items(batch, &borrow_args(&args), length) == Dispatch::MustWait {
+                    return Err(Output::Items { args, length });
+                }
+            }
+            Output::Command(args) => {
+                if self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
+                    return Err(Output::Command(args));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn execute_deferred(&mut self, batch: &mut Batch, args: &Args<'_>) -> Dispatch {
+        // Permissions may have changed while the command waited.
+        let authorize = |command| self.authorizer().check(batch, self.database, command, args).map(|()| command);
+        match command_table::lookup(args).and_then(authorize) {
+            Ok(command) => self.execute(batch, command, args),
+            Err(error) => {
+                self.answer(error);
+                Dispatch::Accepted
+            }
+        }
+    }
+
+    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
+    /// first keys.
+    fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Dispatch {
+        let command = CommandId::Mget.row();
+        if !self.outbox.queue().is_empty() {
+            return Dispatch::MustWait;
+        }
+        if let Some(length) = length {
+            // Permissions may have changed while the command waited.
+            if let Err(error) = self.authorizer().check(batch, self.database, command, args) {
+                self.answer(error);
+                self.waits.abandon_top(&self.port.backend);
+                return Dispatch::Accepted;
+            }
+            self.outbox.writer().array(length);
+        }
+        if !self.try_local_mget(batch, args, ListPart::Items) {
+            if self.execute_list(batch, args, ReplyMerge::NextItems).is_err() {
+                self.outbox.close(CloseState::Broken);
+            }
+            // If a part has already failed, no late reply will arrive, so continue here.
+            self.outbox.continue_long_reply(&self.port);
+        }
+        Dispatch::Accepted
+    }
+}

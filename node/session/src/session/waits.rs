@@ -1,0 +1,244 @@
+//! The commands and tasks of a connection that can't continue yet, and what each of them waits for.
+
+use std::collections::VecDeque;
+
+use mizuya_cluster::{
+    multi::{Output, Task, TaskProgress},
+    protocol::origin::RequestId,
+};
+use mizuya_store::{clock::Millis, commands::request::size_of_args, resp::Reply};
+
+use super::confirmation::Confirmation;
+use crate::{
+    backend::{Backend, Batch, LateReply},
+    jobs::Job,
+    reply_queue::ReplyQueue,
+};
+
+/// Marks the requests of tasks. The other bits are the number of the task's command on its connection.
+pub(super) const OF_TASK: u64 = 1 << 63;
+
+/// The reason why a connection's command is blocked.
+pub(super) enum Wait {
+    /// A client's command, or an output of the task below it, waits for earlier commands or for the client to read
+    /// replies.
+    Output(Output),
+    /// The task starts when all earlier commands are answered.
+    Begin(Task),
+    /// The task has yielded to other clients of this thread.
+    Turn(Task),
+    /// The task waits for the replies to its requests, or for `until`.
+    Replies { task: Task, until: Option<Millis> },
+    /// A command waits for the replies of all nodes.
+    Nodes,
+    /// A command waits until all members know the connection's interests.
+    Interests(Confirmation),
+}
+
+impl Wait {
+    fn task(&mut self) -> Option<&mut Task> {
+        match self {
+            Self::Output(_) | Self::Nodes | Self::Interests(_) => None,
+            Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => Some(task),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Output(Output::Command(args)) => size_of_args(args),
+            Self::Output(_) | Self::Nodes | Self::Interests(_) => 0,
+            Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => task.request_bytes,
+        }
+    }
+
+    /// Returns the task if it can continue now, or else the unchanged wait as `Err`.
+    pub(super) fn into_ready_task(self, queue: &ReplyQueue, now: Millis) -> Result<Task, Self> {
+        match self {
+            Self::Begin(task) if queue.awaited().is_empty() => Ok(task),
+            Self::Replies { task, until: Some(until) } if now >= until => Ok(task),
+            Self::Turn(task) => Ok(task),
+            wait => Err(wait),
+        }
+    }
+
+    /// Releases the locks of the task, if there is one.
+    fn abandon(self, backend: &Backend) {
+        if let Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } = self {
+            backend.call(|node, clock, _, effects| node.requests().abandon(task, clock, effects));
+        }
+    }
+}
+
+/// Everything that waits on one connection. Boxed, because an idle connection should take little memory.
+#[derive(Default)]
+pub(super) struct Waits(Option<Box<WaitLists>>);
+
+#[derive(Default)]
+struct WaitLists {
+    /// These block later commands. The top entry goes first, because it may be a command of the transaction below it.
+    stack: Vec<Wait>,
+    /// Tasks that don't block later commands, because their replies have slots in the reply queue.
+    pipelined: Vec<Wait>,
+    /// A command of the transaction on the stack has killed its own connection.
+    ends_connection: bool,
+}
+
+impl Waits {
+    /// Whether no command or task is waiting. Becomes true again only with [`Waits::release_if_done`].
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether later commands have to wait.
+    #[inline]
+    pub(super) fn is_blocked(&self) -> bool {
+        self.0.as_ref().is_some_and(|waits| !waits.stack.is_empty())
+    }
+
+    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
+    #[inline]
+    pub(super) fn interruptible_task(&mut self) -> Option<&mut Task> {
+        self.0.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
+    }
+
+    /// Bytes of the requests that block later commands.
+    #[inline]
+    pub(super) fn blocking_bytes(&self) -> usize {
+        self.0.iter().flat_map(|waits| &waits.stack).map(Wait::bytes).sum()
+    }
+
+    /// Bytes of finished replies that wait for the client to read earlier ones.
+    #[inline]
+    pub(super) fn reply_bytes(&self) -> usize {
+        let bytes = |wait: &Wait| match wait {
+            Wait::Output(Output::Reply(reply)) => reply.size_hint(),
+            Wait::Turn(task) => task.reply_bytes(),
+            _ => 0,
+        };
+        self.0.iter().flat_map(|waits| &waits.stack).map(bytes).sum()
+    }
+
+    fn next_waits(&self) -> impl Iterator<Item = &Wait> {
+        self.0.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
+    }
+
+    /// Whether a task has yielded and is ready to continue.
+    pub(super) fn has_ready_task(&self) -> bool {
+        self.next_waits().any(|wait| matches!(wait, Wait::Turn(_)))
+    }
+
+    /// Returns when a task must wake up even without a reply.
+    #[inline]
+    pub(super) fn deadline(&self) -> Option<Millis> {
+        let until = |wait: &Wait| match wait {
+            Wait::Replies { until, .. } => *until,
+            Wait::Interests(confirmation) => Some(confirmation.until),
+            _ => None,
+        };
+        self.next_waits().filter_map(until).min()
+    }
+
+    fn lists(&mut self) -> &mut WaitLists {
+        self.0.get_or_insert_default()
+    }
+
+    /// Blocks later commands until `wait` is over.
+    pub(super) fn push(&mut self, wait: Wait) {
+        self.lists().stack.push(wait);
+    }
+
+    /// Removes the top blocking wait, which is the next to resume.
+    pub(super) fn pop(&mut self) -> Option<Wait> {
+        self.lists().stack.pop()
+    }
+
+    /// Adds a task that doesn't block later commands, because its reply has a slot in the reply queue.
+    pub(super) fn push_pipelined(&mut self, wait: Wait) {
+        self.lists().pipelined.push(wait);
+    }
+
+    pub(super) fn take_pipelined(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.lists().pipelined)
+    }
+
+    /// Defers a command or reply, and blocks later commands until it is handled.
+    #[cold]
+    pub(super) fn defer(&mut self, output: Output) {
+        self.push(Wait::Output(output));
+    }
+
+    /// Notes that the connection closes after the transaction on the stack.
+    pub(super) fn end_connection_afterwards(&mut self) {
+        self.lists().ends_connection = true;
+    }
+
+    /// Whether a transaction has killed its own connection, and has finished.
+    pub(super) fn ends_connection_now(&self) -> bool {
+        self.0.as_ref().is_some_and(|waits| waits.stack.is_empty() && waits.ends_connection)
+    }
+
+    /// Frees the lists if nothing waits anymore.
+    pub(super) fn release_if_done(&mut self) {
+        self.0.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
+    }
+
+    /// Passes a reply to the task that requested it. Returns the reply if it is not addressed to a task.
+    #[inline]
+    pub(super) fn receive_for_task(&mut self, request_id: RequestId, reply: LateReply) -> Option<LateReply> {
+        if request_id.request & OF_TASK == 0 {
+            return Some(reply);
+        }
+        let lists = self.0.iter_mut().flat_map(|waits| [&mut waits.stack, &mut waits.pipelined]);
+        for list in lists {
+            let is_its = |wait: &mut Wait| wait.task().is_some_and(|task| task.number() == request_id.request);
+            let Some(wait) = list.iter_mut().position(is_its).map(|at| &mut list[at]) else { continue };
+            match (wait.task(), reply) {
+                (Some(task), LateReply::Whole(reply)) => task.receive(request_id.part, reply),
+                (Some(task), LateReply::Long(reply)) => task.receive_long(request_id.part, reply),
+                _ => {}
+            }
+            if let Wait::Replies { until, .. } = wait {
+                *until = Some(Millis(0));
+            }
+            break;
+        }
+        None
+    }
+
+    /// Stops the task on top of the stack, whose output the connection has refused.
+    pub(super) fn abandon_top(&mut self, backend: &Backend) {
+        if let Some(wait) = self.pop() {
+            wait.abandon(backend);
+        }
+    }
+
+    /// Releases the locks of all tasks.
+    pub(super) fn abandon_all(&mut self, backend: &Backend) {
+        if let Some(waits) = self.0.take() {
+            waits.stack.into_iter().chain(waits.pipelined).for_each(|wait| wait.abandon(backend));
+        }
+    }
+}
+
+/// Runs a task until it stops. Returns the task's reply, or else its wait and its output.
+#[expect(clippy::result_large_err, reason = "the task is given back, which a box would make slower")]
+pub(super) fn advance(
+    backend: &Backend,
+    batch: &mut Batch,
+    jobs: &mut VecDeque<Job>,
+    mut task: Task,
+) -> Result<Reply, (Wait, Option<Output>)> {
+    // The task's requests must not overtake the connection's earlier commands.
+    backend.node().requests().send_forwards(&mut batch.context, &mut batch.effects);
+    Err(match backend.node().requests().advance(&mut task, batch.context.clock(), &mut batch.effects) {
+        TaskProgress::Done(reply) => return Ok(reply),
+        TaskProgress::Wait(until) => (Wait::Replies { task, until }, None),
+        TaskProgress::Yield => (Wait::Turn(task), None),
+        TaskProgress::Emit(output) => (Wait::Turn(task), Some(output)),
+        TaskProgress::Compute(request_id, job) => {
+            jobs.push_back(Job::Compute(request_id, job));
+            (Wait::Replies { task, until: None }, None)
+        }
+    })
+}
