@@ -203,7 +203,11 @@ impl Outboxes {
                 );
                 self.reply(origin, error, 0, effects);
             }
-            Origin::Peer { name, id, reply_credit, .. } if reply.size_hint() <= reply_credit as usize => {
+            // The client's node must see an error's outcome, and passes a long reply on without decoding it.
+            Origin::Peer { name, id, reply_credit, .. }
+                if reply.size_hint() <= reply_credit as usize
+                    || reply.is_error() && reply.command_error().is_none() =>
+            {
                 let outcome = Forwarded::Reply { bytes: reply.to_resp3(), near_cache_ms };
                 self.send(&name, Message::Forwarded { id, outcome }, effects);
             }
