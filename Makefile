@@ -129,7 +129,7 @@ sim-porcupine: ## Check simulated histories for linearizability with Porcupine. 
 	@.ci/tools go
 	@rm -f target/histories.jsonl
 	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim ONLY=$(MAIN_SUITE)
-	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
+	@cd node/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
 
 linearizability: build ## Check histories of real nodes and of Redis with Porcupine, at each level of isolation, under pauses, restarts and closed sockets. ONLY=part of a name.
 	@.ci/tools go redis-server
@@ -142,7 +142,7 @@ sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ON
 		built=$$(scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --lib --no-run \
 			--config profile.ci.package.mizuya-cluster.opt-level=0 --message-format json-render-diagnostics) && \
 		UNIT_TESTS=$$(printf '%s\n' "$$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') \
-		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
+		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-simulation --test simulation -- --nocapture mutants::
 
 fuzz: ## Fuzz the parsers of untrusted input, each for MINUTES (1). ONLY=part of a name.
 	@scripts/fuzz

@@ -15,6 +15,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node/script/Cargo.toml", &["mizuya-store"]),
     ("node/cluster/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script"]),
     ("node/session/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster"]),
+    (
+        "node/simulation/Cargo.toml",
+        &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster", "mizuya-session"],
+    ),
     ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
     ("node/postgres/connection/Cargo.toml", &["mizuya-pki"]),

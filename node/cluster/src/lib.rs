@@ -1,8 +1,8 @@
 //! The replication protocol: how nodes become one cluster that keeps its keys.
 //!
 //! Nothing here does IO. Time, random numbers and messages are arguments; what the server has to do is returned as
-//! [`Effects`](effects::Effects). So the [simulation](../simulation/main.rs) can run whole clusters of this code, and
-//! search for failures.
+//! [`Effects`](effects::Effects). So the [simulation](../../simulation/main.rs) can run whole clusters of this code,
+//! and search for failures.
 //!
 //! Log lines for operators are returned as effects. Details for debugging go to `tracing` at the level `debug`:
 //! promises, topologies, and the roles and states of copies, each with its epoch. Commands log nothing.

@@ -353,7 +353,10 @@ mod tests {
         let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(vec![vec![0, 1]]))).unwrap();
         reply.receive(1, b"*2\r\n$1\r\na\r\n$9");
         reply.lose(1);
-        assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, format!("*2\r\n$1\r\na\r\n-{LOST}\r\n"));
+        assert_eq!(
+            read(reply, &[], Protocol::Resp2, 64).0,
+            format!("*2\r\n$1\r\na\r\n-UNAVAILABLE not executed: {LOST}\r\n")
+        );
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The second form evaluates to its first expression, or to the second if the mutant is enabled. A name describes the
-//! bug. The table in `node/cluster/simulation/mutants/list.rs` says which test must detect it.
+//! bug. The table in `node/simulation/mutants/list.rs` says which test must detect it.
 
 /// A deliberate bug for mutation testing, enabled by name in `make sim-mutants`. In normal builds, `mutant!(name)` is
 /// `false`, and `mutant!(name, right, wrong)` is `right`.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use mizuya_cluster::{LATE_AFTER, Standing, replica::MAX_QUEUE_WAIT};
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, mutant};
 
 use crate::{
     backend::Lateness,
@@ -121,7 +121,9 @@ impl LateInput {
         delay.has_waited |=
             if is_closed { delay.may_have_timed_out(now, socket, &port.control_pulse) } else { !delay.reads_ahead };
         match port.backend.node().reports().standing(delay.began, now) {
-            _ if is_closed && delay.has_waited => Writes::Refuse(Lateness::ClientHasClosed),
+            _ if is_closed && delay.has_waited && !mutant!("late_write_of_a_closed_client_starts") => {
+                Writes::Refuse(Lateness::ClientHasClosed)
+            }
             // The client has sent its commands and left, without waiting for the one that blocks.
             _ if is_closed && delay.standstill.is_none() => Writes::Start,
             _ if delay.reads_ahead => Writes::Hold,

@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use mizuya_store::{clock::Millis, resp::OutputBuffer};
+use mizuya_store::{clock::Millis, mutant, resp::OutputBuffer};
 
 use self::{draining::Draining, late_input::Received, state::State};
 pub use self::{
@@ -233,7 +233,7 @@ impl Connection {
             // The kernel may have held more commands. Reading them was all that could still fail.
             State::Orphaned { .. } => self.has_input_ended = true,
             _ => {
-                self.state = State::orphaned(self.now());
+                self.state = mutant!("failed_socket_ends_its_pipeline", State::orphaned(self.now()), State::Closed);
                 self.session.discard_replies();
                 self.release_requests();
             }
@@ -355,7 +355,7 @@ impl Connection {
         let is_finishing = is_late && !is_answered || self.session.is_broken();
         let ends = if is_open || is_finishing { None } else { self.state.deadline(self.expects_more(), self.now()) };
         // A draining connection holds its last replies back, so that they are sent together with the FIN.
-        let holds_back = delayed_until.is_some() || ends.is_some();
+        let holds_back = delayed_until.is_some() || ends.is_some() && !mutant!("last_replies_leave_before_the_close");
         wait.write = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
         let polls = self.reservation.is_some() || self.session.has_unprocessed_input() || is_finishing;
         if polls && !wait.is_throttled {

@@ -18,6 +18,7 @@ use mizuya_store::{
         transaction::only_partition,
     },
     entries::LookupHint,
+    mutant,
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
@@ -183,7 +184,7 @@ impl Session {
         if command.id == CommandId::Mget && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
         }
-        if self.is_strict() && self.needs_isolation(command, args) {
+        if self.is_strict() && self.needs_isolation(command, args) && !mutant!("strict_splits_a_command") {
             self.start(batch, Task::several_keys(self.task_context(), command, args));
             return Dispatch::Accepted;
         }

@@ -6,7 +6,7 @@ use mizuya_cluster::{
     multi::{Output, Task, TaskProgress},
     protocol::origin::RequestId,
 };
-use mizuya_store::{clock::Millis, commands::request::size_of_args, resp::Reply};
+use mizuya_store::{clock::Millis, commands::request::size_of_args, mutant, resp::Reply};
 
 use super::confirmation::Confirmation;
 use crate::{
@@ -54,7 +54,7 @@ impl Wait {
     /// Returns the task if it can continue now, or else the unchanged wait as `Err`.
     pub(super) fn into_ready_task(self, queue: &ReplyQueue, now: Millis) -> Result<Task, Self> {
         match self {
-            Self::Begin(task) if queue.awaited().is_empty() => Ok(task),
+            Self::Begin(task) if queue.awaited().is_empty() || mutant!("task_overtakes_earlier_commands") => Ok(task),
             Self::Replies { task, until: Some(until) } if now >= until => Ok(task),
             Self::Turn(task) => Ok(task),
             wait => Err(wait),

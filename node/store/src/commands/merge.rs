@@ -67,7 +67,11 @@ impl ReplyMerge {
         if let Some(error) = parts.iter().find(|part| part.is_error()) {
             let may_have_written = |part: &Reply| !part.promises_no_effect();
             let is_partial = matches!(self, Self::SumOfChanges | Self::AllOk) && parts.iter().any(may_have_written);
-            return if is_partial { error.clone().after_writes() } else { error.clone() };
+            return if is_partial && !mutant!("split_write_says_not_executed") {
+                error.clone().after_writes()
+            } else {
+                error.clone()
+            };
         }
         match self {
             Self::Sum | Self::SumOfChanges => {

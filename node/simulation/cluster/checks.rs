@@ -119,6 +119,7 @@ impl Cluster {
 
     /// Stops the clients, reads every key once more, and rechecks all reads against the complete history.
     pub(crate) fn check_clients(&mut self) {
+        self.check_resp_clients();
         self.clients.stop();
         if !self.run_until(ANSWER_TIMEOUT, |cluster| cluster.clients.are_idle()) {
             let text = format!("no answer after {ANSWER_TIMEOUT} ms: {}", self.clients.unanswered());

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,16 +13,17 @@ use mizuya_cluster::{
     membership::member::{Generation, ProtocolRange},
     topology::LiveSettings,
 };
-use mizuya_settings::Eviction;
+use mizuya_session::{Backend, Port, pulse::Pulse};
+use mizuya_settings::{Eviction, Settings};
 use mizuya_store::{clock::Clock, rules::Rules};
 use rand::RngExt;
 
 use super::Cluster;
 use crate::{
     invariants::memory_and_queues_are_bounded,
-    nodes::{Pipelines, Process, Tasks, name_of},
+    nodes::{HostedNode, Pipelines, Process, Tasks, name_of},
     spec::{NEAR_CACHE_TTL, Variation},
-    world::{ClockSkew, Event, HOSTS, MAPS},
+    world::{ClockSkew, Event, HOSTS, MAPS, SimulatedHost},
 };
 
 /// Milliseconds between two ticks of a node.
@@ -47,8 +49,14 @@ impl Cluster {
             node.protection().set_rules(Rules::new(&self.maps, MAPS[0]));
         }
         self.restore(host, &node, clock);
+        let simulated = Arc::new(SimulatedHost::new(clock, generation.0));
+        let backend = Arc::new(Backend::new(node, Settings::default(), simulated.clone()));
+        let pulse = Arc::new(Pulse::new(clock.now));
         let process = Process {
-            node,
+            port: Arc::new(Port::new(backend.clone(), Arc::default(), pulse.clone())),
+            node: HostedNode(backend),
+            host: simulated,
+            pulse,
             generation,
             clock: skew,
             failure_detector,
@@ -127,6 +135,7 @@ impl Cluster {
             return self.world.schedule(now + TICK, Event::Tick(host, generation));
         }
         let mut effects = Effects::default();
+        process.pulse.beat(process.clock.read(now).now);
         process.node.tick(process.clock.read(now), self.world.rng.random(), &mut effects);
         if self.spec.max_bytes < 1 << 20 || now.is_multiple_of(16) {
             self.world.report(memory_and_queues_are_bounded::check(process, self.spec.max_bytes));

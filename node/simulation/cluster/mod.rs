@@ -8,6 +8,8 @@ mod events;
 mod failure_detector;
 mod faults;
 mod processes;
+mod resp_clients;
+mod sockets;
 mod streams;
 mod tasks;
 mod volumes;
@@ -19,7 +21,7 @@ use mizuya_settings::{Isolation, MapSettings};
 use mizuya_store::resp::Reply;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use self::faults::Faults;
+use self::{faults::Faults, resp_clients::RespClients, sockets::Sockets};
 use crate::{
     invariants::Monitor,
     nodes::Nodes,
@@ -43,6 +45,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,
     pub(crate) clients: Clients,
     pub(crate) pubsub: Option<PubSub>,
+    pub(crate) sockets: Sockets,
+    resp_clients: Option<RespClients>,
     pub(crate) faults: Faults,
     /// Newest peer protocol of the processes that start now.
     pub(crate) newest_protocol: u32,
@@ -75,6 +79,8 @@ impl Cluster {
             nodes: Nodes::new(),
             clients: Clients::new(spec, fault_model),
             pubsub: None,
+            sockets: Sockets::default(),
+            resp_clients: None,
             faults: Faults::new(spec.members),
             newest_protocol: ProtocolRange::SUPPORTED.newest,
             isolation: Isolation::Auto,
@@ -133,6 +139,7 @@ impl Cluster {
 
     pub(crate) fn start_clients(&mut self) {
         self.clients.start(&mut self.world);
+        self.step_resp_clients();
     }
 
     fn handle(&mut self, event: Event) {
@@ -152,6 +159,8 @@ impl Cluster {
             }
             Event::ClientCommand(client) => self.clients.send_next(client, &mut self.world, &self.nodes),
             Event::RetryFinalRead(key) => self.clients.retry_final_read(key, &mut self.world, &self.nodes),
+            Event::RespClients => self.step_resp_clients(),
+            Event::ServeSockets => self.serve_sockets(),
             Event::Start(host) => self.start(host),
             Event::Resume(host, generation) => self.resume(host, generation),
             Event::WriteDone(host, generation, write) => self.write_done(host, generation, write),

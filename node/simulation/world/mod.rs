@@ -4,8 +4,10 @@
 mod clock;
 mod disk;
 mod events;
+mod host;
 mod keys;
 mod network;
+mod socket;
 mod statistics;
 mod trace;
 mod violation;
@@ -17,8 +19,10 @@ pub(crate) use self::{
     clock::ClockSkew,
     disk::{Disk, Disks, PendingWrite, SnapshotWrite},
     events::{Arrival, Event, EventQueue},
+    host::SimulatedHost,
     keys::{EntryKey, MAPS, PARTITIONS},
     network::{Cut, Ends, HOSTS, Network, convert_deadlines},
+    socket::Kernel,
     statistics::Statistics,
     trace::Trace,
     violation::{ONLY_INVARIANT, Violation},

@@ -17,7 +17,22 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
     Mutant { name, caught_by }
 }
 
+const SESSION_HISTORIES: &str = "scenarios::sessions::no_history_breaks_a_promise_of_a_session";
+
 pub(crate) const MUTANTS: &[Mutant] = &[
+    // C3, C8 to C10, F2, L3 and X11: the session
+    mutant("split_write_says_not_executed", SESSION_HISTORIES),
+    mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
+    mutant("task_overtakes_earlier_commands", SESSION_HISTORIES),
+    mutant("strict_splits_a_command", SESSION_HISTORIES),
+    mutant(
+        "failed_socket_ends_its_pipeline",
+        "scenarios::sessions::the_pipeline_of_a_client_that_has_left_is_executed",
+    ),
+    mutant(
+        "last_replies_leave_before_the_close",
+        "scenarios::sessions::a_closing_node_answers_one_more_burst_together_with_the_end_of_the_stream",
+    ),
     // U1 to U9: late members
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),

@@ -9,7 +9,7 @@
 //! | module | what is there |
 //! |---|---|
 //! | [`spec`] | what is drawn first: size and quorums of the cluster, and which faults it may have |
-//! | [`world`] | time, event queue, network, disks, trace |
+//! | [`world`] | time, event queue, network, sockets, disks, trace |
 //! | [`nodes`] | the node processes that run |
 //! | [`workload`] | clients, what they sent, and what they were answered |
 //! | [`invariants`] | what must never happen, one file each |

@@ -21,7 +21,7 @@ use mizuya_store::{
 };
 use rand::RngExt;
 
-use super::Cluster;
+use super::{Cluster, sockets::is_of_socket};
 use crate::{
     invariants::no_foreign_value,
     nodes::{Command, Pipelines, host_of, name_of},
@@ -96,7 +96,7 @@ impl Cluster {
                     process.node.peers().receive(self.nodes.name(from), sender, message, clock, random, &mut effects);
             }
             if is_answer {
-                forwarded.extend(effects.replies.drain(replies..));
+                forwarded.extend(effects.replies.extract_if(replies.., |(id, _)| !is_of_socket(*id)));
             }
         }
         self.apply_effects(host, effects);
@@ -184,6 +184,7 @@ impl Cluster {
 
     /// Executes a node's effects: sends messages, writes to disk, answers clients, or restarts the node.
     pub(crate) fn apply_effects(&mut self, host: usize, mut effects: Effects) {
+        self.reply_to_sockets(host, &mut effects);
         if let Some(process) = self.nodes.process(host) {
             process.node.peers().wake_relays(&mut effects);
         }

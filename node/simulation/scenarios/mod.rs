@@ -17,6 +17,7 @@ mod planned_changes;
 mod pubsub;
 mod refills;
 mod replica_reads;
+mod sessions;
 mod tracking;
 mod transactions;
 mod volumes;

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Deref,
     sync::Arc,
 };
 
@@ -17,13 +18,17 @@ use mizuya_cluster::{
     requests::awaited::AwaitedPartitions,
     topology::Topology,
 };
+use mizuya_session::{Backend, Port, pulse::Pulse};
 use mizuya_store::{clock::Clock, partition::Partition};
 
-use crate::world::{Arrival, ClockSkew, HOSTS};
+use crate::world::{Arrival, ClockSkew, HOSTS, SimulatedHost};
 
 /// One run of a node on its host.
 pub(crate) struct Process {
-    pub(crate) node: Node,
+    pub(crate) node: HostedNode,
+    pub(crate) host: Arc<SimulatedHost>,
+    pub(crate) port: Arc<Port>,
+    pub(crate) pulse: Arc<Pulse>,
     pub(crate) generation: Generation,
     pub(crate) clock: ClockSkew,
     /// The real failure detector, or `None` if the simulated detector reports who is up.
@@ -39,6 +44,23 @@ pub(crate) struct Process {
     pub(crate) long_replies: BTreeMap<u64, (BytesMut, u64)>,
     pub(crate) pipelines: Pipelines,
     pub(crate) tasks: Tasks,
+}
+
+/// A node that the simulation shares with its sessions.
+pub(crate) struct HostedNode(pub(crate) Arc<Backend>);
+
+impl HostedNode {
+    pub(crate) fn backend(&self) -> &Backend {
+        &self.0
+    }
+}
+
+impl Deref for HostedNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        self.0.node()
+    }
 }
 
 /// Commands with several steps.
@@ -119,7 +141,7 @@ impl Nodes {
     }
 
     pub(crate) fn node(&self, host: usize) -> Option<&Node> {
-        self.process(host).map(|process| &process.node)
+        self.process(host).map(|process| &*process.node)
     }
 
     pub(crate) fn is_paused(&self, host: usize) -> bool {

@@ -98,16 +98,16 @@ fn every_mutant_has_one_point_in_the_code_and_its_test_exists() {
     for mutant in mutants() {
         rows_and_points.entry(mutant.name.to_owned()).or_default().0 += 1;
     }
-    for name in ["store/src", "cluster/src"].iter().flat_map(|folder| points(&sources().join(folder))) {
+    for name in ["store/src", "cluster/src", "session/src"].iter().flat_map(|folder| points(&sources().join(folder))) {
         rows_and_points.entry(name).or_default().1 += 1;
     }
     rows_and_points.retain(|_, counts| *counts != (1, 1));
     assert!(rows_and_points.is_empty(), "not one row in the list and one point in the code: {rows_and_points:?}");
     for mutant in mutants() {
         if let Some((module, test)) = mutant.caught_by.rsplit_once("::") {
-            let folder = if TestKind::of(mutant) == TestKind::Unit { "src" } else { "simulation" };
+            let folder = if TestKind::of(mutant) == TestKind::Unit { "cluster/src" } else { "simulation" };
             let read = |module: &str| {
-                let path = sources().join("cluster").join(folder).join(module.replace("::", "/"));
+                let path = sources().join(folder).join(module.replace("::", "/"));
                 fs::read_to_string(path.with_extension("rs")).or_else(|_| fs::read_to_string(path.join("mod.rs")))
             };
             // A module `tests` may be inline, in the file of its parent.

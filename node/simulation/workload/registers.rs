@@ -20,7 +20,7 @@ const PAIRS: Range<u32> = KEYS..KEYS + 4;
 /// Fields of two hashes.
 const FIELDS: Range<u32> = PAIRS.end..PAIRS.end + 4;
 /// Distance between the values that are set, so that increments never reach the next one.
-const VALUE_STEP: i64 = 1_000_000;
+pub(super) const VALUE_STEP: i64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -171,7 +171,7 @@ impl Registers {
         (key, operations.len() - 1)
     }
 
-    fn operation(&mut self, (key, index): OperationId) -> &mut Operation {
+    pub(super) fn operation(&mut self, (key, index): OperationId) -> &mut Operation {
         &mut self.keys.get_mut(&key).expect("the key of an operation")[index]
     }
 

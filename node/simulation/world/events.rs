@@ -53,6 +53,10 @@ pub(crate) enum Event {
     ClientCommand(usize),
     /// A refused final read is tried again.
     RetryFinalRead(EntryKey),
+    /// The clients on sockets send and read.
+    RespClients,
+    /// The nodes look at their sockets.
+    ServeSockets,
     Start(usize),
     Resume(usize, Generation),
     WriteDone(usize, Generation, PendingWrite),

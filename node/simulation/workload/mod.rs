@@ -5,6 +5,8 @@ mod ledger;
 pub(crate) mod logs;
 pub(crate) mod pubsub;
 mod registers;
+pub(crate) mod resp;
+pub(crate) mod sessions;
 
 use std::collections::BTreeMap;
 
