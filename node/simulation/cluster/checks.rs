@@ -79,7 +79,7 @@ impl Cluster {
                 let needs_all = self.spec.read_quorum.max(self.spec.write_quorum) as usize >= self.spec.members;
                 let may_miss_quorum = needs_all && self.faults.has_changed_lately(self.world.now);
                 // The server finishes its clients' commands before it gives up its lease (rule L2, shutdown). The
-                // simulated clients don't take part in that.
+                // clients that call a node directly don't take part in that.
                 let has_left = self.nodes.process(host).is_some_and(|process| process.is_exiting);
                 let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE")
                     || has_left && error.starts_with("CLUSTERQUORUM");

@@ -133,6 +133,9 @@ impl Cluster {
                 }
             }
         }
+        if self.sockets.get(client.socket).is_closed_in_order {
+            client.requests.iter().flatten().for_each(|request| load.refuse(request));
+        }
         !is_closed && (!client.requests.is_empty() || !self.world.rng.random_ratio(1, 300))
     }
 
@@ -159,7 +162,8 @@ impl Cluster {
         all.is_active = false;
         let is_idle = |all: &RespClients| all.clients.iter().flatten().all(|client| client.requests.is_empty());
         let are_idle = self.run_until(ANSWER_TIMEOUT, |cluster| cluster.resp_clients.as_ref().is_some_and(is_idle));
-        let Some(all) = self.resp_clients.take() else { return };
+        let Some(mut all) = self.resp_clients.take() else { return };
+        all.load.drop_unseen_writes();
         let clients = || all.clients.iter().flatten();
         clients().for_each(|client| self.close_socket(client.socket));
         if !are_idle {

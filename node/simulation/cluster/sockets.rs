@@ -33,6 +33,8 @@ pub(crate) struct Socket {
     generation: Generation,
     /// When the node last looked at the socket.
     pub(crate) last_served: u64,
+    /// The node has ended the stream after the replies to all that it has executed (rule L3, closed connections).
+    pub(crate) is_closed_in_order: bool,
     /// `None` in the accept queue, and after the end.
     connection: Option<Connection>,
     has_ended: bool,
@@ -58,6 +60,7 @@ impl Cluster {
             host,
             generation: self.nodes.generation_of(host).expect("the node runs"),
             last_served: 0,
+            is_closed_in_order: false,
             connection: None,
             has_ended: false,
             late_replies: LateReplies::new(),
@@ -76,6 +79,14 @@ impl Cluster {
 
     pub(crate) fn close_socket(&mut self, id: u64) {
         self.sockets.get(id).kernel.closed_by_client = Some(self.world.now);
+    }
+
+    /// Closes a node's client port, and returns whether its connections have ended (rule L2, shutdown).
+    pub(crate) fn drain_sockets(&self, host: usize) -> bool {
+        if let Some(process) = self.nodes.process(host).filter(|process| process.port.admits()) {
+            process.port.close();
+        }
+        self.sockets.open.values().all(|socket| socket.host != host || socket.connection.is_none())
     }
 
     fn schedule_sockets(&mut self, after: u64) {
@@ -110,6 +121,10 @@ impl Cluster {
             match self.nodes.generation(host, socket.generation) {
                 None => socket.end(),
                 Some(process) if process.is_paused || socket.has_ended => {}
+                Some(process) if socket.connection.is_none() && !process.port.admits() => {
+                    socket.is_closed_in_order = true;
+                    socket.end();
+                }
                 Some(process) => {
                     process.host.state().clock = process.clock.read(now);
                     socket.serve(id, process, now);
@@ -164,7 +179,7 @@ impl Socket {
                     let until = wait.timeout.map(|timeout| now + (timeout.as_millis() as u64).max(1));
                     self.wait = Some((wait, until));
                 }
-                Step::ShutDown { .. } => self.kernel.is_closed_by_node = true,
+                Step::ShutDown { .. } => (self.kernel.is_closed_by_node, self.is_closed_in_order) = (true, true),
                 Step::Fail(_) => self.fail(&mut connection),
                 Step::Close => {
                     drop(connection);

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mizuya_cluster::{
+    Node,
     membership::member::{Intent, MemberState},
     protocol::{message::TopologyChange, origin::RequestId},
     topology::{LiveSettings, Purpose},
 };
-use mizuya_store::resp::Reply;
+use mizuya_store::{partition::Partition, resp::Reply};
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
 use super::{request_of_scenario, transactions::words};
@@ -608,8 +609,20 @@ fn stand_ins_whose_source_pauses_displace_no_sessions() {
         cache.cluster.pause(3, 20_000);
         cache.run_for(1000 + seed * 50);
         cache.cluster.pause(1, 12_000);
+        for _ in 0..20 {
+            cache.run_for(500);
+            let keeps_any = cache.cluster.nodes.processes().any(|process| keeps_unassigned_entries(&process.node));
+            cache.require(!keeps_any, "no node keeps entries that the coordinator counts as free memory");
+        }
         cache.assert_nothing_lost();
     }
+}
+
+fn keeps_unassigned_entries(node: &Node) -> bool {
+    let Some(topology) = node.routing().topology.clone() else { return false };
+    let Some(member) = topology.named(&node.config().identity.name) else { return false };
+    let mut unassigned = (0..).zip(&topology.partitions).filter(|(_, assignment)| !assignment.holds(member.id));
+    unassigned.any(|(number, _)| !node.reports().dump_partition(Partition(number)).1.is_empty())
 }
 
 #[test]

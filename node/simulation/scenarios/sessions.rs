@@ -45,10 +45,6 @@ impl Cluster {
         self.close_socket(socket);
         replies
     }
-
-    fn close_client_port(&self, host: usize) {
-        self.nodes.process(host).expect("the node runs").port.close();
-    }
 }
 
 /// Rule L3, closed connections.
@@ -57,7 +53,7 @@ fn a_closing_node_answers_one_more_burst_together_with_the_end_of_the_stream() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 1);
     let [busy, pinging, silent, in_transaction] = [(); 4].map(|()| cluster.open_socket(0, WINDOW));
     cluster.run_for(50);
-    cluster.close_client_port(0);
+    cluster.drain_sockets(0);
     cluster.run_for(200);
     cluster.send_bytes(busy, b"ECHO a\r\n");
     cluster.send_bytes(pinging, b"PING\r\n");
@@ -81,7 +77,7 @@ fn a_command_that_arrived_while_a_closing_node_stood_still_is_answered() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 2);
     let socket = cluster.open_socket(0, WINDOW);
     cluster.run_for(50);
-    cluster.close_client_port(0);
+    cluster.drain_sockets(0);
     cluster.run_for(500);
     cluster.pause(0, 200);
     cluster.run_for(50);

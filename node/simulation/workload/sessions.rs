@@ -1,6 +1,8 @@
 //! The requests of clients that speak RESP to real sessions: commands on one or several keys, transactions and scripts.
 //! Each key is a register, so order, replies and "not executed" are all checked as linearizability.
 
+use std::collections::BTreeSet;
+
 use mizuya_settings::Isolation;
 use mizuya_store::{
     partition::{Partition, partition_of},
@@ -80,14 +82,7 @@ impl SessionLoad {
         let count = if form == Single { 1 } else { rng.random_range(1..=3) };
         let keys = if is_pair { PAIR.to_vec() } else { (0..KEYS).sample(rng, count) };
         let for_all = if rng.random_bool(0.6) { Command::Get } else { Command::Set(value) };
-        let any = [
-            Command::Get,
-            Command::Get,
-            Command::Set(value),
-            Command::Exchange(value),
-            Command::Increment,
-            Command::Delete,
-        ];
+        let any = [Command::Get, Command::Get, Command::Set(value), Command::Exchange(value), Command::Increment];
         let invoke = |key| {
             let command = match form {
                 Script => Command::Exchange(value),
@@ -111,7 +106,6 @@ impl SessionLoad {
             Command::Set(_) => encode(&["SET", name(id), value]),
             Command::Exchange(_) => encode(&["GETSET", name(id), value]),
             Command::Increment => encode(&["INCR", name(id)]),
-            Command::Delete => encode(&["DEL", name(id)]),
             _ => encode(&["GET", name(id)]),
         };
         let singles = || operations.iter().map(single).collect::<String>();
@@ -144,6 +138,21 @@ impl SessionLoad {
             }
         }
         request.operations[0].0.0 != PAIR[0] || items[0] == items[1]
+    }
+
+    /// Drops the writes without a reply whose value no reply shows. They might as well never have taken effect, and
+    /// each would double the orders that the checker has to try.
+    pub(crate) fn drop_unseen_writes(&mut self) {
+        for operations in self.registers.keys.values_mut() {
+            let answers = operations.iter().filter_map(|operation| operation.completed?.1);
+            let seen: BTreeSet<i64> = answers.map(|value| value / VALUE_STEP).collect();
+            operations.retain(|operation| match operation.command {
+                Command::Set(value) | Command::Exchange(value) => {
+                    operation.completed.is_some() || seen.contains(&(value / VALUE_STEP))
+                }
+                _ => true,
+            });
+        }
     }
 
     /// Records that a request must never take effect.

@@ -154,7 +154,7 @@ impl Cluster {
         let now = self.world.now;
         let progress = self.nodes.node(host)?.admin().leave_progress();
         match restart.leaving_since {
-            None if progress.drained || now >= restart.deadline => {
+            None if progress.drained && self.drain_sockets(host) || now >= restart.deadline => {
                 self.finish_leave(host);
                 restart.leaving_since = Some(now);
             }
@@ -193,7 +193,9 @@ impl Cluster {
                 return None;
             }
         } else if matches!(state, Some(MemberState::Leaving(_))) {
-            if self.nodes.is_empty(host) && departure.cancelled_at.is_none() && self.others_are_active(host) {
+            let may_leave =
+                self.nodes.is_empty(host) && departure.cancelled_at.is_none() && self.others_are_active(host);
+            if may_leave && self.drain_sockets(host) {
                 self.begin_leave(host, Intent::Restart);
                 self.finish_leave(host);
                 departure.leaving_since = Some(now);
