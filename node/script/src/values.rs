@@ -247,13 +247,17 @@ impl ReplyBuilder<'_> {
             let member = |pair: mlua::Result<(Value, Value)>| self.reply(&pair?.0, depth + 1);
             return set.pairs().map(member).collect::<mlua::Result<_>>().map(Reply::Set);
         }
-        let mut items = Vec::new();
+        // Growing the list would take up to four times the memory that is counted.
+        let length = table.raw_len();
+        self.watch.check_output(self.bytes + length * size_of::<Reply>())?;
+        let mut items = Vec::with_capacity(length);
         for index in 1.. {
             match table.raw_get(index)? {
                 Value::Nil => break,
                 item => items.push(self.reply(&item, depth + 1)?),
             }
         }
+        self.bytes += length.saturating_sub(items.len()) * size_of::<Reply>();
         Ok(Reply::Array(items))
     }
 }
