@@ -1,6 +1,7 @@
 //! Limits on the scripts that run at the same time or in a row, and `SCRIPT KILL`.
 
 use std::{
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{
         Arc, Weak,
         atomic::{AtomicU8, AtomicU64, Ordering},
@@ -18,6 +19,9 @@ const MAX_ISOLATED: usize = 64;
 /// for locks.
 const MAX_UNISOLATED: usize = 16;
 
+/// How long a script that has used its overtime in vain gets none.
+const WITHOUT_OVERTIME: Duration = Duration::from_secs(10);
+
 const KILLABLE: u8 = 0;
 const HAS_WRITTEN: u8 = 1;
 const KILLED: u8 = 2;
@@ -28,6 +32,9 @@ pub(crate) struct RunningScripts {
     slow: Mutex<Vec<Weak<SlowScript>>>,
     /// Until this time, only short scripts run under a partition's lock.
     rests_until: AtomicU64,
+    /// The checksum of the last script that was aborted in its overtime, and until when it gets none.
+    runaway: AtomicU64,
+    runaway_until: AtomicU64,
 }
 
 /// A script that runs without isolation. All other scripts time out within 2 s, so they need no `SCRIPT KILL`.
@@ -56,6 +63,8 @@ impl Default for RunningScripts {
             unisolated: Arc::new(Semaphore::new(MAX_UNISOLATED)),
             slow: Mutex::default(),
             rests_until: AtomicU64::new(0),
+            runaway: AtomicU64::new(0),
+            runaway_until: AtomicU64::new(0),
         }
     }
 }
@@ -69,6 +78,17 @@ impl RunningScripts {
 
     pub(crate) fn is_resting(&self, now: Millis) -> bool {
         now.0 < self.rests_until.load(Ordering::Relaxed)
+    }
+
+    /// Records a script that was aborted in its overtime. Many clients may call it, and each call would hold up its
+    /// partition for as long.
+    pub(crate) fn add_runaway(&self, source: &[u8], now: Millis) {
+        self.runaway.store(checksum(source), Ordering::Relaxed);
+        self.runaway_until.store((now + WITHOUT_OVERTIME).0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_runaway(&self, source: &[u8], now: Millis) -> bool {
+        now.0 < self.runaway_until.load(Ordering::Relaxed) && self.runaway.load(Ordering::Relaxed) == checksum(source)
     }
 
     /// Registers a script for `SCRIPT KILL`, until the result is dropped.
@@ -87,4 +107,8 @@ impl RunningScripts {
         let killed = slow.iter().filter_map(Weak::upgrade).map(|script| script.leave_killable(KILLED) == KILLED);
         killed.max().map_or(Reply::Nil, Reply::Boolean)
     }
+}
+
+fn checksum(source: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(source)
 }

@@ -38,8 +38,9 @@ use crate::{
 
 /// A script may block its thread for half the replica timeout, but no longer than this.
 const MAX_OVERTIME: Duration = Duration::from_secs(2);
-/// The CPU time after which a script is undone and retried later, while the node rests after a long script.
-const TIME_WHILE_RESTING: Duration = Duration::from_millis(10);
+/// The CPU time after which a script is undone and retried later, while the node rests after a long script. A script
+/// that has just run away fails after this time instead.
+const SHORT_TIME: Duration = Duration::from_millis(10);
 
 /// The result of [`RequestsApi::try_local_script`](crate::api::RequestsApi::try_local_script).
 #[derive(Debug, PartialEq)]
@@ -75,9 +76,11 @@ impl Invocation<'_> {
             Calls::new(rights, options.database, task_resources.authorize(), &task_resources.default_map, || {
                 task_resources.time_in_micros(clock)
             });
-        let is_resting = task_resources.running_scripts.is_resting(clock.now);
-        let limits = if is_resting {
-            Limits::new(TIME_WHILE_RESTING, task_resources.max_value())
+        let running = &task_resources.running_scripts;
+        let is_runaway = running.is_runaway(source, clock.now);
+        let is_resting = running.is_resting(clock.now);
+        let limits = if is_runaway || is_resting {
+            Limits::new(SHORT_TIME, task_resources.max_value())
         } else {
             let overtime_until = (cx.shared.config.timing.replica_timeout / 2).min(MAX_OVERTIME);
             Limits { overtime_until, ..Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value()) }
@@ -121,9 +124,12 @@ impl Invocation<'_> {
             })
         });
         cx.effects.work += ran.work;
-        if ran.work > limits.time.as_nanos() as usize {
+        if ran.work > limits.time.as_nanos() as usize && !is_runaway {
             if !is_resting {
-                task_resources.running_scripts.rest_after(clock.now, ran.duration);
+                running.rest_after(clock.now, ran.duration);
+                if matches!(ran.result, Err(Reply::Error(_))) {
+                    running.add_runaway(source, clock.now);
+                }
             } else if ran.result.is_err() {
                 return Err(Halt::Failed(NOT_NOW));
             }
