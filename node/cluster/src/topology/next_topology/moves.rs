@@ -66,11 +66,13 @@ impl Next<'_> {
             // A leaving member waits for queued builds, even if a further copy doesn't fit.
             let assignment = &mut self.topology.partitions[partition];
             assignment.lacks_memory &= wanted.iter().all(|id| assignment.holds(*id));
-            // A frozen primary would wait in vain for the write quorum that only this topology gives it (rule T2).
-            let is_writable =
-                |it: &Topology| it.running(&it.partitions[partition]).count() >= base.live.write_quorum as usize;
-            let gains_quorum = !is_writable(base)
-                && is_writable(&self.topology)
+            // A primary accepts writes while the copies for its write quorum are built. Frozen, it would wait in vain
+            // for the topology that counts them (rule T2).
+            let write_quorum = base.live.write_quorum as usize;
+            let copies =
+                self.topology.partitions[partition].copies.iter().filter(|it| self.topology.is_live(it.member)).count();
+            let gains_quorum = base.running(&base.partitions[partition]).count() < write_quorum
+                && copies >= write_quorum
                 && !mutant!("primary_freezes_before_it_has_a_write_quorum");
             let moved = is_held && !gains_quorum && handovers < MAX_HANDOVERS && self.hand_over(partition, &wanted);
             handovers += usize::from(moved);
