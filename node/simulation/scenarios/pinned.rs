@@ -191,7 +191,8 @@ impl Queues {
                 assert!(pinned_bytes <= max_bytes * 115 / 100, "node {host} has {pinned_bytes} pinned bytes");
             }
         }
-        self.assert_complete();
+        // Builds may fill a node a little further than writes do.
+        self.assert_complete_within(103);
     }
 
     fn most_bytes(&self) -> u64 {
@@ -200,10 +201,16 @@ impl Queues {
 
     #[track_caller]
     fn assert_complete(&mut self) {
+        self.assert_complete_within(102);
+    }
+
+    /// Checks that no queue has lost an item, and that every node uses less than `percent` of its memory.
+    #[track_caller]
+    fn assert_complete_within(&mut self, percent: u64) {
         for (name, length) in &self.lengths {
             assert_eq!(self.cluster.ask(0, &format!("LLEN {name}")), Reply::Integer(*length), "{name}");
         }
-        assert!(self.most_bytes() < self.cluster.spec.max_bytes * 105 / 100, "{}", self.most_bytes());
+        assert!(self.most_bytes() < self.cluster.spec.max_bytes * percent / 100, "{}", self.most_bytes());
     }
 }
 
