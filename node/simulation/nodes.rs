@@ -1,25 +1,20 @@
 //! The running node processes, and their externally visible state.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Deref,
+    ops::{Deref, Range},
     sync::Arc,
 };
 
-use bytes::{Bytes, BytesMut};
 use mizuya_cluster::{
-    Node, ReadSource,
+    Node,
     membership::{
         failure_detector::FailureDetector,
         member::{Generation, MemberName, MemberState},
     },
-    multi::{Task, Watched},
-    protocol::origin::RequestId,
-    requests::awaited::AwaitedPartitions,
     topology::Topology,
 };
-use mizuya_session::{Backend, Port, pulse::Pulse};
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_session::{Backend, Port, balance::Balancer, pulse::Pulse};
+use mizuya_store::clock::Clock;
 
 use crate::world::{Arrival, ClockSkew, HOSTS, SimulatedHost};
 
@@ -33,17 +28,18 @@ pub(crate) struct Process {
     pub(crate) clock: ClockSkew,
     /// The real failure detector, or `None` if the simulated detector reports who is up.
     pub(crate) failure_detector: Option<Box<FailureDetector>>,
-    pub(crate) is_paused: bool,
+    /// The times of the present pause.
+    pub(crate) pause: Option<Range<u64>>,
+    /// The process is shutting down, and admits no client.
+    pub(crate) is_port_closed: bool,
     /// The process has announced its exit.
     pub(crate) is_exiting: bool,
     /// The process ends by itself, and is started again.
     pub(crate) restarts: bool,
     /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
-    /// The received bytes and the total size of each long reply, by request.
-    pub(crate) long_replies: BTreeMap<u64, (BytesMut, u64)>,
-    pub(crate) pipelines: Pipelines,
-    pub(crate) tasks: Tasks,
+    pub(crate) ticks: u64,
+    pub(crate) balancer: Balancer,
 }
 
 /// A node that the simulation shares with its sessions.
@@ -62,26 +58,6 @@ impl Deref for HostedNode {
         self.0.node()
     }
 }
-
-/// Commands with several steps.
-#[derive(Default)]
-pub(crate) struct Tasks {
-    /// The running tasks by task number, each with its client's request id.
-    pub(crate) running: BTreeMap<u64, (Task, u64)>,
-    pub(crate) started: u64,
-    pub(crate) watched: Watched,
-}
-
-/// The server's state for pipelining clients.
-#[derive(Default)]
-pub(crate) struct Pipelines {
-    /// By connection: the partitions that it waits for, and the commands that must not be sent yet.
-    pub(crate) connections: BTreeMap<u64, (AwaitedPartitions, VecDeque<Command>)>,
-    /// Connection, partition and read source of each request that has no answer yet.
-    pub(crate) unanswered: BTreeMap<u64, (u64, Partition, ReadSource)>,
-}
-
-pub(crate) type Command = (RequestId, Partition, Vec<Bytes>);
 
 /// The processes, by host.
 pub(crate) struct Nodes {
@@ -145,7 +121,7 @@ impl Nodes {
     }
 
     pub(crate) fn is_paused(&self, host: usize) -> bool {
-        self.process(host).is_some_and(|process| process.is_paused)
+        self.process(host).is_some_and(|process| process.pause.is_some())
     }
 
     /// Returns the clock readings of a host's process at simulated time `now`.

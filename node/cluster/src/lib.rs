@@ -103,8 +103,8 @@ pub use crate::{
     peers::pacing::POLL_INTERVAL,
     reports::status::{ClientConnections, MemberConnections, ProcessUsage},
     requests::{
-        BatchContext, LATE_AFTER, ListPart, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
-        execute::scripts::LocalScript,
+        BatchContext, LATE_AFTER, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
+        execute::{local_reads::ListPart, scripts::LocalScript},
     },
     topology::view::Standing,
 };

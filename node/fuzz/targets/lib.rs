@@ -107,7 +107,7 @@ fn execute(args: &Args<'_>, store: &mut Store) {
             }
             Reply::OK
         }
-        Ok((command, _)) => commands::execute(command, args, store, &context, None, &mut outcome),
+        Ok((command, _)) => commands::execute(command, args, store, &context, &mut outcome),
     };
     for change in &outcome.changes {
         store.change(change, Version::default());
@@ -119,7 +119,7 @@ fn execute(args: &Args<'_>, store: &mut Store) {
 
 fn execute_scan(args: &Args<'_>, store: &mut Store, context: &Context<'_>) {
     if let Ok(command) = command_table::lookup(args) {
-        commands::execute(command, args, store, context, None, &mut CommandOutcome::default());
+        commands::execute(command, args, store, context, &mut CommandOutcome::default());
     }
 }
 

@@ -90,7 +90,7 @@ impl LocalLeases {
         };
         let mut outcome = CommandOutcome::default();
         let reply = match command_table::lookup(words) {
-            Ok(command) => commands::execute(command, words, &mut self.store, &context, None, &mut outcome),
+            Ok(command) => commands::execute(command, words, &mut self.store, &context, &mut outcome),
             Err(error) => error,
         };
         for change in &outcome.changes {

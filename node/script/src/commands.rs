@@ -77,7 +77,7 @@ impl Commands {
         arguments.pop();
         watch.check_output(reply.size_hint() + reply.item_count() * ITEM_BYTES)?;
         let value = watch.in_host(lua, || self.conversion.to_lua(lua, &reply))?;
-        Ok((value, matches!(reply, Reply::Error(_))))
+        Ok((value, reply.is_error()))
     }
 
     fn execute(&self, args: &Args<'_>, reply_use: ReplyUse) -> Result<Reply, Reply> {

@@ -126,7 +126,7 @@ impl Watch {
             return self.suspended(pause).map_err(|reason| self.stop(reason));
         }
         if used >= time / 10 && wall >= time && self.interrupt.borrow().as_ref().is_some_and(Interrupt::is_requested) {
-            return Err(self.stop(Reply::Declined(Declined::NotNow)));
+            return Err(self.stop(Declined::NotNow.reply()));
         }
         self.next_check.set(Some(Instant::now() + SHORT));
         Ok(())

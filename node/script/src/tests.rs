@@ -354,7 +354,7 @@ fn an_interrupt_ends_a_descheduled_script_only_if_it_is_slow() {
         super::run(call, &interrupt, sleep).result
     };
     assert_eq!(run("for _ = 1, 100 do end return 1"), Ok(Reply::Integer(1)));
-    assert_eq!(run("while true do end"), Err(Reply::Declined(mizuya_store::resp::Declined::NotNow)));
+    assert_eq!(run("while true do end"), Err(mizuya_store::resp::Declined::NotNow.reply()));
 }
 
 fn suspendable(limits: Limits, source: &'static str) -> Suspendable {

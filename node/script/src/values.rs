@@ -91,7 +91,7 @@ impl Conversion {
             Reply::Bulk(value) => lua.create_string(value).map(Value::String),
             Reply::Verbatim(text) => lua.create_string(text).map(Value::String),
             Reply::Nil | Reply::NilArray if is_new => Ok(Value::Nil),
-            Reply::Nil | Reply::NilArray | Reply::Written | Reply::Declined(_) => Ok(Value::Boolean(false)),
+            Reply::Nil | Reply::NilArray => Ok(Value::Boolean(false)),
             Reply::Double(number) if is_new => field(lua, &self.fields.double, *number),
             Reply::Double(number) => lua.create_string(double(*number)).map(Value::String),
             Reply::Boolean(value) if is_new => Ok(Value::Boolean(*value)),

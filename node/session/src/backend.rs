@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    BatchContext, ListPart, Node, RoutedCommand,
+    BatchContext, Node, RoutedCommand,
     config::Identity,
     effects::{Effects, LongReply},
     protocol::origin::RequestId,
@@ -18,8 +18,7 @@ use mizuya_store::{
     clock::{Clock, Millis},
     commands::{self, scratch::Scratch},
     entries::Store,
-    partition::Partition,
-    resp::{Obstacle, Reply, ReplyWriter},
+    resp::{Obstacle, Reply},
 };
 use smallvec::SmallVec;
 
@@ -183,26 +182,24 @@ impl Backend {
         }
     }
 
-    /// Executes or forwards a command of a batch. Returns `None` if the host delivers the reply later. A
-    /// value may be written directly to `writer`; then the result is `Reply::Written`.
+    /// Executes or forwards a command of a batch. Returns `None` if the host delivers the reply later.
     #[inline]
     pub(crate) fn submit_in_batch(
         &self,
         batch: &mut Batch,
         request_id: RequestId,
         command: RoutedCommand<'_>,
-        writer: Option<ReplyWriter<'_>>,
     ) -> Option<Reply> {
         if self.settings.mode == Mode::Disabled {
             return Some(self.execute_on_empty_store(batch, command));
         }
-        self.node.requests().submit_in_batch(&mut batch.context, request_id, command, writer, &mut batch.effects)
+        self.node.requests().submit_in_batch(&mut batch.context, request_id, command, &mut batch.effects)
     }
 
     /// Submits a single command in its own batch. Returns `None` if the host delivers the reply later.
     pub fn submit(&self, request_id: RequestId, command: RoutedCommand<'_>) -> Option<Reply> {
         let mut batch = self.batch();
-        let reply = self.submit_in_batch(&mut batch, request_id, command, None);
+        let reply = self.submit_in_batch(&mut batch, request_id, command);
         self.finish(batch);
         reply
     }
@@ -223,19 +220,6 @@ impl Backend {
     /// Answers a request that a [`Job`](crate::Job) has executed.
     pub fn answer(&self, request_id: RequestId, reply: Reply) {
         self.apply(Effects { replies: vec![(request_id, reply)], ..Effects::default() });
-    }
-
-    /// Writes the values of these keys of the default map to the client, if all can be read on this node immediately.
-    /// Otherwise writes nothing, and returns false.
-    pub(crate) fn try_local_mget(
-        &self,
-        batch: &mut Batch,
-        keys: &[(Partition, &[u8])],
-        part: ListPart,
-        writer: ReplyWriter<'_>,
-    ) -> bool {
-        self.settings.mode != Mode::Disabled
-            && self.node.requests().try_local_mget(&mut batch.context, keys, part, writer)
     }
 
     /// Mode `disabled`: every command works as on an empty cache, and nothing is kept.

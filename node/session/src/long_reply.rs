@@ -5,6 +5,7 @@ use std::vec;
 use bytes::{Bytes, BytesMut};
 use mizuya_store::{
     commands::ReplyMerge,
+    mutant,
     resp::{Obstacle, OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
 };
 
@@ -142,6 +143,9 @@ impl LongReply {
                     order[*position] = part;
                 }
             }
+        }
+        if mutant!("long_reply_ignores_the_positions") {
+            order.sort_unstable();
         }
         let is_list = merge.is_some();
         let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));

@@ -211,6 +211,13 @@ impl ReplyQueue {
         })
     }
 
+    /// Whether the output ends with a whole reply.
+    pub(crate) fn is_between_replies(&self) -> bool {
+        let front = self.queue.front();
+        front.map_or(self.scope, |front| front.scope) == ReplyScope::Request
+            && !front.is_some_and(|front| matches!(front.state, ReplyState::Long(_)))
+    }
+
     /// Sets the scope of the requests that are added from now on.
     pub(crate) fn set_scope(&mut self, scope: ReplyScope) {
         self.scope = scope;
@@ -219,11 +226,8 @@ impl ReplyQueue {
     /// Adds a request that is already answered, and writes its reply unless earlier replies are pending.
     pub(crate) fn push_ready(&mut self, reply: Reply, protocol: Protocol, out: &mut OutputBuffer) {
         if self.queue.is_empty() {
-            // The usual case. `Reply::Written` is already in the output.
-            if !matches!(reply, Reply::Written) {
-                self.scope.restrict(reply).encode(protocol, out);
-            }
-            self.first += 1;
+            self.scope.restrict(reply).encode(protocol, out);
+            self.skip();
         } else {
             let reply = self.scope.restrict(reply);
             self.waiting_bytes += reply.size_hint();
@@ -235,6 +239,12 @@ impl ReplyQueue {
                 state: ReplyState::Ready(reply),
             });
         }
+    }
+
+    /// Counts a request whose reply has bypassed the queue, which must be empty.
+    #[inline]
+    pub(crate) fn skip(&mut self) {
+        self.first += 1;
     }
 
     /// Writes or queues a push like [`ReplyQueue::push_ready`], but clones it only if it must be queued.

@@ -7,6 +7,8 @@ use mizuya_store::resp::Reply;
 pub(crate) enum ReplyScope {
     #[default]
     Request,
+    /// An item of a reply that is written in parts, and has written nothing.
+    Item,
     /// An item of the reply to an `EXEC` with writes. Client libraries raise an item's error as the error of the whole
     /// transaction, whose other commands may have been executed.
     Transaction,
@@ -17,7 +19,7 @@ impl ReplyScope {
     #[inline]
     pub(crate) fn restrict(self, reply: Reply) -> Reply {
         match self {
-            Self::Request => reply,
+            Self::Request | Self::Item => reply,
             Self::Transaction => reply.after_writes(),
         }
     }

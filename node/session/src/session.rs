@@ -14,11 +14,11 @@
 mod confirmation;
 mod dispatch;
 mod loads;
-mod long_list;
 mod monitor;
 mod outbox;
 mod parsing;
 mod permissions;
+mod plan;
 mod pushes;
 mod subscriptions;
 mod tasks;
@@ -38,6 +38,7 @@ use mizuya_store::{
         Args, Database,
         command_table::{Command, CommandId},
     },
+    mutant,
     resp::{OutputBuffer, Reply, RequestParser},
 };
 
@@ -49,6 +50,7 @@ use self::{
     permissions::Authorizer,
     pushes::PushState,
     timing::Timings,
+    tracking::ClientTracking,
     transactions::TransactionState,
     waits::Waits,
 };
@@ -276,9 +278,10 @@ impl Session {
         self.waits.interruptible_task()
     }
 
-    /// Returns when a task must wake up even without a reply.
-    pub(crate) fn task_deadline(&self) -> Option<Millis> {
-        self.waits.deadline()
+    /// Returns when [`Session::process`] has work even without a reply.
+    #[inline]
+    pub(crate) fn deadline(&self) -> Option<Millis> {
+        self.waits.deadline().into_iter().chain(self.pushes.tracking().and_then(ClientTracking::deadline)).min()
     }
 
     #[inline]
@@ -429,6 +432,9 @@ impl Session {
             }
         }
         self.client.set_buffered(input.len() - taken, self.outbox.output().remaining());
+        if self.gets_pushes() {
+            self.receive_pushes();
+        }
         self.outbox.charge_memory(&self.port.memory);
         self.finish_timing();
         self.yields = batch.effects.exceeds_time_slice();
@@ -508,7 +514,9 @@ impl Session {
     /// Whether pushes may be added to the output now. They may not while a multi-step command could be in the middle of
     /// its reply (rule E7, order of pushes), or while `max_unread` bytes are unread.
     fn can_buffer_pushes(&self, max_unread: usize) -> bool {
-        self.accepts_commands() && self.outbox.unread_bytes() < max_unread && !self.outbox.discards()
+        (self.accepts_commands() || mutant!("push_interrupts_a_reply"))
+            && self.outbox.unread_bytes() < max_unread
+            && !self.outbox.discards()
     }
 
     /// Whether [`Session::receive_pushes`] would move a push to the output.
@@ -523,6 +531,13 @@ impl Session {
             self.outbox.close(CloseState::Broken);
         }
         self.take_pushes_up_to(PUSH_WINDOW);
+        let has_more = self.pushes.mailbox().is_some_and(|mailbox| mailbox.queued_bytes() > 0);
+        if let Some(tracking) = self.pushes.tracking_mut() {
+            if has_more {
+                tracking.wait_behind(self.outbox.queue().next_request() + u64::from(self.waits.is_blocked()));
+            }
+            tracking.overtake_slow_commands(&mut self.outbox, self.port.backend.clock().now);
+        }
     }
 
     /// Puts the waiting pushes before the replies to later commands.

@@ -1,8 +1,8 @@
 //! Checks the invariants: on each reply to a client, on each new topology, and after all faults have ended.
 
-use mizuya_store::resp::Reply;
+use mizuya_store::{partition::Partition, resp::Reply};
 
-use super::{Cluster, OF_A_SCENARIO};
+use super::{Caller, Cluster};
 use crate::{
     invariants::{
         check_read, copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable,
@@ -43,22 +43,26 @@ impl Cluster {
         self.monitor.cluster_reunited(self.world.now);
     }
 
-    /// `is_forwarded`: another node has executed the command, and acknowledged it if it was a write.
-    pub(super) fn answer_client(&mut self, host: usize, request: u64, reply: &Reply, is_forwarded: bool) {
-        if request == OF_A_SCENARIO {
-            return self.answers.push(reply.clone());
-        }
-        if self.answer_publisher(request, reply) {
-            return;
-        }
-        if !is_forwarded
-            && !reply.is_error()
+    /// Checks a command that a node has answered from its own copy, without waiting.
+    pub(super) fn check_answer_at_once(&mut self, host: usize, caller: Caller, partition: Partition) {
+        let (Caller::Workload(_), Some(process)) = (caller, self.nodes.process(host)) else { return };
+        self.world.report(self.monitor.answered_at_once(process, partition.index()));
+        let is_primary = process.node.routing().primary(partition) == Some(self.nodes.name(host));
+        self.world.statistics.replica_reads += u64::from(!is_primary);
+        self.check_acknowledgement(host, caller);
+    }
+
+    /// Checks a write that its client's own node has executed and acknowledged.
+    pub(super) fn check_acknowledgement(&mut self, host: usize, caller: Caller) {
+        if let Caller::Workload(request) = caller
             && let Some(partition) = self.clients.partition_written(request)
             && let Some(process) = self.nodes.process(host)
         {
             self.world.report(self.monitor.write_acknowledged(process, partition));
         }
-        self.command_answered(host, request);
+    }
+
+    pub(super) fn answer_client(&mut self, request: u64, reply: &Reply) {
         match self.clients.receive(request, reply, &mut self.world) {
             Some(Completion::Read(key, read)) => {
                 let entry = &self.clients.ledger.entries[&key];
@@ -78,24 +82,12 @@ impl Cluster {
                 // While a member of such a cluster leaves, its partitions may have no primary that reaches the quorum.
                 let needs_all = self.spec.read_quorum.max(self.spec.write_quorum) as usize >= self.spec.members;
                 let may_miss_quorum = needs_all && self.faults.has_changed_lately(self.world.now);
-                // The server finishes its clients' commands before it gives up its lease (rule L2, shutdown). The
-                // clients that call a node directly don't take part in that.
-                let has_left = self.nodes.process(host).is_some_and(|process| process.is_exiting);
-                let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE")
-                    || has_left && error.starts_with("CLUSTERQUORUM");
+                let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE");
                 if self.fault_model == FaultModel::PlannedOnly && !is_excused {
                     self.world.report(planned_changes_refuse_nothing::check(&request, &error));
                 }
             }
             None => {}
-        }
-    }
-
-    /// Fails the pending requests of a process that has ended with `OUTCOMEUNKNOWN`.
-    pub(super) fn close_client_connections(&mut self, host: usize) {
-        let reply = Reply::outcome_unknown("connection closed");
-        for request in self.clients.requests_at(host) {
-            self.answer_client(host, request, &reply, true);
         }
     }
 
@@ -119,7 +111,7 @@ impl Cluster {
 
     /// Stops the clients, reads every key once more, and rechecks all reads against the complete history.
     pub(crate) fn check_clients(&mut self) {
-        self.check_resp_clients();
+        self.check_rough_clients();
         self.clients.stop();
         if !self.run_until(ANSWER_TIMEOUT, |cluster| cluster.clients.are_idle()) {
             let text = format!("no answer after {ANSWER_TIMEOUT} ms: {}", self.clients.unanswered());

@@ -1,30 +1,43 @@
-//! Gives a node's events to its clients, as the server's dispatcher does, and lets clients publish and subscribe.
+//! Runs a node's dispatcher, and lets clients publish and subscribe.
 
-use bytes::Bytes;
-use mizuya_cluster::{
-    effects::Effects,
-    protocol::{
-        event::{Delivery, Event, Interest, InterestKind},
-        origin::RequestId,
-    },
+use std::{
+    pin::pin,
+    task::{Context, Waker},
 };
-use mizuya_store::{partition::Partition, resp::Reply};
 
-use super::Cluster;
+use bytes::{Bytes, BytesMut};
+use mizuya_session::dispatcher::{Dispatcher, Scheduler};
+use mizuya_store::{
+    partition::Partition,
+    resp::{Protocol, Reply},
+};
+
+use super::{
+    Cluster,
+    calls::{Caller, Usage},
+};
 use crate::{
     invariants::subscribers_miss_nothing,
-    workload::pubsub::{PubSub, Published, Subscriber},
+    workload::{
+        pubsub::{PubSub, Published, Subscriber},
+        resp::encode,
+    },
 };
 
-/// Marks the requests of publishers. The other bits are the payload.
-const OF_PUBLISHER: u64 = 1 << 63;
-/// Publishers' connection ids start here, above those of other clients.
-const PUBLISHER_CONNECTION: u64 = 1 << 20;
 /// A publisher pauses while this many requests wait on its node.
 const MAX_WAITING: usize = 8;
 
-fn interests(pubsub: &PubSub) -> Vec<Interest> {
-    pubsub.channels.iter().map(|channel| Interest::new(InterestKind::Channel, channel)).collect()
+/// The dispatcher runs without interruption, and the connections afterwards.
+struct NoThreads;
+
+impl Scheduler for NoThreads {
+    fn thread_count(&self) -> usize {
+        1
+    }
+
+    async fn yield_now(&self) {}
+
+    async fn until_woken_tasks_ran(&self) {}
 }
 
 impl Cluster {
@@ -33,81 +46,62 @@ impl Cluster {
     }
 
     pub(super) fn deliver_events(&mut self, host: usize) {
-        let Some(node) = self.nodes.node(host) else { return };
-        let mut effects = Effects::default();
-        let delivery = node.subscriptions().take_events(self.clock(host), &mut effects);
-        self.deliver_to_subscriber(host, &delivery, &mut effects);
-        if let Some(deliveries) = self.recorded_deliveries.get_mut(&host) {
-            deliveries.push(delivery);
-        }
-        self.apply_effects(host, effects);
+        self.with_sessions(host, |process| {
+            let mut dispatcher = Dispatcher::new(&process.port, &NoThreads);
+            assert!(pin!(dispatcher.deliver_events()).poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        });
     }
 
-    fn deliver_to_subscriber(&mut self, host: usize, delivery: &Delivery, effects: &mut Effects) {
-        let clock = self.clock(host);
-        let Some((pubsub, process)) = self.pubsub.as_mut().zip(self.nodes.process(host)) else { return };
+    pub(super) fn deliver_to_subscriber(&mut self, index: usize, push: &Reply) {
+        let pubsub = self.pubsub.as_mut().expect("pub/sub has started");
         let step = pubsub.next_step();
-        let Some(subscriber) = pubsub.open_subscriber(process.generation) else { return };
-        if delivery.has_gap {
-            subscriber.is_closed = true;
-            process.node.subscriptions().remove_interests(&interests(pubsub), clock, effects);
-            return self.world.log(|| format!("node-{host} closes its subscriber"));
-        }
-        if subscriber.ticket <= process.node.events().confirmed() {
-            subscriber.confirmed.get_or_insert(step);
-        }
-        for event in &delivery.events {
-            if let Event::Message(message) = event {
-                subscriber.received.push(message.payload.clone());
-            }
+        let subscriber = &mut pubsub.subscribers[index];
+        let (Reply::Push(items) | Reply::Array(items)) = push else { panic!("a subscriber gets {push:?}") };
+        match &items[..] {
+            [_, _, Reply::Bulk(payload)] => subscriber.received.push(payload.clone()),
+            _ => subscriber.confirmed = Some(step),
         }
     }
 
     /// Advances the publishers and subscribers on each tick of a node.
     pub(super) fn step_pubsub(&mut self, host: usize) {
-        let clock = self.clock(host);
         let Some((pubsub, process)) = self.pubsub.as_mut().zip(self.nodes.process(host)) else { return };
         let generation = process.generation;
-        let mut effects = Effects::default();
+        if process.is_port_closed {
+            return;
+        }
         if pubsub.open_subscriber(generation).is_none() {
-            let ticket = process
-                .node
-                .subscriptions()
-                .add_interests(&interests(pubsub), clock, &mut effects)
-                .expect("few channels");
-            let received = Vec::new();
+            let index = pubsub.subscribers.len();
             pubsub.subscribers.push(Subscriber {
                 host,
                 generation,
-                ticket,
                 confirmed: None,
                 is_closed: false,
-                received,
+                received: Vec::new(),
             });
-        }
-        if pubsub.is_publishing && process.node.reports().backlog().requests < MAX_WAITING {
+            let mut bytes = BytesMut::new();
+            encode(&[&[Bytes::from("SUBSCRIBE")], &pubsub.channels[..]].concat(), &mut bytes);
+            let protocol = if index.is_multiple_of(2) { Protocol::Resp2 } else { Protocol::Resp3 };
+            let socket = self.connect_caller(host, Usage::Subscriber(index), protocol);
+            self.send_bytes(socket, &bytes);
+        } else if pubsub.is_publishing && process.node.reports().backlog().requests < MAX_WAITING {
             let sent = pubsub.next_step();
             let partition = Partition((pubsub.messages.len() * 7 / 5 % pubsub.channels.len()) as u16);
             let payload = Bytes::from(sent.to_string());
             let args = [Bytes::from("PUBLISH"), pubsub.channels[partition.index()].clone(), payload.clone()];
             let epoch = self.nodes.topology().map(|topology| topology.assignment(partition).epoch);
             pubsub.messages.insert(payload, Published { partition, epoch, sent, answered: None });
-            let id = RequestId { connection: PUBLISHER_CONNECTION, request: OF_PUBLISHER | sent, part: 0 };
-            let reply = process.node.requests().submit(id, partition, &args, clock, sent, &mut effects);
-            effects.replies.extend(reply.map(|reply| (id, reply)));
+            self.call(host, Caller::Publisher(sent), &[&args]);
         }
-        self.apply_effects(host, effects);
     }
 
-    /// Returns false if the reply is for another client.
-    pub(super) fn answer_publisher(&mut self, request: u64, reply: &Reply) -> bool {
-        let Some(pubsub) = self.pubsub.as_mut().filter(|_| request & OF_PUBLISHER != 0) else { return false };
+    pub(super) fn answer_publisher(&mut self, sent: u64, reply: &Reply) {
+        let pubsub = self.pubsub.as_mut().expect("pub/sub has started");
         let step = pubsub.next_step();
-        let message = pubsub.messages.get_mut((request ^ OF_PUBLISHER).to_string().as_bytes()).expect("a message");
+        let message = pubsub.messages.get_mut(sent.to_string().as_bytes()).expect("a message");
         let now = self.nodes.topology().map(|topology| topology.assignment(message.partition).epoch);
         message.epoch = message.epoch.filter(|epoch| Some(*epoch) == now);
         message.answered = (!reply.is_error()).then_some(step);
-        true
     }
 
     /// Stops the publishers, waits for their last messages, and checks what the subscribers have.

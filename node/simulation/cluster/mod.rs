@@ -2,26 +2,27 @@
 //!
 //! Each file here handles one kind of event. No handler blocks: an action that takes time schedules another event.
 
+mod calls;
 mod checks;
 mod delivery;
 mod events;
 mod failure_detector;
 mod faults;
 mod processes;
-mod resp_clients;
+mod rough_clients;
 mod sockets;
 mod streams;
-mod tasks;
 mod volumes;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use mizuya_cluster::{config::RepairPolicy, membership::member::ProtocolRange, protocol::event::Delivery};
+use mizuya_cluster::{config::RepairPolicy, membership::member::ProtocolRange};
 use mizuya_settings::{Isolation, MapSettings};
 use mizuya_store::resp::Reply;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use self::{faults::Faults, resp_clients::RespClients, sockets::Sockets};
+pub(crate) use self::calls::Caller;
+use self::{calls::Calls, faults::Faults, rough_clients::RoughClients, sockets::Sockets};
 use crate::{
     invariants::Monitor,
     nodes::Nodes,
@@ -35,9 +36,6 @@ const STEP: u64 = 20;
 /// Bytes per millisecond of a network where a large value takes half a second.
 pub(crate) const SLOW_NETWORK: usize = 8 << 10;
 
-/// The request id of commands that a scenario sends directly.
-pub(crate) const OF_A_SCENARIO: u64 = u64::MAX;
-
 pub(crate) struct Cluster {
     pub(crate) spec: ClusterSpec,
     pub(crate) fault_model: FaultModel,
@@ -46,7 +44,8 @@ pub(crate) struct Cluster {
     pub(crate) clients: Clients,
     pub(crate) pubsub: Option<PubSub>,
     pub(crate) sockets: Sockets,
-    resp_clients: Option<RespClients>,
+    calls: Calls,
+    rough_clients: Option<RoughClients>,
     pub(crate) faults: Faults,
     /// Newest peer protocol of the processes that start now.
     pub(crate) newest_protocol: u32,
@@ -61,8 +60,6 @@ pub(crate) struct Cluster {
     pub(crate) encodes_messages: bool,
     /// The replies to the scenario's commands.
     pub(crate) answers: Vec<Reply>,
-    /// The events delivered to each host. Only hosts that a scenario has inserted into this map are recorded.
-    pub(crate) recorded_deliveries: BTreeMap<usize, Vec<Delivery>>,
     monitor: Monitor,
     /// Until this time a former primary may not know that it was replaced, so former primaries are checked on every
     /// tick.
@@ -80,7 +77,8 @@ impl Cluster {
             clients: Clients::new(spec, fault_model),
             pubsub: None,
             sockets: Sockets::default(),
-            resp_clients: None,
+            calls: Calls::default(),
+            rough_clients: None,
             faults: Faults::new(spec.members),
             newest_protocol: ProtocolRange::SUPPORTED.newest,
             isolation: Isolation::Auto,
@@ -90,7 +88,6 @@ impl Cluster {
             former_size: 0,
             encodes_messages: true,
             answers: Vec::new(),
-            recorded_deliveries: BTreeMap::new(),
             monitor: Monitor::new(fault_model),
             topology_settles_at: 0,
         };
@@ -139,7 +136,7 @@ impl Cluster {
 
     pub(crate) fn start_clients(&mut self) {
         self.clients.start(&mut self.world);
-        self.step_resp_clients();
+        self.step_rough_clients();
     }
 
     fn handle(&mut self, event: Event) {
@@ -159,8 +156,9 @@ impl Cluster {
             }
             Event::ClientCommand(client) => self.clients.send_next(client, &mut self.world, &self.nodes),
             Event::RetryFinalRead(key) => self.clients.retry_final_read(key, &mut self.world, &self.nodes),
-            Event::RespClients => self.step_resp_clients(),
-            Event::ServeSockets => self.serve_sockets(),
+            Event::RoughClients => self.step_rough_clients(),
+            Event::Send(send) => self.send_request(send),
+            Event::Serve(socket) => self.serve_if_due(socket),
             Event::Start(host) => self.start(host),
             Event::Resume(host, generation) => self.resume(host, generation),
             Event::WriteDone(host, generation, write) => self.write_done(host, generation, write),

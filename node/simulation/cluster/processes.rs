@@ -1,10 +1,6 @@
 //! Processes start, tick, pause and end.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use mizuya_cluster::{
     NearCacheConfig, Node,
@@ -12,8 +8,13 @@ use mizuya_cluster::{
     effects::Effects,
     membership::member::{Generation, ProtocolRange},
     topology::LiveSettings,
+    tracking,
 };
-use mizuya_session::{Backend, Port, pulse::Pulse};
+use mizuya_session::{
+    Backend, Port,
+    balance::{self, Balancer},
+    pulse::Pulse,
+};
 use mizuya_settings::{Eviction, Settings};
 use mizuya_store::{clock::Clock, rules::Rules};
 use rand::RngExt;
@@ -21,7 +22,7 @@ use rand::RngExt;
 use super::Cluster;
 use crate::{
     invariants::memory_and_queues_are_bounded,
-    nodes::{HostedNode, Pipelines, Process, Tasks, name_of},
+    nodes::{HostedNode, Process, name_of},
     spec::{NEAR_CACHE_TTL, Variation},
     world::{ClockSkew, Event, HOSTS, MAPS, SimulatedHost},
 };
@@ -49,7 +50,8 @@ impl Cluster {
             node.protection().set_rules(Rules::new(&self.maps, MAPS[0]));
         }
         self.restore(host, &node, clock);
-        let simulated = Arc::new(SimulatedHost::new(clock, generation.0));
+        let simulated = Arc::new(SimulatedHost::default());
+        simulated.set(clock, generation.0);
         let backend = Arc::new(Backend::new(node, Settings::default(), simulated.clone()));
         let pulse = Arc::new(Pulse::new(clock.now));
         let process = Process {
@@ -60,13 +62,13 @@ impl Cluster {
             generation,
             clock: skew,
             failure_detector,
-            is_paused: false,
+            pause: None,
+            is_port_closed: false,
             is_exiting: false,
             restarts: false,
             inbox: Vec::new(),
-            long_replies: BTreeMap::new(),
-            pipelines: Pipelines::default(),
-            tasks: Tasks::default(),
+            ticks: 0,
+            balancer: Balancer::default(),
         };
         self.nodes.insert(host, process);
         self.world.statistics.starts += 1;
@@ -131,7 +133,7 @@ impl Cluster {
     pub(super) fn tick(&mut self, host: usize, generation: Generation) {
         let now = self.world.now;
         let Some(process) = self.nodes.generation(host, generation) else { return };
-        if process.is_paused {
+        if process.pause.is_some() {
             return self.world.schedule(now + TICK, Event::Tick(host, generation));
         }
         let mut effects = Effects::default();
@@ -145,9 +147,27 @@ impl Cluster {
             self.check_former_primaries();
         }
         self.tick_membership(host);
+        self.tick_port(host);
         self.step_pubsub(host);
         let late = if self.world.rng.random_ratio(1, 30) { self.world.rng.random_range(0..25) } else { 0 };
         self.world.schedule(now + TICK + late, Event::Tick(host, generation));
+    }
+
+    /// Runs the timers of the client port.
+    fn tick_port(&mut self, host: usize) {
+        let Some(process) = self.nodes.process_mut(host) else { return };
+        process.ticks += 1;
+        let ticks = process.ticks;
+        let is_due = |interval: Duration| ticks.is_multiple_of(interval.as_millis() as u64 / TICK);
+        // A node that is cut off sends its clients away. Other histories keep theirs, to test what it would answer.
+        if self.rough_clients.is_some() && is_due(balance::CHECK_EVERY) {
+            let mut balancer = std::mem::take(&mut process.balancer);
+            self.with_sessions(host, |process| balancer.check(&process.port));
+            self.nodes.process_mut(host).expect("the node runs").balancer = balancer;
+        }
+        if is_due(tracking::CHECK_INTERVAL) {
+            self.with_sessions(host, |process| process.port.check_tracking());
+        }
     }
 
     /// Kills a process, which loses its memory.
@@ -164,7 +184,7 @@ impl Cluster {
             }
             world.network.close(host, other, world.now, &mut world.rng);
         }
-        self.close_client_connections(host);
+        self.serve_sockets_of(host);
         self.monitor.process_ended(&self.nodes);
         if process.restarts {
             let at = self.world.now + self.world.rng.random_range(20..500);
@@ -174,8 +194,10 @@ impl Cluster {
 
     /// Pauses a process, as a slow machine or a frozen container does. Incoming messages are queued meanwhile.
     pub(crate) fn pause(&mut self, host: usize, millis: u64) {
-        let Some(process) = self.nodes.process_mut(host).filter(|process| !process.is_paused) else { return };
-        process.is_paused = true;
+        let Some(process) = self.nodes.process_mut(host).filter(|process| process.pause.is_none()) else {
+            return;
+        };
+        process.pause = Some(self.world.now..self.world.now + millis);
         let generation = process.generation;
         self.world.log(|| format!("pause node-{host} for {millis} ms"));
         self.monitor.paused_for(generation, millis);
@@ -184,12 +206,17 @@ impl Cluster {
 
     pub(super) fn resume(&mut self, host: usize, generation: Generation) {
         let Some(process) = self.nodes.generation_mut(host, generation) else { return };
-        process.is_paused = false;
+        process.pause = None;
         let inbox = std::mem::take(&mut process.inbox);
         self.world.log(|| format!("resume node-{host}"));
+        // Clients and peers have threads of their own, and either may wake up first.
+        if self.world.rng.random_bool(0.5) {
+            self.serve_sockets_of(host);
+        }
         for arrival in inbox {
             self.deliver(host, generation, arrival);
         }
+        self.serve_sockets_of(host);
         self.flush_now(host);
     }
 

@@ -2,169 +2,244 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use bytes::Buf;
-use mizuya_cluster::{effects::Effects, membership::member::Generation, protocol::origin::RequestId};
+use bytes::{Buf, BytesMut};
+use mizuya_cluster::{membership::member::Generation, protocol::origin::RequestId};
 use mizuya_session::{Connection, Ends, Job, LateInput, LateReplies, LateReply, Step, Transport, Wait};
 use mizuya_store::resp::Reply;
+use rand::RngExt;
 
-use super::Cluster;
+use super::{Cluster, calls::Served};
 use crate::{
     nodes::Process,
     world::{Event, Kernel},
 };
 
-/// The ids of connections start here, above those of the clients that call a node directly.
-const FIRST_ID: u64 = 1 << 32;
-
-pub(super) fn is_of_socket(id: RequestId) -> bool {
-    id.connection >= FIRST_ID
-}
-
 #[derive(Default)]
 pub(crate) struct Sockets {
+    /// By the id of the connection. A socket stays until both sides have closed it.
     open: BTreeMap<u64, Socket>,
     count: u64,
-    is_run_scheduled: bool,
 }
 
 pub(crate) struct Socket {
     pub(crate) kernel: Kernel,
     pub(crate) host: usize,
     generation: Generation,
-    /// When the node last looked at the socket.
-    pub(crate) last_served: u64,
     /// The node has ended the stream after the replies to all that it has executed (rule L3, closed connections).
     pub(crate) is_closed_in_order: bool,
-    /// `None` in the accept queue, and after the end.
-    connection: Option<Connection>,
-    has_ended: bool,
+    state: State,
     late_replies: LateReplies,
     /// What the connection waits for, and when that times out.
     wait: Option<(Wait, Option<u64>)>,
+    /// The time of the earliest [`Event::Serve`] that is known to come.
+    served_at: Option<u64>,
+}
+
+enum State {
+    InAcceptQueue,
+    Open(Box<Connection>),
+    /// The connection is never polled again, and never dropped.
+    Stalled(#[expect(dead_code, reason = "it keeps its locks")] Box<Connection>),
+    Ended,
 }
 
 impl Sockets {
-    pub(crate) fn get(&mut self, id: u64) -> &mut Socket {
+    pub(crate) fn get(&self, id: u64) -> &Socket {
+        self.open.get(&id).expect("a socket that its client has not closed")
+    }
+
+    fn get_mut(&mut self, id: u64) -> &mut Socket {
         self.open.get_mut(&id).expect("a socket that its client has not closed")
+    }
+
+    fn of_host(&self, host: usize) -> Vec<u64> {
+        self.open.iter().filter(|(_, socket)| socket.host == host).map(|(id, _)| *id).collect()
     }
 }
 
+/// The client's side.
 impl Cluster {
     /// Connects to the process on a host. The node can write `window` bytes before the client has to read.
     pub(crate) fn open_socket(&mut self, host: usize, window: usize) -> u64 {
         let now = self.world.now;
-        let id = FIRST_ID + self.sockets.count;
         self.sockets.count += 1;
+        let id = self.sockets.count;
         let socket = Socket {
-            kernel: Kernel { window, opened: now, last_data: now, ..Kernel::default() },
+            kernel: Kernel { window, opened: now, last_data: now, last_sent: now, ..Kernel::default() },
             host,
             generation: self.nodes.generation_of(host).expect("the node runs"),
-            last_served: 0,
             is_closed_in_order: false,
-            connection: None,
-            has_ended: false,
+            state: State::InAcceptQueue,
             late_replies: LateReplies::new(),
             wait: None,
+            served_at: None,
         };
         self.sockets.open.insert(id, socket);
-        self.schedule_sockets(0);
+        self.serve_at(id, now);
         id
     }
 
     pub(crate) fn send_bytes(&mut self, id: u64, bytes: &[u8]) {
-        let kernel = &mut self.sockets.get(id).kernel;
+        let kernel = &mut self.sockets.get_mut(id).kernel;
         kernel.to_node.extend_from_slice(bytes);
         kernel.last_data = self.world.now;
+        self.serve_at(id, self.world.now);
+    }
+
+    /// Takes all that the node has written.
+    pub(crate) fn read_bytes(&mut self, id: u64) -> BytesMut {
+        let kernel = &mut self.sockets.get_mut(id).kernel;
+        let was_full = !kernel.is_writable();
+        let bytes = std::mem::take(&mut kernel.to_client);
+        if was_full {
+            self.serve_at(id, self.world.now);
+        }
+        bytes
     }
 
     pub(crate) fn close_socket(&mut self, id: u64) {
-        self.sockets.get(id).kernel.closed_by_client = Some(self.world.now);
+        self.sockets.get_mut(id).kernel.closed_by_client = Some(self.world.now);
+        self.serve_at(id, self.world.now);
     }
+}
 
+/// The node's side.
+impl Cluster {
     /// Closes a node's client port, and returns whether its connections have ended (rule L2, shutdown).
-    pub(crate) fn drain_sockets(&self, host: usize) -> bool {
-        if let Some(process) = self.nodes.process(host).filter(|process| process.port.admits()) {
-            process.port.close();
+    pub(crate) fn drain_sockets(&mut self, host: usize) -> bool {
+        if self.nodes.process(host).is_some_and(|process| !process.is_port_closed) {
+            self.with_sessions(host, |process| process.port.close());
+            self.nodes.process_mut(host).expect("the node runs").is_port_closed = true;
         }
-        self.sockets.open.values().all(|socket| socket.host != host || socket.connection.is_none())
+        self.sockets.open.values().all(|socket| socket.host != host || !matches!(socket.state, State::Open(_)))
     }
 
-    fn schedule_sockets(&mut self, after: u64) {
-        if !std::mem::replace(&mut self.sockets.is_run_scheduled, true) {
-            self.world.schedule(self.world.now + after, Event::ServeSockets);
+    /// Lets all connections of a host continue after a pause, or end with their process.
+    pub(super) fn serve_sockets_of(&mut self, host: usize) {
+        self.sockets.of_host(host).into_iter().for_each(|id| self.serve(id));
+    }
+
+    /// Drops the connections of a host in the middle of their commands.
+    pub(crate) fn drop_connections(&mut self, host: usize) {
+        for id in self.sockets.of_host(host) {
+            self.sockets.get_mut(id).end();
+        }
+        self.with_sessions(host, |_| ());
+        self.serve_sockets_of(host);
+    }
+
+    /// Stops the present connections of a host in the middle of their commands, while its node keeps running.
+    pub(crate) fn stall_connections(&mut self, host: usize) {
+        for id in self.sockets.of_host(host) {
+            let Socket { state, wait, .. } = self.sockets.get_mut(id);
+            *wait = None;
+            *state = match std::mem::replace(state, State::Ended) {
+                State::Open(connection) => State::Stalled(connection),
+                state => state,
+            };
         }
     }
 
-    /// Takes the replies to real connections out of `effects`.
-    pub(super) fn reply_to_sockets(&mut self, host: usize, effects: &mut Effects) {
-        let whole = effects.replies.extract_if(.., |(id, _)| is_of_socket(*id));
-        let long = effects.long_replies.extract_if(.., |(id, _)| is_of_socket(*id));
-        let whole = whole.map(|(id, reply)| (id, LateReply::Whole(reply)));
-        let replies: Vec<_> = whole.chain(long.map(|(id, reply)| (id, LateReply::Long(reply)))).collect();
-        for (id, reply) in replies {
-            let is_long = matches!(reply, LateReply::Long(_));
-            if let Some(socket) = self.sockets.open.get_mut(&id.connection).filter(|socket| !socket.has_ended) {
-                socket.late_replies.push((id, reply));
-            } else if let Some(node) = self.nodes.node(host).filter(|_| is_long) {
-                node.requests().connection_closed(id.connection, effects);
-            }
-        }
+    /// Hands a connection a reply or a signal. Returns false if the connection has ended.
+    pub(super) fn reply_to_socket(&mut self, id: RequestId, reply: LateReply) -> bool {
+        let socket = self.sockets.open.get_mut(&id.connection).filter(|socket| !matches!(socket.state, State::Ended));
+        let Some(socket) = socket else { return false };
+        socket.late_replies.push((id, reply));
+        self.serve_at(id.connection, self.world.now);
+        true
     }
 
-    /// Lets every connection do what it can. Repeats every millisecond while there is a socket.
-    pub(super) fn serve_sockets(&mut self) {
-        self.sockets.is_run_scheduled = false;
-        let now = self.world.now;
-        for id in self.sockets.open.keys().copied().collect::<Vec<_>>() {
-            let socket = self.sockets.get(id);
-            let host = socket.host;
-            match self.nodes.generation(host, socket.generation) {
-                None => socket.end(),
-                Some(process) if process.is_paused || socket.has_ended => {}
-                Some(process) if socket.connection.is_none() && !process.port.admits() => {
-                    socket.is_closed_in_order = true;
-                    socket.end();
-                }
-                Some(process) => {
-                    process.host.state().clock = process.clock.read(now);
-                    socket.serve(id, process, now);
-                    self.apply_effects_of_sessions(host);
-                }
-            }
-        }
-        self.sockets.open.retain(|_, socket| !socket.has_ended || socket.kernel.closed_by_client.is_none());
-        if !self.sockets.open.is_empty() {
-            self.schedule_sockets(1);
-        }
+    /// Runs code of the sessions at the present time, and carries out its effects.
+    pub(super) fn with_sessions(&mut self, host: usize, run: impl FnOnce(&Process)) {
+        let Some(process) = self.nodes.process(host) else { return };
+        process.host.set(process.clock.read(self.world.now), self.world.rng.random());
+        run(process);
+        self.apply_effects_of_sessions(host);
     }
 
     fn apply_effects_of_sessions(&mut self, host: usize) {
-        let Some(process) = self.nodes.process(host) else { return };
-        let mut state = process.host.state();
-        let (effects, signals) = (std::mem::take(&mut state.effects), std::mem::take(&mut state.signals));
-        drop(state);
+        let Some((effects, signals)) = self.nodes.process(host).map(|process| process.host.take()) else { return };
         for (connection, signal) in signals {
-            if let Some(socket) = self.sockets.open.get_mut(&connection) {
-                socket.late_replies.push((RequestId { connection, request: 0, part: 0 }, signal));
-            }
+            self.reply_to_socket(RequestId { connection, request: 0, part: 0 }, signal);
         }
         for effects in effects {
             self.apply_effects(host, effects);
         }
     }
+
+    fn serve_at(&mut self, id: u64, at: u64) {
+        if let Some(socket) = self.sockets.open.get_mut(&id).filter(|socket| socket.served_at.is_none_or(|it| at < it))
+        {
+            socket.served_at = Some(at);
+            self.world.schedule(at, Event::Serve(id));
+        }
+    }
+
+    /// Handles an [`Event::Serve`], unless an earlier one has replaced it.
+    pub(super) fn serve_if_due(&mut self, id: u64) {
+        let now = self.world.now;
+        if self.sockets.open.get_mut(&id).is_some_and(|socket| socket.served_at.take_if(|at| *at <= now).is_some()) {
+            self.serve(id);
+        }
+    }
+
+    /// Lets a connection do what it can, and its client read.
+    pub(super) fn serve(&mut self, id: u64) {
+        let now = self.world.now;
+        let Some(socket) = self.sockets.open.get_mut(&id) else { return };
+        let host = socket.host;
+        let mut served = Served::Later;
+        match (self.nodes.generation(host, socket.generation), &socket.state) {
+            (None, _) => socket.end(),
+            (Some(process), _) if process.pause.is_some() => return,
+            (_, State::Ended | State::Stalled(_)) => {}
+            (Some(process), State::InAcceptQueue) if !process.port.admits() => {
+                socket.is_closed_in_order = true;
+                socket.end();
+            }
+            (Some(process), _) => {
+                let near_cache_hits = process.node.reports().near_cache_hits();
+                let is_at_once = socket.late_replies.is_empty() && !socket.kernel.to_node.is_empty();
+                process.host.set(process.clock.read(now), self.world.rng.random());
+                socket.serve(id, process, now);
+                let near_cache_hits = process.node.reports().near_cache_hits() - near_cache_hits;
+                self.world.statistics.near_cache_reads += near_cache_hits;
+                if is_at_once && near_cache_hits == 0 {
+                    served = Served::AtOnce;
+                }
+            }
+        }
+        let timeout = socket.wait.as_ref().and_then(|(_, until)| *until);
+        if matches!(socket.state, State::Ended) && socket.kernel.closed_by_client.is_some() {
+            self.sockets.open.remove(&id);
+        }
+        if let Some(at) = timeout {
+            self.serve_at(id, at);
+        }
+        self.read_replies(id, served);
+        self.apply_effects_of_sessions(host);
+    }
 }
 
 impl Socket {
+    /// Whether a client can expect an answer to a command that it sends now.
+    pub(super) fn is_usable(&self) -> bool {
+        !self.kernel.is_closed_by_node && !matches!(self.state, State::Stalled(_))
+    }
+
     fn end(&mut self) {
-        self.connection = None;
-        self.has_ended = true;
+        self.state = State::Ended;
+        self.wait = None;
         self.kernel.is_closed_by_node = true;
     }
 
     /// Takes the connection's steps until it has to wait.
     fn serve(&mut self, id: u64, process: &Process, now: u64) {
-        (self.kernel.now, self.last_served) = (now, now);
-        let mut connection = self.connection.take().unwrap_or_else(|| self.accept(id, process, now));
+        self.kernel.now = now;
+        let mut connection = match std::mem::replace(&mut self.state, State::Ended) {
+            State::Open(connection) => connection,
+            _ => Box::new(self.accept(id, process, now)),
+        };
         while self.end_wait(&mut connection, now) {
             let step = connection.poll(&self.kernel);
             while let Some(job) = connection.next_job() {
@@ -179,7 +254,10 @@ impl Socket {
                     let until = wait.timeout.map(|timeout| now + (timeout.as_millis() as u64).max(1));
                     self.wait = Some((wait, until));
                 }
-                Step::ShutDown { .. } => (self.kernel.is_closed_by_node, self.is_closed_in_order) = (true, true),
+                Step::ShutDown { .. } => {
+                    self.kernel.is_closed_by_node = true;
+                    self.is_closed_in_order = true;
+                }
                 Step::Fail(_) => self.fail(&mut connection),
                 Step::Close => {
                     drop(connection);
@@ -188,7 +266,7 @@ impl Socket {
                 }
             }
         }
-        self.connection = Some(connection);
+        self.state = State::Open(connection);
     }
 
     fn accept(&self, id: u64, process: &Process, now: u64) -> Connection {
@@ -227,7 +305,8 @@ impl Socket {
         let (_, output) = connection.buffers();
         let count = output.remaining().min(self.kernel.window.saturating_sub(self.kernel.to_client.len()));
         if count > 0 {
-            self.kernel.to_client.extend_from_slice(&output.copy_to_bytes(count));
+            bytes::BufMut::put(&mut self.kernel.to_client, output.take(count));
+            self.kernel.last_sent = self.kernel.now;
             connection.wrote(count);
         }
     }

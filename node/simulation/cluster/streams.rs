@@ -19,7 +19,7 @@ impl Cluster {
     pub(super) fn check_streams(&mut self, host: usize, generation: Generation) {
         let Some(process) = self.nodes.generation(host, generation) else { return };
         let clock = process.clock.read(self.world.now);
-        let wanted = if process.is_paused { Vec::new() } else { process.node.peers().peers_to_connect(clock) };
+        let wanted = if process.pause.is_some() { Vec::new() } else { process.node.peers().peers_to_connect(clock) };
         for (peer, _) in wanted {
             let to = host_of(&peer);
             if self.world.network.stream(host, to).is_none() && !self.world.network.connecting[host][to] {
@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     fn begin_connect(&mut self, from: usize, to: usize, generation: Generation) {
-        let Some(peer) = self.nodes.process(to).filter(|peer| !peer.is_paused) else { return };
+        let Some(peer) = self.nodes.process(to).filter(|peer| peer.pause.is_none()) else { return };
         let ends = Ends { from: generation, to: peer.generation };
         if self.world.network.connects(from, to) {
             self.world.network.connecting[from][to] = true;
@@ -41,7 +41,8 @@ impl Cluster {
 
     pub(super) fn connect(&mut self, from: usize, to: usize, ends: Ends) {
         self.world.network.connecting[from][to] = false;
-        let runs = |host, generation| self.nodes.generation(host, generation).is_some_and(|process| !process.is_paused);
+        let runs =
+            |host, generation| self.nodes.generation(host, generation).is_some_and(|process| process.pause.is_none());
         let network = &mut self.world.network;
         if runs(from, ends.from)
             && runs(to, ends.to)
@@ -73,7 +74,7 @@ impl Cluster {
 
     /// Sends all messages that a node has for another one.
     pub(super) fn flush(&mut self, from: usize, to: usize) {
-        let Some(process) = self.nodes.process(from).filter(|process| !process.is_paused) else { return };
+        let Some(process) = self.nodes.process(from).filter(|process| process.pause.is_none()) else { return };
         let stream = self.world.network.stream(from, to);
         if stream.is_none_or(|stream| stream.ends.from != process.generation) {
             return;

@@ -175,7 +175,7 @@ impl Cluster {
         let clock = self.clock(host);
         let mut effects = Effects::default();
         if let Some(node) = self.nodes.node(host).filter(|node| !node.volume().topology_is_stored()) {
-            node.volume().write_loaded(clock, &mut effects);
+            node.volume().write_recovered(clock, &mut effects);
         }
         self.apply_effects(host, effects);
     }

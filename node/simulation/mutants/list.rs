@@ -20,18 +20,26 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 const SESSION_HISTORIES: &str = "scenarios::sessions::no_history_breaks_a_promise_of_a_session";
 
 pub(crate) const MUTANTS: &[Mutant] = &[
-    // C3, C8 to C10, F2, L3 and X11: the session
+    // C3, C8 to C10, E7, F2, L3, M1, P2 and X11: the session
+    mutant("transaction_is_never_isolated", SESSION_HISTORIES),
     mutant("split_write_says_not_executed", SESSION_HISTORIES),
-    mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
-    mutant("task_overtakes_earlier_commands", SESSION_HISTORIES),
-    mutant("strict_splits_a_command", SESSION_HISTORIES),
     mutant(
-        "failed_socket_ends_its_pipeline",
-        "scenarios::sessions::the_pipeline_of_a_client_that_has_left_is_executed",
+        "task_that_has_written_says_not_executed",
+        "scenarios::not_executed::a_script_without_isolation_is_not_executed_only_if_it_has_not_written",
     ),
+    mutant("failed_socket_ends_its_pipeline", SESSION_HISTORIES),
+    mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
+    mutant("push_interrupts_a_reply", SESSION_HISTORIES),
+    mutant("task_overtakes_earlier_commands", SESSION_HISTORIES),
+    mutant("last_replies_leave_before_the_close", SESSION_HISTORIES),
+    mutant("long_reply_ignores_the_positions", SESSION_HISTORIES),
+    mutant("message_overtakes_a_write", SESSION_HISTORIES),
+    mutant("strict_splits_a_command", SESSION_HISTORIES),
+    mutant("strict_reorders_partitions", SESSION_HISTORIES),
+    mutant("fast_get_ignores_the_database", "scenarios::sessions::no_history_shows_whether_a_command_took_a_fast_way"),
     mutant(
-        "last_replies_leave_before_the_close",
-        "scenarios::sessions::a_closing_node_answers_one_more_burst_together_with_the_end_of_the_stream",
+        "invalidation_waits_for_slow_commands",
+        "scenarios::tracking::tracked_values_are_not_kept_while_their_primary_cannot_reach_the_node",
     ),
     // U1 to U9: late members
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),

@@ -2,21 +2,18 @@
 
 use mizuya_store::{partition::partition_of, resp::Reply};
 
-use super::{failures::hosts_of, isolation::cluster_with_keys, request_of_scenario, transactions::words};
+use super::{failures::hosts_of, isolation::cluster_with_keys, transactions::words};
 use crate::{
-    cluster::Cluster,
+    cluster::{Caller, Cluster},
     spec::ClusterSpec,
     world::{Cut, PARTITIONS},
 };
 
 impl Cluster {
-    /// Submits these commands to a node as one batch. Their replies go to [`Cluster::answers`].
-    fn begin_batch(&mut self, host: usize, commands: &[String]) {
-        let command = |text: &String| {
-            let args = words(text);
-            (request_of_scenario(host), partition_of(&args[1], PARTITIONS), args)
-        };
-        self.deliver_commands(host, commands.iter().map(command).collect());
+    /// Sends these commands to a node in one write. Their replies go to [`Cluster::answers`].
+    pub(super) fn begin_batch(&mut self, host: usize, commands: &[String]) {
+        let commands: Vec<_> = commands.iter().map(|text| words(text)).collect();
+        self.call(host, Caller::Scenario, &commands.iter().map(Vec::as_slice).collect::<Vec<_>>());
     }
 }
 

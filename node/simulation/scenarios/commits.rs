@@ -105,7 +105,7 @@ fn a_move_ends_although_its_client_has_left() {
     for moment in MOMENTS {
         let (mut cluster, [_, b, c]) = cluster_with_keys(1400 + moment);
         cluster.ask(0, &format!("SET {b} 1"));
-        cluster.disturb(&format!("RENAME {b} {c}"), moment, |cluster| cluster.abandon_tasks(0));
+        cluster.disturb(&format!("RENAME {b} {c}"), moment, |cluster| cluster.drop_connections(0));
         assert_eq!(cluster.counts(0, [&b, &c]).iter().sum::<i64>(), 1, "after {moment} ms");
     }
 }
@@ -154,7 +154,7 @@ fn an_owner_that_was_declared_down_reports_no_false_success() {
 fn a_stalled_attempt_is_aborted_when_its_primary_asks() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(1700);
     cluster.begin_and_pause(&format!("redis.call('INCR','{b}')"), 100);
-    let _stalled = std::mem::take(&mut cluster.nodes.process_mut(0).unwrap().tasks.running);
+    cluster.stall_connections(0);
     cluster.cut_off(0, &[1]);
     cluster.break_stream(0, 1);
     cluster.break_stream(1, 0);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mizuya_settings::{KeyRule, MapSettings, RuleEviction};
-use mizuya_store::{entries::mix, partition::partition_of, resp::Reply};
+use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::{failures::hosts_of, planned_changes::restart};
 use crate::{cluster::Cluster, spec::ClusterSpec};
@@ -28,7 +28,7 @@ impl Client {
             self.cluster.run_for(20);
         }
         let (primary, _) = hosts_of(&self.cluster, partition_of(&args[1], self.cluster.spec.partitions).index());
-        self.cluster.execute_with(mix(self.commands), primary, &args)
+        self.cluster.execute(primary, &args)
     }
 
     fn write(&mut self, prefix: &str, count: u64, bytes: usize) {

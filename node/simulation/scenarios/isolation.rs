@@ -8,10 +8,11 @@ use mizuya_settings::Isolation;
 use mizuya_store::{partition::partition_of, resp::Reply};
 use rand::{SeedableRng, rngs::StdRng};
 
-use super::{failures::hosts_of, transactions::words};
+use super::transactions::words;
 use crate::{
     cluster::Cluster,
     histories::{check_with, play_suite},
+    nodes::host_of,
     spec::{ClusterSpec, FaultModel, Variation},
     world::PARTITIONS,
 };
@@ -27,7 +28,8 @@ pub(super) fn cluster_with_keys(seed: u64) -> (Cluster, [String; 3]) {
 
 pub(super) fn with_keys(mut cluster: Cluster) -> (Cluster, [String; 3]) {
     cluster.run_for(1000);
-    let primary = |key: &String| hosts_of(&cluster, partition_of(key.as_bytes(), PARTITIONS).index()).0;
+    let routing = cluster.nodes.node(0).unwrap().routing().clone();
+    let primary = |key: &String| host_of(routing.primary(partition_of(key.as_bytes(), PARTITIONS)).unwrap());
     let keys = [0, 1, 2].map(|host| (0..1000).map(|n| format!("key{n}")).find(|key| primary(key) == host).unwrap());
     (cluster, keys)
 }
@@ -104,8 +106,7 @@ fn readers_do_not_starve_a_writer() {
 fn a_command_that_waits_for_a_lock_holds_up_its_own_connection_only() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(920);
     cluster.begin_and_pause(&format!("redis.call('SET','{b}','script')"), 300);
-    cluster.begin(2, &words(&format!("SET {b} data")));
-    cluster.begin(2, &words(&format!("SET {{{b}}}ready 1")));
+    cluster.begin_batch(2, &[format!("SET {b} data"), format!("SET {{{b}}}ready 1")]);
     cluster.run_for(50);
     assert_eq!(cluster.ask(1, &format!("GET {{{b}}}ready")), Reply::Nil);
     cluster.run_for(500);
@@ -120,20 +121,16 @@ const INCREMENT_KEY: &str =
     "local\tn=redis.call('INCR',KEYS[1])for\t_,k\tin\tipairs(ARGV)do\tredis.call('INCR',k)end\treturn\tn";
 
 #[test]
-fn a_known_script_needs_no_task_on_its_primary_until_it_needs_another_partition() {
+fn a_known_script_on_its_primary_waits_for_the_replica_and_may_still_need_another_partition() {
     let (mut cluster, [a, b, _]) = cluster_with_keys(921);
-    let tasks = |cluster: &Cluster| cluster.nodes.process(0).unwrap().tasks.started;
     let local = format!("EVAL {INCREMENT_KEY} 1 {a}");
     assert_eq!(cluster.ask(0, &local), Reply::Integer(1));
-    let before = tasks(&cluster);
     cluster.begin(0, &words(&local));
     assert!(cluster.answers.is_empty(), "answered before the replica has the write");
     assert_eq!(cluster.run_until_answers(1), [Reply::Integer(2)]);
-    assert_eq!(tasks(&cluster), before);
     assert_eq!(cluster.ask(0, &format!("EVAL {INCREMENT_KEY} 1 {b}")), Reply::Integer(1));
     assert_eq!(cluster.ask(0, &format!("{local} {b}")), Reply::Integer(3));
     assert_eq!(cluster.ask(0, &local), Reply::Integer(4));
-    assert_eq!(tasks(&cluster), before + 3);
     assert_eq!(cluster.ask(0, &format!("GET {b}")), Reply::text("2"));
 }
 
@@ -180,8 +177,7 @@ fn a_commit_does_not_bring_back_a_flushed_value() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(930);
     cluster.ask(1, &format!("SET {b} old"));
     cluster.begin_and_pause(&format!("redis.call('APPEND','{b}','er')"), 300);
-    let reply = cluster.execute_on(1, 1, partition_of(b.as_bytes(), PARTITIONS), &words("FLUSHDB"));
-    cluster.answers.extend(reply);
+    cluster.begin(1, &words("FLUSHDB"));
     cluster.run_until_answers(2);
     assert_eq!(cluster.ask(1, &format!("GET {b}")), Reply::Nil);
 }
@@ -212,7 +208,7 @@ fn the_locks_of_a_dead_owner_end_when_it_is_declared_down() {
 fn the_read_locks_of_a_stalled_attempt_end_with_their_lease() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(951);
     cluster.begin_and_pause(&format!("redis.call('GET','{b}')"), 100);
-    let _stalled = std::mem::take(&mut cluster.nodes.process_mut(0).unwrap().tasks.running);
+    cluster.stall_connections(0);
     assert_eq!(cluster.ask(2, &format!("DEL {b}")), Reply::Integer(0));
     assert_eq!(cluster.expired_leases(), 1);
 }
@@ -224,7 +220,7 @@ fn a_client_that_leaves_releases_its_locks_at_once() {
         cluster.begin(0, &words(&format!("EVAL {INCREMENT_ALL} 0 {b} {c} {a} {b} {c}")));
     }
     cluster.run_for(20);
-    cluster.abandon_tasks(0);
+    cluster.drop_connections(0);
     cluster.run_for(3000);
     assert_eq!(cluster.expired_leases(), 0);
 }

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use mizuya_cluster::{
     Node,
     membership::member::{Intent, MemberState},
-    protocol::{message::TopologyChange, origin::RequestId},
+    protocol::message::TopologyChange,
     topology::{LiveSettings, Purpose},
 };
 use mizuya_store::{partition::Partition, resp::Reply};
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
-use super::{request_of_scenario, transactions::words};
+use super::transactions::words;
 use crate::{
     nodes::{host_of, name_of},
     world::Disk,
@@ -159,7 +159,7 @@ fn the_outdated_entries_of_a_paused_node_displace_no_live_ones() {
         cache.write(&format!("{SESSION}{{{tag}}}"), 1);
     }
     let keys = cache.keys();
-    assert!(cache.cluster.nodes.processes().any(|process| process.is_paused));
+    assert!(cache.cluster.nodes.processes().any(|process| process.pause.is_some()));
     cache.lost();
     assert_eq!(cache.keys().len(), keys.len());
 }
@@ -341,8 +341,7 @@ fn a_cache_stops_between_two_scripts() {
         let mut cache = Cache::new(Layout { members, pages: 10, ..VOLUMES }, seed);
         let start_script = |cache: &mut Cache, number: u64, millis| {
             let host = members - 1 - number as usize % 2;
-            let client = RequestId { connection: 100 + number, ..request_of_scenario(host) };
-            cache.cluster.start_task(host, client, &slow_script(number, millis));
+            cache.cluster.begin(host, &slow_script(number, millis));
             cache.run_for(100);
         };
         start_script(&mut cache, 0, 5000);
@@ -678,7 +677,7 @@ fn a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause() {
     for (pause, has_writer) in [(4000, true), (25_000, false)] {
         let mut cache = Cache::new(Layout { write_quorum: 2, ..Layout::FULL }, 0);
         cache.cluster.pause(0, pause);
-        while has_writer && cache.cluster.nodes.processes().any(|process| process.is_paused) {
+        while has_writer && cache.cluster.nodes.processes().any(|process| process.pause.is_some()) {
             cache.send_to(1, &commands("DEL key:#"));
             cache.run_for(100);
         }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use mizuya_store::{
-    entries::mix,
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -156,7 +155,6 @@ fn no_value_grows_beyond_its_limit() {
 fn no_scan_looks_at_all_entries_of_a_partition_at_once() {
     const MOST: i64 = 10_000;
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 46);
-    // The key of a SCAN here is its cursor.
     let partition = partition_of(b"0", cluster.spec.partitions).index();
     let pairs = (0..MOST * 2).flat_map(|number| [format!("{{0}}:{number}"), "value".to_owned()]);
     let set: Vec<Bytes> = std::iter::once("MSET".to_owned()).chain(pairs).map(Bytes::from).collect();
@@ -164,9 +162,9 @@ fn no_scan_looks_at_all_entries_of_a_partition_at_once() {
     cluster.answers.clear();
     let (primary, _) = hosts_of(&cluster, partition);
     cluster.begin(primary, &words(&["SCAN", "0", "COUNT", "1000000"]));
-    let [Reply::Array(page)] = &cluster.answers[..] else { panic!("{:?}", cluster.answers) };
-    let Reply::Integer(examined) = page[2] else { panic!("{:?}", page[2]) };
-    assert!((1..=MOST + 10).contains(&examined), "{examined}");
+    let [Reply::Array(page)] = &cluster.run_until_answers(1)[..] else { panic!("no page") };
+    let Reply::Array(keys) = &page[1] else { panic!("{:?}", page[1]) };
+    assert!((1..=MOST + 10).contains(&(keys.len() as i64)), "{}", keys.len());
 }
 
 /// Rule W4, expiry and eviction. All nodes are full of the keys of one hash tag. Other keys that are read repeatedly
@@ -184,7 +182,7 @@ fn a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more() {
         if number.is_multiple_of(10) {
             cluster.run_for(20);
         }
-        cluster.execute_with(mix(number), primary, &words(args))
+        cluster.execute(primary, &words(args))
     };
     for number in 0..MAX_BYTES * 5 / 4 / 1000 {
         send(&mut cluster, number, &["SET", &format!("{{hot}}:{number}"), &value]);

@@ -24,7 +24,7 @@ impl Cluster {
     fn answers(&self) -> bool {
         let serves = |partition: u16| {
             self.nodes.processes().any(|process| {
-                !process.is_paused
+                process.pause.is_none()
                     && process.node.requests().serves(Partition(partition), process.clock.read(self.world.now).now)
             })
         };

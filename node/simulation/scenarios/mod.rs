@@ -9,8 +9,10 @@ mod failures;
 mod interrupted_starts;
 mod isolation;
 mod late_pods;
+mod levels;
 mod load;
 mod losses;
+mod not_executed;
 mod pauses;
 mod pinned;
 mod planned_changes;
@@ -23,21 +25,18 @@ mod transactions;
 mod volumes;
 mod voters;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mizuya_cluster::{
-    effects::Effects,
     membership::member::{Intent, MemberState},
-    protocol::{message::TopologyChange, origin::RequestId},
+    protocol::message::TopologyChange,
 };
-use mizuya_store::{
-    partition::{Partition, partition_of},
-    resp::Reply,
-};
+use mizuya_store::resp::Reply;
 
 use crate::{
-    cluster::{Cluster, OF_A_SCENARIO},
+    cluster::{Caller, Cluster},
     nodes::name_of,
     spec::ClusterSpec,
+    workload::resp::take_reply,
 };
 
 /// How long anything may take in a scenario, in milliseconds.
@@ -117,35 +116,43 @@ impl Cluster {
         });
     }
 
-    /// Starts a command, as a task if it needs one. The reply goes to [`Cluster::answers`].
+    /// Sends a command that is not recorded in the clients' history. The reply goes to [`Cluster::answers`].
     fn begin(&mut self, host: usize, args: &[Bytes]) {
-        if !self.start_task(host, request_of_scenario(host), args) {
-            let reply = self.execute(host, args);
-            self.answers.extend(reply);
+        self.call(host, Caller::Scenario, &[args]);
+    }
+
+    /// Sends inline commands on a new connection, and returns its socket.
+    fn send_lines(&mut self, host: usize, lines: &str) -> u64 {
+        let socket = self.open_socket(host, usize::MAX);
+        self.send_bytes(socket, format!("{lines}\n").as_bytes());
+        socket
+    }
+
+    /// Reads so many replies, and closes the socket.
+    #[track_caller]
+    fn replies(&mut self, socket: u64, count: usize) -> Vec<Reply> {
+        let mut received = BytesMut::new();
+        let mut replies = Vec::new();
+        while replies.len() < count {
+            self.wait_until("a reply", |c| !c.sockets.get(socket).kernel.to_client.is_empty());
+            received.unsplit(self.read_bytes(socket));
+            replies.extend(std::iter::from_fn(|| take_reply(&mut received)));
         }
+        self.close_socket(socket);
+        replies
     }
 
-    /// Submits a command that is not recorded in the clients' history. Returns the reply if it is immediate.
+    /// Returns the replies to inline commands, one on each line.
+    #[track_caller]
+    fn pipeline(&mut self, host: usize, lines: &str) -> Vec<Reply> {
+        let socket = self.send_lines(host, lines);
+        self.replies(socket, lines.lines().count())
+    }
+
+    /// As [`Cluster::begin`], but returns the reply if it is immediate.
     fn execute(&mut self, host: usize, args: &[Bytes]) -> Option<Reply> {
-        self.execute_with(1, host, args)
+        let earlier = self.answers.len();
+        self.begin(host, args);
+        self.answers.drain(earlier..).next()
     }
-
-    /// As [`Cluster::execute`], with another random number.
-    fn execute_with(&mut self, random: u64, host: usize, args: &[Bytes]) -> Option<Reply> {
-        self.execute_on(random, host, partition_of(&args[1], self.spec.partitions), args)
-    }
-
-    /// As [`Cluster::execute_with`], for a command without a key.
-    fn execute_on(&mut self, random: u64, host: usize, partition: Partition, args: &[Bytes]) -> Option<Reply> {
-        let mut effects = Effects::default();
-        let node = self.nodes.node(host).expect("the node runs");
-        let reply =
-            node.requests().submit(request_of_scenario(host), partition, args, self.clock(host), random, &mut effects);
-        self.apply_effects(host, effects);
-        reply
-    }
-}
-
-fn request_of_scenario(host: usize) -> RequestId {
-    RequestId { connection: host as u64, request: OF_A_SCENARIO, part: 0 }
 }

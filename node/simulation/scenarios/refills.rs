@@ -112,8 +112,7 @@ fn a_renewed_token_outlives_its_primary_but_not_the_invalidation_of_its_tag() {
             format!("{{row}}{name} {token}")
         });
         let invalidate = [Bytes::from_static(b"INVALIDATETAG"), Bytes::from_static(b"changed")];
-        let reply = cluster.execute_on(1, replica, partition, &invalidate);
-        cluster.answers.extend(reply);
+        cluster.begin(replica, &invalidate);
         assert_eq!(answer(&mut cluster), Reply::OK);
         for round in 0..5 {
             cluster.run_for(4000);

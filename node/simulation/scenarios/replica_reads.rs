@@ -1,16 +1,8 @@
 //! Replicas answer reads, and no client can tell (rules H1 to H10, reads from replicas).
 
-use mizuya_cluster::{
-    effects::Effects,
-    protocol::{
-        event::{Interest, InterestKind},
-        message::TopologyChange,
-    },
-    topology::LiveSettings,
-};
+use mizuya_cluster::{protocol::message::TopologyChange, topology::LiveSettings};
 use mizuya_settings::{Environment, Environments, ReadFrom};
 use mizuya_store::{entries::Op, partition::partition_of, resp::Reply};
-use rand::RngExt;
 
 use super::{isolation::with_keys, transactions::words};
 use crate::{
@@ -153,8 +145,7 @@ fn a_miss_waits_for_a_removal_but_not_for_other_writes() {
     for removal in [format!("DEL {key}"), "FLUSHALL".to_owned(), format!("INVALIDATEPREFIX {key}")] {
         cluster.ask(0, &format!("SET {key} 1"));
         cluster.run_for(3 * SLOW);
-        let partition = partition_of(key.as_bytes(), PARTITIONS);
-        cluster.execute_on(1, 0, partition, &words(&removal));
+        cluster.begin(0, &words(&removal));
         assert_eq!([0, 1].map(|host| cluster.read_at_once(host, &key)), [None, Some(Reply::text("1"))], "{removal}");
         cluster.run_for(3 * SLOW);
     }
@@ -218,12 +209,9 @@ fn a_new_subscriber_reads_the_writes_for_which_it_gets_no_event() {
     let (mut cluster, [key, ..]) = cluster_with_counters(THREE_COPIES, 1205);
     cluster.world.network.extra_delay[0][1] = SLOW;
     cluster.begin(0, &words(&format!("INCR {key}")));
-    let mut effects = Effects::default();
-    let subscriptions = cluster.nodes.node(2).unwrap().subscriptions();
-    let interest = Interest::new(InterestKind::Prefix, b"");
-    let ticket = subscriptions.add_interests(&[interest], cluster.clock(2), &mut effects).unwrap();
-    cluster.apply_effects(2, effects);
-    cluster.wait_until("the interest is confirmed", |c| c.nodes.node(2).unwrap().events().confirmed() >= ticket);
+    let socket = cluster.open_socket(2, usize::MAX);
+    cluster.send_bytes(socket, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n");
+    cluster.wait_until("the interest is confirmed", |c| c.sockets.get(socket).kernel.to_client.ends_with(b"+OK\r\n"));
     Counters { keys: &[&key], seen: 1 }.watch(&mut cluster, 2 * SLOW);
 }
 
@@ -268,8 +256,7 @@ fn evicted_sessions(read: &str, hot_reads: usize, read_from: ReadFrom) -> usize 
             }
         }
         for number in 0..20 {
-            let random = cluster.world.rng.random();
-            cluster.execute_with(random, 0, &words(&format!("SET {{{key}}}unread{round}-{number} {value}")));
+            cluster.execute(0, &words(&format!("SET {{{key}}}unread{round}-{number} {value}")));
         }
         cluster.run_for(200);
     }

@@ -1,12 +1,16 @@
-//! Clients that speak RESP to real sessions.
+//! What a client's connection promises.
 
-use mizuya_settings::Isolation;
-use rand::{SeedableRng, rngs::StdRng};
+use bytes::{Bytes, BytesMut};
+use mizuya_session::MAX_IN_FLIGHT;
+use mizuya_settings::{Isolation, ReadFrom};
+use mizuya_store::{commands::MAX_KEYS_AT_ONCE, resp::Reply};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use crate::{
     cluster::Cluster,
     histories::{check_with, play_suite},
     spec::{ClusterSpec, FaultModel, Variation},
+    workload::resp::{encode, take_reply},
 };
 
 const WINDOW: usize = 1 << 20;
@@ -14,36 +18,91 @@ const WINDOW: usize = 1 << 20;
 /// Random histories of the fault models that lose no acknowledged write, at each level of isolation.
 #[test]
 fn no_history_breaks_a_promise_of_a_session() {
-    play_suite(300, |seed| {
-        let (model, mut spec) = FaultModel::draw(&mut StdRng::seed_from_u64(seed));
-        spec.vary(seed, model);
+    /// About one seed in five is suitable, so few windows of this size have none.
+    const CANDIDATES: u64 = 31;
+    let is_suitable = |seed: &u64| {
+        let (model, mut spec) = FaultModel::draw(&mut StdRng::seed_from_u64(*seed));
+        spec.vary(*seed, model);
         // The near cache serves stale values, and the pipelines of the other clients flush all keys.
         let disturbs = matches!(spec.variation, Variation::NearCache | Variation::Pipelines | Variation::LargeValues);
-        if matches!(model, FaultModel::PlannedOnly | FaultModel::Linearizable) && !spec.evicts() && !disturbs {
-            check_with(seed, |cluster| {
-                cluster.isolation =
-                    [Isolation::Auto, Isolation::Transactions, Isolation::Strict][(seed / 3 % 3) as usize];
-                cluster.use_resp_clients();
-            });
+        matches!(model, FaultModel::PlannedOnly | FaultModel::Linearizable) && !spec.evicts() && !disturbs
+    };
+    play_suite(100, |number| {
+        let Some(seed) = (number * CANDIDATES..(number + 1) * CANDIDATES).find(is_suitable) else { return };
+        check_with(seed, |cluster| {
+            cluster.isolation = [Isolation::Auto, Isolation::Transactions, Isolation::Strict][(number % 3) as usize];
+            cluster.use_rough_clients();
+        });
+    });
+}
+
+/// The same commands get the same bytes on the fast ways and on the general one. `CLIENT NO-TOUCH` turns the fast reads
+/// off, and a script that the node hasn't seen needs a task.
+#[test]
+fn no_history_shows_whether_a_command_took_a_fast_way() {
+    play_suite(30, |seed| {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let members = rng.random_range(1..=3);
+        let read_from = if rng.random_bool(0.5) { ReadFrom::Nearest } else { ReadFrom::Primary };
+        let spec = ClusterSpec { members, factor: members.min(2) as u32, read_from, ..ClusterSpec::THREE_NODES };
+        let mut cluster = Cluster::healthy(spec, seed);
+        let protocol = if rng.random_bool(0.5) { "2" } else { "3" };
+        let commands: Vec<_> = (0..200).map(|_| random_command(rng)).collect();
+        let [fast, general] = ["OFF", "ON"].map(|no_touch| {
+            let socket = cluster.open_socket(0, WINDOW);
+            for setup in [&["HELLO", protocol][..], &["CLIENT", "NO-TOUCH", no_touch], &["FLUSHALL"]] {
+                cluster.exchange(socket, setup);
+            }
+            let exchange = |(number, command): (usize, &Vec<String>)| {
+                let mut command = command.clone();
+                if command[0] == "EVAL" && no_touch == "ON" {
+                    command[1] = format!("{} -- {number}", command[1]);
+                }
+                cluster.exchange(socket, &command)
+            };
+            commands.iter().enumerate().map(exchange).collect::<Vec<_>>()
+        });
+        for (command, (fast, general)) in commands.iter().zip(fast.iter().zip(general)) {
+            assert_eq!(*fast, general, "{command:?}");
         }
     });
+}
+
+fn random_command(rng: &mut StdRng) -> Vec<String> {
+    const SCRIPT: &str = "return {redis.pcall('APPEND', KEYS[1], ARGV[1]), redis.pcall('GET', KEYS[1])}";
+    let mut key = || *["a", "b", "c", "d", "{a}1", "{a}2"].choose(rng).unwrap();
+    let keys = [key(), key(), key(), key()];
+    let value = &"v".repeat(*[0, 3, 20_000].choose(rng).unwrap());
+    let command = match rng.random_range(0..40) {
+        0..10 => vec!["GET", keys[0]],
+        10..20 => [&["MGET"], &keys[rng.random_range(0..4)..]].concat(),
+        20 => [&["MGET"], &keys[..], &["-"; MAX_KEYS_AT_ONCE], &keys[..]].concat(),
+        21..28 => vec!["SET", keys[0], value],
+        28..30 => vec!["HSET", keys[0], "field", value],
+        30..33 => vec!["DEL", keys[0]],
+        33..35 => vec!["SELECT", *["0", "0", "1"].choose(rng).unwrap()],
+        _ => vec!["EVAL", SCRIPT, "1", keys[0], "more"],
+    };
+    command.into_iter().map(str::to_owned).collect()
 }
 
 impl Cluster {
     /// Returns what the client can read after this many milliseconds, and whether the stream ends there.
     fn read_after(&mut self, socket: u64, millis: u64) -> (String, bool) {
         self.run_for(millis);
-        let kernel = &mut self.sockets.get(socket).kernel;
-        (String::from_utf8_lossy(&kernel.to_client.split()).into_owned(), kernel.is_closed_by_node)
+        (
+            String::from_utf8_lossy(&self.read_bytes(socket)).into_owned(),
+            self.sockets.get(socket).kernel.is_closed_by_node,
+        )
     }
 
-    /// Sends inline commands on a new connection, and returns the replies.
-    fn converse(&mut self, host: usize, commands: &str) -> String {
-        let socket = self.open_socket(host, WINDOW);
-        self.send_bytes(socket, commands.as_bytes());
-        let (replies, _) = self.read_after(socket, 500);
-        self.close_socket(socket);
-        replies
+    /// Sends a command, and returns the bytes of its reply.
+    fn exchange(&mut self, socket: u64, command: &[impl AsRef<[u8]>]) -> Bytes {
+        let mut bytes = BytesMut::new();
+        encode(command, &mut bytes);
+        self.send_bytes(socket, &bytes);
+        self.wait_until("a reply", |c| take_reply(&mut c.sockets.get(socket).kernel.to_client.clone()).is_some());
+        self.read_bytes(socket).freeze()
     }
 }
 
@@ -68,7 +127,7 @@ fn a_closing_node_answers_one_more_burst_together_with_the_end_of_the_stream() {
     assert_eq!(cluster.read_after(in_transaction, 150), ("*1\r\n:1\r\n".into(), true));
     assert_eq!(cluster.read_after(silent, 0), (String::new(), false));
     assert_eq!(cluster.read_after(silent, 120), (String::new(), true));
-    assert_eq!(cluster.converse(1, "GET n\r\n"), "$1\r\n1\r\n");
+    assert_eq!(cluster.ask(1, "GET n"), Reply::text("1"));
 }
 
 /// Rule L3, closed connections.
@@ -94,7 +153,7 @@ fn the_pipeline_of_a_client_that_has_left_is_executed() {
     cluster.send_bytes(socket, format!("PING\r\n{}", script.repeat(100)).as_bytes());
     cluster.close_socket(socket);
     cluster.run_for(10_000);
-    assert_eq!(cluster.converse(1, "MGET a d\r\n"), "*2\r\n$3\r\n100\r\n$3\r\n100\r\n");
+    assert_eq!(cluster.ask(1, "MGET a d"), Reply::Array(vec![Reply::text("100"); 2]));
 }
 
 /// Rule L2, shutdown.
@@ -107,4 +166,16 @@ fn a_client_that_stops_reading_its_last_replies_is_disconnected() {
     cluster.run_for(29_000);
     assert!(!cluster.sockets.get(socket).kernel.is_closed_by_node);
     assert_eq!(cluster.read_after(socket, 2000), ("\na-l".into(), true));
+}
+
+#[test]
+fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once() {
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 5);
+    let keys = 3 * MAX_IN_FLIGHT;
+    let sets: Vec<_> = (0..keys).map(|key| format!("SET key-{key} {key}")).collect();
+    assert_eq!(cluster.ask(0, &format!("MULTI {}", sets.join(" ; "))), Reply::Array(vec![Reply::OK; keys]));
+    // As Django stores many values.
+    let reply = cluster.ask(0, "MULTI MSET a 1 b 2 c 3 ; EXPIRE a 60 ; EXPIRE b 60 ; MGET c b key-7");
+    let values = Reply::Array(["3", "2", "7"].map(Reply::text).to_vec());
+    assert_eq!(reply, Reply::Array(vec![Reply::OK, Reply::Integer(1), Reply::Integer(1), values]));
 }

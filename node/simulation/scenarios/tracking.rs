@@ -3,26 +3,23 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use mizuya_cluster::{
-    effects::Effects,
-    membership::member::{Generation, Intent},
-    protocol::event::{Interest, InterestKind},
-    tracking::{CHECK_INTERVAL, Invalidation, Invalidations, Listener, Tracking},
-};
+use bytes::{Bytes, BytesMut};
+use mizuya_cluster::membership::member::Intent;
 use mizuya_store::resp::Reply;
 use rand::RngExt;
 
 use crate::{
     cluster::Cluster,
     spec::ClusterSpec,
-    workload::Write,
+    workload::{
+        Write,
+        resp::{encode, take_reply},
+    },
     world::{Cut, EntryKey},
 };
 
 /// The client's node.
 const HOST: usize = 0;
-const CONNECTION: u64 = 1 << 40;
 const KEYS: u32 = 14;
 const STEP: u64 = 10;
 /// The suspicion time of the environment `local`, plus the time to commit a topology.
@@ -37,21 +34,12 @@ struct Cached {
     differs_since: Option<u64>,
 }
 
-/// A read without a reply.
-struct PendingRead {
-    key: EntryKey,
-    /// An invalidation arrived during the read. It applies after the reply, as on a real connection.
-    is_invalidated: bool,
-}
-
-#[derive(Default)]
 struct CachingClient {
-    /// The generation of the client's node.
-    generation: Option<Generation>,
-    tracking: Tracking,
+    socket: u64,
+    received: BytesMut,
     cached: BTreeMap<EntryKey, Cached>,
-    pending: Option<PendingRead>,
-    next_check: u64,
+    /// The key of the read without a reply.
+    pending: Option<EntryKey>,
 }
 
 fn get(key: EntryKey) -> [Bytes; 2] {
@@ -60,22 +48,18 @@ fn get(key: EntryKey) -> [Bytes; 2] {
 
 impl CachingClient {
     fn connect(cluster: &mut Cluster) -> Self {
-        let mut effects = Effects::default();
-        let node = cluster.nodes.node(HOST).unwrap();
-        let interest = Interest::new(InterestKind::Prefix, b"");
-        let ticket = node.subscriptions().add_interests(&[interest], cluster.clock(HOST), &mut effects).unwrap();
-        let mut client = Self { generation: cluster.nodes.generation_of(HOST), ..Self::default() };
-        client.tracking.enable(CONNECTION, Listener::default(), ticket, node, cluster.clock(HOST).now);
-        cluster.apply_effects(HOST, effects);
-        cluster.wait_until("tracking is confirmed", |c| c.nodes.node(HOST).unwrap().events().confirmed() >= ticket);
-        client
+        let socket = cluster.open_socket(HOST, usize::MAX);
+        cluster.send_bytes(socket, b"HELLO 3\r\nCLIENT TRACKING ON\r\n");
+        cluster.wait_until("tracking is on", |c| c.sockets.get(socket).kernel.to_client.ends_with(b"+OK\r\n"));
+        cluster.read_bytes(socket);
+        Self { socket, received: BytesMut::new(), cached: BTreeMap::new(), pending: None }
     }
 
     fn run_for(&mut self, millis: u64, cluster: &mut Cluster) {
         for _ in 0..millis / STEP {
             cluster.run_for(STEP);
             // A node that is voted out restarts, and its clients drop their caches with their connections.
-            if cluster.nodes.generation_of(HOST) != self.generation {
+            if cluster.sockets.get(self.socket).kernel.is_closed_by_node {
                 return self.cached.clear();
             }
             self.receive(cluster);
@@ -84,50 +68,31 @@ impl CachingClient {
         }
     }
 
-    /// Acts as the server's dispatcher and timer.
     fn receive(&mut self, cluster: &mut Cluster) {
-        let mut invalidations = Invalidations::default();
-        let node = cluster.nodes.node(HOST).unwrap();
-        for delivery in cluster.recorded_deliveries.insert(HOST, Vec::new()).unwrap_or_default() {
-            if delivery.has_gap {
-                self.tracking.gap(&mut invalidations);
+        self.received.unsplit(cluster.read_bytes(self.socket));
+        while let Some(reply) = take_reply(&mut self.received) {
+            match reply {
+                Reply::Push(items) => match &items[1] {
+                    Reply::Array(keys) => self.cached.retain(|key, _| !keys.contains(&Reply::Bulk(key.text()))),
+                    _ => self.cached.clear(),
+                },
+                value => {
+                    let key = self.pending.take().expect("a read");
+                    if !value.is_error() {
+                        self.cached.insert(key, Cached { value, read_at: cluster.world.now, differs_since: None });
+                    }
+                }
             }
-            for event in &delivery.events {
-                self.tracking.receive(event, node, &mut invalidations);
-            }
-        }
-        if cluster.world.now >= self.next_check {
-            self.next_check = cluster.world.now + CHECK_INTERVAL.as_millis() as u64;
-            self.tracking.check(node, cluster.clock(HOST).now, &mut invalidations);
-        }
-        let Some(invalidation) = invalidations.0.remove(&CONNECTION) else { return };
-        let is_invalidated = |key: EntryKey| match &invalidation {
-            Invalidation::Everything => true,
-            Invalidation::Keys { keys, .. } => keys.iter().any(|invalidated| invalidated.key == key.text()),
-        };
-        self.cached.retain(|key, _| !is_invalidated(*key));
-        if let Some(pending) = &mut self.pending {
-            pending.is_invalidated |= is_invalidated(pending.key);
         }
     }
 
     fn read(&mut self, cluster: &mut Cluster) {
-        if let Some(value) = cluster.answers.pop()
-            && let Some(PendingRead { key, is_invalidated: false }) = self.pending.take()
-            && !value.is_error()
-        {
-            self.cached.insert(key, Cached { value, read_at: cluster.world.now, differs_since: None });
-        }
         let key = EntryKey { map: 0, key: cluster.world.rng.random_range(0..KEYS) };
         if self.pending.is_none() && !self.cached.contains_key(&key) {
-            self.tracking.read(
-                CONNECTION,
-                &key.text(),
-                cluster.nodes.node(HOST).unwrap(),
-                &mut Invalidations::default(),
-            );
-            self.pending = Some(PendingRead { key, is_invalidated: false });
-            cluster.begin(HOST, &get(key));
+            self.pending = Some(key);
+            let mut bytes = BytesMut::new();
+            encode(&get(key), &mut bytes);
+            cluster.send_bytes(self.socket, &bytes);
         }
     }
 

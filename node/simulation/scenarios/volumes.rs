@@ -117,6 +117,7 @@ impl Cluster {
             self.execute(0, &[Bytes::from_static(b"SET"), key, Bytes::from(value.repeat(100))]);
             if number % 50 == 0 {
                 self.run_for(20);
+                self.run_until(1000, |c| c.nodes.node(0).is_none_or(|node| node.reports().backlog().requests < 100));
             }
         }
         self.run_for(1500);

@@ -59,8 +59,8 @@ pub(crate) struct Logs {
     pub(crate) topologies: Vec<(u64, Arc<Topology>)>,
 }
 
-/// An operation's number, and its request for the partition of its first key.
-pub(super) type Invocation = (usize, Partition, Vec<Bytes>);
+/// An operation's number, and its request.
+pub(super) type Invocation = (usize, Vec<Bytes>);
 
 impl Logs {
     pub(super) fn invoke_random(&mut self, now: u64, rng: &mut StdRng) -> Invocation {
@@ -107,9 +107,8 @@ impl Logs {
     }
 
     fn invoke(&mut self, accesses: Vec<Access>, words: Vec<String>, now: u64) -> Invocation {
-        let partition = partition(accesses[0].key);
         self.operations.push(Operation { accesses, host: 0, invoked: now, result: Result::Unknown });
-        (self.operations.len() - 1, partition, words.into_iter().map(Bytes::from).collect())
+        (self.operations.len() - 1, words.into_iter().map(Bytes::from).collect())
     }
 
     pub(super) fn complete(&mut self, number: usize, now: u64, reply: &Reply) {

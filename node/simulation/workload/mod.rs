@@ -11,8 +11,7 @@ pub(crate) mod sessions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Generation, protocol::origin::RequestId};
-use mizuya_store::{partition::Partition, resp::Reply};
+use mizuya_store::resp::{Obstacle, Reply};
 use rand::RngExt;
 
 pub(crate) use self::{
@@ -23,7 +22,7 @@ use self::{logs::Logs, registers::OperationId};
 use crate::{
     nodes::Nodes,
     spec::{ClusterSpec, FaultModel, Variation},
-    world::{Arrival, EntryKey, Event, HOSTS, MAPS, World},
+    world::{EntryKey, Event, MAPS, Send, World},
 };
 
 const CLIENTS: usize = 6;
@@ -109,8 +108,7 @@ impl Clients {
             requests: BTreeMap::new(),
             is_active: false,
             next_request: 0,
-            // Commands that are not pipelined use their host's number as the connection id.
-            next_connection: HOSTS as u64,
+            next_connection: 0,
             next_value: 0,
             connections: [None; CLIENTS],
             last_success: 0,
@@ -191,13 +189,7 @@ impl Clients {
         } else {
             0
         };
-        self.send(
-            request,
-            key.partition(),
-            write_args(key, value.map(|value| key.value(value, bytes)), ttl, self.next_value),
-            world,
-            nodes,
-        );
+        self.send(request, write_args(key, value.map(|value| key.value(value, bytes)), ttl, self.next_value), world);
     }
 
     /// Two keys are used more than others, so that commands for one key overlap.
@@ -218,7 +210,7 @@ impl Clients {
         self.ledger.operations += 1;
         let key = EntryKey { map: 0, key: id.0 };
         let request = Request { client, via: via(nodes, host), key, kind: Kind::Registers(vec![id]), sent: world.now };
-        self.send(request, registers::partition(id.0), self.registers.request(id, command), world, nodes);
+        self.send(request, self.registers.request(id, command), world);
     }
 
     fn send_to_logs(
@@ -229,7 +221,7 @@ impl Clients {
         world: &mut World,
         nodes: &Nodes,
     ) {
-        let (number, partition, args) = invocation;
+        let (number, args) = invocation;
         self.logs.iter_mut().for_each(|logs| logs.operations[number].host = host);
         self.ledger.operations += 1;
         let request = Request {
@@ -239,7 +231,7 @@ impl Clients {
             kind: Kind::Logs(number),
             sent: world.now,
         };
-        self.send(request, partition, args, world, nodes);
+        self.send(request, args, world);
     }
 
     /// Sends several commands, whether earlier ones are answered or not.
@@ -269,7 +261,7 @@ impl Clients {
             };
             let at = connection.last_arrival.max(world.now + world.rng.random_range(0..2));
             connection.last_arrival = at;
-            self.send_on(connection.id, at, request, registers::partition(key), args, world);
+            self.send_on(Some(connection.id), at, request, args, world);
         }
         self.connections[client] = Some(connection);
     }
@@ -280,33 +272,28 @@ impl Clients {
             map => vec![Bytes::from_static(b"DM.GET"), Bytes::from(MAPS[usize::from(map)]), key.text()],
         };
         let request = Request { client, via: via(nodes, host), key, kind: Kind::Read, sent: world.now };
-        self.send(request, key.partition(), args, world, nodes);
+        self.send(request, args, world);
     }
 
-    fn send(&mut self, request: Request, partition: Partition, args: Vec<Bytes>, world: &mut World, nodes: &Nodes) {
-        let host = request.via.0;
-        if nodes.generation_of(host).is_some() {
-            let at = world.now + world.rng.random_range(0..2);
-            self.send_on(host as u64, at, request, partition, args, world);
-        }
+    fn send(&mut self, request: Request, args: Vec<Bytes>, world: &mut World) {
+        let at = world.now + world.rng.random_range(0..2);
+        self.send_on(None, at, request, args, world);
     }
 
     /// Sends a command that arrives at a given time.
-    fn send_on(
-        &mut self,
-        connection: u64,
-        at: u64,
-        request: Request,
-        partition: Partition,
-        args: Vec<Bytes>,
-        world: &mut World,
-    ) {
-        let (host, generation) = request.via;
+    fn send_on(&mut self, pipeline: Option<u64>, at: u64, request: Request, args: Vec<Bytes>, world: &mut World) {
+        let via = request.via;
         self.next_request += 1;
-        let id = RequestId { connection, request: self.next_request, part: 0 };
-        world.trace.log_command(world.now, request.key, || format!("client sends node-{host}: {}", shortened(&args)));
-        world.schedule(at, Event::Deliver(host, Generation(generation), Arrival::Command(id, partition, args)));
+        world
+            .trace
+            .log_command(world.now, request.key, || format!("client sends node-{}: {}", via.0, shortened(&args)));
+        world.schedule(at, Event::Send(Send { request: self.next_request, via, pipeline, args }));
         self.requests.insert(self.next_request, request);
+    }
+
+    /// Records that the node has closed the connection of a pipeline.
+    pub(crate) fn end_pipeline(&mut self, pipeline: u64) {
+        self.connections.iter_mut().for_each(|open| *open = open.filter(|open| open.id != pipeline));
     }
 
     /// Reads every key once more. Reads that are refused are tried again for a while.
@@ -354,11 +341,6 @@ impl Clients {
     }
 
     // ---- answers
-
-    /// Requests that wait for an answer from this host.
-    pub(crate) fn requests_at(&self, host: usize) -> Vec<u64> {
-        self.requests.iter().filter(|(_, request)| request.via.0 == host).map(|(id, _)| *id).collect()
-    }
 
     /// The partition of a request, if it is a write that has no answer yet.
     pub(crate) fn partition_written(&self, request: u64) -> Option<usize> {
@@ -426,9 +408,10 @@ impl Clients {
             self.schedule_retry(request.key, world);
             return None;
         }
+        let is_turned_away = Some(error) == turned_away().error_text().as_deref();
         let text = format!("{:?}, sent to node-{} at {}", request.key, request.via.0, request.sent);
         world.log(|| format!("refused: {text}: {error}"));
-        self.errors.push(error.to_owned());
+        self.errors.extend((!is_turned_away).then(|| error.to_owned()));
         let is_unknown = error.starts_with("OUTCOMEUNKNOWN");
         match &request.kind {
             Kind::Read => {}
@@ -440,8 +423,14 @@ impl Clients {
             Kind::Logs(number) => self.logs.as_mut()?.operations[*number].result = logs::Result::NotExecuted,
             Kind::Registers(ids) => self.registers.refuse(ids),
         }
-        Some(Completion::Refused { request: text, error: error.to_owned(), is_final })
+        (is_final || !is_turned_away).then(|| Completion::Refused { request: text, error: error.to_owned(), is_final })
     }
+}
+
+/// Stands for the reply to a request that found its node closing or gone. A client library tries another node, and its
+/// user sees no error.
+pub(crate) fn turned_away() -> Reply {
+    Reply::not_executed(Obstacle::Unavailable, "the node has closed the connection")
 }
 
 fn via(nodes: &Nodes, host: usize) -> Via {

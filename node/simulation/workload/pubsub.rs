@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Generation, protocol::event::InterestTicket};
+use mizuya_cluster::membership::member::Generation;
 use mizuya_store::{
     partition::{Partition, partition_of},
     version::PartitionEpoch,
@@ -35,10 +35,9 @@ pub(crate) struct Published {
 pub(crate) struct Subscriber {
     pub(crate) host: usize,
     pub(crate) generation: Generation,
-    pub(crate) ticket: InterestTicket,
     /// When `SUBSCRIBE` was answered.
     pub(crate) confirmed: Option<u64>,
-    /// Whether the subscriber was closed because of a gap in its events.
+    /// Whether its node has closed the connection, as after a gap in its events.
     pub(crate) is_closed: bool,
     pub(crate) received: Vec<Bytes>,
 }

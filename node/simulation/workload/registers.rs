@@ -6,12 +6,9 @@ use std::{collections::BTreeMap, ops::Range};
 use bytes::Bytes;
 use mizuya_store::{
     commands::{borrow_args, copy_args},
-    partition::{Partition, partition_of},
     resp::Reply,
 };
 use rand::{RngExt, rngs::StdRng};
-
-use crate::world::PARTITIONS;
 
 /// There are few keys, so that commands for one key overlap.
 const KEYS: u32 = 4;
@@ -38,7 +35,7 @@ pub(crate) enum Command {
     Expire,
     /// Says whether there is a value.
     Find,
-    /// Removes the value, with all others of its partition.
+    /// Removes the value, with all others.
     Flush,
 }
 
@@ -120,11 +117,12 @@ impl Registers {
         self.next_value += VALUE_STEP;
         let value = self.next_value;
         let key = rng.random_range(PAIRS);
-        let (keys, first_word): (Vec<u32>, _) = match rng.random_range(0..20) {
-            0 => (keys_beside(key).collect(), "MGET"),
-            1 => (keys_beside(key).collect(), "MSET"),
-            2 => (keys_beside(key).collect(), "SCAN"),
-            3 => (keys_beside(key).collect(), "FLUSHDB"),
+        let several = PAIRS.filter(|other| *other == key || rng.random_bool(0.5)).collect();
+        let (keys, first_word): (Vec<u32>, _) = match rng.random_range(0..40) {
+            0..3 => (several, "MGET"),
+            3..6 => (several, "MSET"),
+            6 => (PAIRS.collect(), "KEYS"),
+            7 => (PAIRS.collect(), "FLUSHDB"),
             _ => (vec![key], ""),
         };
         let mut args = vec![Bytes::from_static(first_word.as_bytes())];
@@ -137,8 +135,8 @@ impl Registers {
                 args.extend(keys.iter().flat_map(|key| [name(*key), Bytes::from(value.to_string())]));
                 Command::Set(value)
             }
-            "SCAN" => {
-                args.extend(["0", "COUNT", "1000"].map(|word| Bytes::from_static(word.as_bytes())));
+            "KEYS" => {
+                args.push(Bytes::from_static(b"*"));
                 Command::Find
             }
             "FLUSHDB" => Command::Flush,
@@ -196,16 +194,9 @@ impl Registers {
                 (Command::Get, Reply::Array(values)) => {
                     values.get(at).map_or(WRONG, |value| answer(Command::Get, value))
                 }
-                (Command::Find, Reply::Array(page)) => {
-                    let name = Reply::Bulk(name(id.0));
-                    page.get(1).map_or(WRONG, |keys| {
-                        Some(i64::from(matches!(keys, Reply::Array(keys) if keys.contains(&name))))
-                    })
-                }
+                (Command::Find, Reply::Array(keys)) => Some(i64::from(keys.contains(&Reply::Bulk(name(id.0))))),
                 // The reply of a transaction.
                 (_, Reply::Array(replies)) if replies.len() == 1 => return self.complete(ids, now, &replies[0]),
-                // The reply of a script.
-                (Command::Set(_), Reply::Status(status)) if status == "OK" => None,
                 // The number of new fields.
                 (Command::Set(_), Reply::Integer(0 | 1)) if FIELDS.contains(&id.0) => None,
                 (command, reply) => answer(command, reply),
@@ -227,15 +218,6 @@ fn name(key: u32) -> Bytes {
         return Bytes::from(format!("hash:{}", key / 2));
     }
     Bytes::from(if PAIRS.contains(&key) { format!("{{{}}}number:{key}", key / 2) } else { format!("number:{key}") })
-}
-
-pub(super) fn partition(key: u32) -> Partition {
-    partition_of(&name(key), PARTITIONS)
-}
-
-/// Returns all keys of pipelining clients that share this key's partition.
-fn keys_beside(key: u32) -> impl Iterator<Item = u32> {
-    PAIRS.filter(move |other| partition(*other) == partition(key))
 }
 
 fn args(key: u32, command: Command) -> Vec<Bytes> {

@@ -4,11 +4,7 @@
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use bytes::Bytes;
-use mizuya_cluster::{
-    membership::member::Generation,
-    protocol::{message::Message, origin::RequestId},
-};
-use mizuya_store::partition::Partition;
+use mizuya_cluster::{membership::member::Generation, protocol::message::Message};
 
 use super::{disk::PendingWrite, keys::EntryKey, network::Ends};
 
@@ -27,11 +23,6 @@ pub(crate) enum Arrival {
         messages: Vec<Message>,
     },
     Datagram(Bytes),
-    Command(RequestId, Partition, Vec<Bytes>),
-    /// The node reads the commands that have arrived on this connection.
-    Readable(u64),
-    /// The task with this number has slept long enough.
-    TaskTimer(u64),
     /// The simulated failure detector says that a generation of a host is up, or down.
     MemberStatus {
         host: usize,
@@ -53,14 +44,26 @@ pub(crate) enum Event {
     ClientCommand(usize),
     /// A refused final read is tried again.
     RetryFinalRead(EntryKey),
-    /// The clients on sockets send and read.
-    RespClients,
-    /// The nodes look at their sockets.
-    ServeSockets,
+    /// A request of these clients reaches its socket.
+    Send(Send),
+    /// The rough clients send and read.
+    RoughClients,
+    /// A node looks at this socket.
+    Serve(u64),
     Start(usize),
     Resume(usize, Generation),
     WriteDone(usize, Generation, PendingWrite),
     FaultStep,
+}
+
+/// A request on its way to a node.
+pub(crate) struct Send {
+    pub(crate) request: u64,
+    /// The host and the generation of the node.
+    pub(crate) via: (usize, u64),
+    /// The requests of a pipeline share a connection. The others take one from the pool.
+    pub(crate) pipeline: Option<u64>,
+    pub(crate) args: Vec<Bytes>,
 }
 
 #[derive(Default)]

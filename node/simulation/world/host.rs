@@ -8,30 +8,37 @@ use std::{
 use mizuya_cluster::{Node, effects::Effects};
 use mizuya_session::{Host, LateReply};
 use mizuya_store::clock::Clock;
-use rand::{RngExt, SeedableRng, rngs::StdRng};
 
+#[derive(Default)]
 pub(crate) struct SimulatedHost(Mutex<HostState>);
 
-pub(crate) struct HostState {
-    pub(crate) clock: Clock,
-    /// Separate from the world's, so that sessions don't change the faults of a seed.
-    rng: StdRng,
-    pub(crate) effects: Vec<Effects>,
+#[derive(Default)]
+struct HostState {
+    clock: Clock,
+    /// The same during a call, because how often a script yields depends on the real clock.
+    random: u64,
+    effects: Vec<Effects>,
     /// By connection.
-    pub(crate) signals: Vec<(u64, LateReply)>,
+    signals: Vec<(u64, LateReply)>,
 }
 
 impl SimulatedHost {
-    pub(crate) fn new(clock: Clock, seed: u64) -> Self {
-        Self(Mutex::new(HostState {
-            clock,
-            rng: StdRng::seed_from_u64(seed),
-            effects: Vec::new(),
-            signals: Vec::new(),
-        }))
+    /// Call this before code of the sessions runs.
+    pub(crate) fn set(&self, clock: Clock, random: u64) {
+        let mut state = self.state();
+        state.clock = clock;
+        state.random = random;
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, HostState> {
+    /// Takes the effects, and the signals by connection.
+    pub(crate) fn take(&self) -> (Vec<Effects>, Vec<(u64, LateReply)>) {
+        let mut state = self.state();
+        // The port finds its connections in hash tables, whose order no seed decides.
+        state.signals.sort_by_key(|(connection, _)| *connection);
+        (std::mem::take(&mut state.effects), std::mem::take(&mut state.signals))
+    }
+
+    fn state(&self) -> MutexGuard<'_, HostState> {
         self.0.lock().unwrap()
     }
 }
@@ -46,7 +53,7 @@ impl Host for SimulatedHost {
     }
 
     fn random(&self) -> u64 {
-        self.state().rng.random()
+        self.state().random
     }
 
     fn process_id(&self) -> u32 {

@@ -18,7 +18,7 @@ use self::network::Frame;
 pub(crate) use self::{
     clock::ClockSkew,
     disk::{Disk, Disks, PendingWrite, SnapshotWrite},
-    events::{Arrival, Event, EventQueue},
+    events::{Arrival, Event, EventQueue, Send},
     host::SimulatedHost,
     keys::{EntryKey, MAPS, PARTITIONS},
     network::{Cut, Ends, HOSTS, Network, convert_deadlines},

@@ -15,7 +15,9 @@ pub(crate) struct Kernel {
     pub(crate) to_client: BytesMut,
     pub(crate) window: usize,
     pub(crate) opened: u64,
+    /// When the client, and when the node last sent data.
     pub(crate) last_data: u64,
+    pub(crate) last_sent: u64,
     pub(crate) closed_by_client: Option<u64>,
     pub(crate) is_closed_by_node: bool,
 }
@@ -39,7 +41,7 @@ impl Socket for Kernel {
 
     fn ages(&self) -> Option<Ages> {
         let age = |time: u64| Duration::from_millis(self.now - time);
-        Some(Ages { data: age(self.last_data), sent: age(self.opened), close: self.closed_by_client.map(age) })
+        Some(Ages { data: age(self.last_data), sent: age(self.last_sent), close: self.closed_by_client.map(age) })
     }
 
     fn unread_bytes(&self) -> usize {

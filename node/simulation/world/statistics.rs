@@ -19,7 +19,6 @@ pub(crate) struct Statistics {
     pub(crate) near_cache_reads: u64,
     pub(crate) replica_reads: u64,
     pub(crate) fetched_replies: u64,
-    pub(crate) deferred_commands: u64,
     pub(crate) batched_commands: u64,
     pub(crate) encoded_messages: u64,
     pub(crate) emptied_partitions: u64,
@@ -51,7 +50,6 @@ impl Statistics {
         self.near_cache_reads += other.near_cache_reads;
         self.replica_reads += other.replica_reads;
         self.fetched_replies += other.fetched_replies;
-        self.deferred_commands += other.deferred_commands;
         self.batched_commands += other.batched_commands;
         self.encoded_messages += other.encoded_messages;
         self.emptied_partitions += other.emptied_partitions;
@@ -71,7 +69,7 @@ impl Statistics {
     }
 
     /// Returns the events that a run of many histories must cover at least once, with their counts.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 16] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 15] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -86,7 +84,6 @@ impl Statistics {
             ("reads answered by the near cache", self.near_cache_reads),
             ("reads answered by a replica", self.replica_reads),
             ("replies that another node held", self.fetched_replies),
-            ("commands that waited for earlier ones", self.deferred_commands),
             ("commands that shared a batch with an earlier one", self.batched_commands),
             ("messages that were encoded as protobuf", self.encoded_messages),
         ]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::{borrow_args, command_table},
+    commands::Args,
     entries::LookupHint,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -15,7 +15,13 @@ use crate::{
     multi::{Task, TaskContext, TaskProgress},
     protocol::origin::{RequestId, RequestOptions},
     replica::ServingState,
-    requests::{BatchContext, ListPart, ReadSource, RoutedCommand, execute::scripts::LocalScript},
+    requests::{
+        BatchContext, RoutedCommand,
+        execute::{
+            local_reads::{ListPart, try_local_mget, try_local_read},
+            scripts::LocalScript,
+        },
+    },
 };
 
 /// A view of a [`Node`], returned by [`Node::requests`].
@@ -30,40 +36,17 @@ impl RequestsApi<'_> {
         BatchContext::new(&self.node.shared, clock, random)
     }
 
-    /// Executes or forwards one command. `None` means that the reply comes later, in [`Effects::replies`].
-    pub fn submit(
-        self,
-        request_id: RequestId,
-        partition: Partition,
-        args: &[Bytes],
-        clock: Clock,
-        random: u64,
-        effects: &mut Effects,
-    ) -> Option<Reply> {
-        let args = &borrow_args(args);
-        let routed = match command_table::lookup(args) {
-            Ok(command) => RoutedCommand::new(command, partition, RequestOptions::default(), args),
-            Err(error) => return Some(error),
-        };
-        let routed = RoutedCommand { source: ReadSource::NearCache, ..routed };
-        let mut batch = self.begin_batch(clock, random);
-        let reply = self.submit_in_batch(&mut batch, request_id, routed, None, effects);
-        self.send_forwards(&mut batch, effects);
-        reply
-    }
-
-    /// Executes or forwards one command of a batch. If the value is written directly to `writer`, the reply is
-    /// [`Reply::Written`]. A command for another primary waits in `batch` for [`Self::send_forwards`].
+    /// Executes or forwards one command of a batch. `None` means that the reply comes later, in [`Effects::replies`].
+    /// A command for another primary waits in `batch` for [`Self::send_forwards`].
     #[inline]
     pub fn submit_in_batch(
         self,
         batch: &mut BatchContext,
         request_id: RequestId,
         routed: RoutedCommand<'_>,
-        writer: Option<ReplyWriter<'_>>,
         effects: &mut Effects,
     ) -> Option<Reply> {
-        self.node.requests.submit(batch, request_id, routed, writer, &self.node.shared, effects)
+        self.node.requests.submit(batch, request_id, routed, &self.node.shared, effects)
     }
 
     /// Runs `EVAL` or a variant without a [`Task`], if possible. All `KEYS` must be in the partition of `routed`.
@@ -79,16 +62,22 @@ impl RequestsApi<'_> {
         self.node.requests.try_local_script(batch, request_id, routed, permissions, &self.node.shared, effects)
     }
 
-    /// Atomically reads keys of the default map and writes their values to `writer`. Returns false, and writes nothing,
-    /// if the read needs another member or the general path.
+    /// Writes the values of a `GET` or `MGET` of one partition to `writer`. Returns false, and writes nothing, if the
+    /// command has to be submitted.
+    #[inline]
+    pub fn try_local_read(self, batch: &BatchContext, routed: &RoutedCommand<'_>, writer: ReplyWriter<'_>) -> bool {
+        try_local_read(&self.node.requests.queues, batch, routed, writer, &self.node.shared)
+    }
+
+    /// As [`Self::try_local_read`], for keys of the default map in any partitions, which are read atomically.
     pub fn try_local_mget(
         self,
-        batch: &mut BatchContext,
-        keys: &[(Partition, &[u8])],
+        batch: &BatchContext,
+        keys: &Args<'_>,
         part: ListPart,
         writer: ReplyWriter<'_>,
     ) -> bool {
-        self.node.requests.try_local_mget(batch, keys, part, writer, &self.node.shared)
+        try_local_mget(&self.node.requests.queues, batch, keys, part, writer, &self.node.shared)
     }
 
     /// Sends the commands that wait in `batch`. Call it after the last [`Self::submit_in_batch`], and before a [`Task`]

@@ -38,13 +38,13 @@ impl<'a> VolumeApi<'a> {
     }
 
     /// Reports that topologies can't be written. The member runs as if it had no volume until
-    /// [`Self::write_loaded`].
+    /// [`Self::write_recovered`].
     pub fn write_failed(self, why: &str, clock: Clock, effects: &mut Effects) {
         self.node.control.lock().volume_failed(why, &mut self.node.call(clock, 0, effects));
     }
 
     /// Reports that the volume can be written again.
-    pub fn write_loaded(self, clock: Clock, effects: &mut Effects) {
+    pub fn write_recovered(self, clock: Clock, effects: &mut Effects) {
         self.node.control.lock().volume_returned(&mut self.node.call(clock, 0, effects));
     }
 

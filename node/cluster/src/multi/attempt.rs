@@ -209,14 +209,16 @@ impl Attempt {
                 self.participants.insert(partition, Participant { is_stale_at, needs_commit });
                 return reply;
             }
-            Err(Reply::Declined(Declined::Conflict)) => Failure::Conflict(vec![(partition, keys)]),
-            Err(Reply::Declined(Declined::TooLarge)) => Failure::TooLarge(Limit::Bytes),
-            Err(error @ Reply::Error(_)) if !error.is_outcome_unknown() => Failure::Final(error),
-            // Whichever message was lost, nothing has been written yet.
-            Err(_) => Failure::NotNow,
+            Err(error) => match error.declined() {
+                Some(Declined::Conflict) => Failure::Conflict(vec![(partition, keys)]),
+                Some(Declined::TooLarge) => Failure::TooLarge(Limit::Bytes),
+                None if error.is_error() && !error.is_outcome_unknown() => Failure::Final(error),
+                // Whichever message was lost, nothing has been written yet.
+                _ => Failure::NotNow,
+            },
         };
         self.fail(failure);
-        Reply::Declined(Declined::Aborted)
+        Declined::Aborted.reply()
     }
 
     fn check_limits(&mut self) {

@@ -7,10 +7,9 @@ use mizuya_store::{
     commands::{
         Args, Database, MAX_VALUE_BYTES, ReplyMerge, borrow_args,
         command_table::{Command, CrossSlot},
-        partition,
         request::{Request, Step, Transaction, WatchedKey, size_of_args, unexpected_reply},
         script::{Arguments, declared_access},
-        transaction::{CommandQueue, only_partition},
+        transaction::only_partition,
     },
     partition::Partition,
     resp::{Declined, Reply},
@@ -65,13 +64,13 @@ pub(super) async fn several_keys(
     let transaction = Transaction { steps: vec![Step::Command(database, args.to_vec())], ..Transaction::default() };
     match router.request(partition, database, Request::Transaction(Box::new(transaction))).await {
         Reply::Array(mut replies) => replies.pop().ok_or_else(unexpected_reply),
-        Reply::Declined(Declined::TooLarge) => refuse(router, body, Limit::Bytes),
+        error if error.declined() == Some(Declined::TooLarge) => refuse(router, body, Limit::Bytes),
         error => Err(error),
     }
 }
 
 /// Counts a command that is too large for isolation, and returns its error.
-pub(super) fn refuse(router: &mut Router, body: Body<'_>, limit: Limit) -> CommandResult {
+fn refuse(router: &mut Router, body: Body<'_>, limit: Limit) -> CommandResult {
     body.allow_unisolated(router, limit, Fallback::Refuse).map(|()| unexpected_reply())
 }
 
@@ -92,10 +91,10 @@ pub(super) async fn eval(
     let script = script::call_of(&known, command, args, router)?;
     if let Some(partition) = only_partition(command, args, router.task_resources.partitions) {
         let reply = router.request(partition, database, Request::Script(Box::new(script.clone()))).await;
-        match reply {
-            Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(Locality::SeveralPartitions),
-            Reply::Declined(Declined::TooLarge) => return Err(Reply::error("ERR the script's result is too long")),
-            reply => return reply.into_result().inspect(|_| known.record_run(Locality::OnePartition)),
+        match reply.declined() {
+            Some(Declined::NeedsOtherPartitions) => known.record_run(Locality::SeveralPartitions),
+            Some(Declined::TooLarge) => return Err(Reply::error("ERR the script's result is too long")),
+            _ => return reply.into_result().inspect(|_| known.record_run(Locality::OnePartition)),
         }
     }
     isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await
@@ -178,17 +177,4 @@ pub(super) async fn watch(
     };
     router.emit(Output::Watched(args[1..].iter().enumerate().map(watched).collect())).await;
     reply.map(|_| Reply::OK)
-}
-
-/// Streams an `MGET` with many keys, with backpressure from its client. `steps` has one `MGET` for each part of the
-/// `length` keys.
-pub(super) async fn long_list(router: &mut Router, mut steps: CommandQueue, length: usize) -> CommandResult {
-    for (_, args) in steps.iter() {
-        args[1..].iter().try_for_each(|key| partition(key, router.task_resources.partitions).map(drop))?;
-    }
-    let mut length = Some(length);
-    while let Some((_, args)) = steps.pop() {
-        router.emit(Output::Items { args, length: length.take() }).await;
-    }
-    Ok(Reply::Written)
 }

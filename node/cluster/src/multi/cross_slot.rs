@@ -22,7 +22,7 @@ use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, MultiSet, borrow_args,
         command_table::{Command, CommandId, CrossSlot},
-        copy_args, dumped_elements,
+        copy_args, dumped_elements, key_exists,
         keyspace_events::STEP_OF,
         partition,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
@@ -360,7 +360,7 @@ impl Steps<'_> {
     /// Writes a dumped value to `key`. Returns false if the key exists and may not be replaced.
     async fn write_copy(&mut self, key: &[u8], dump: &Dump, options: CopyOptions) -> Result<bool, Reply> {
         match self.restore(options.database, key, dump, options.replaces).await {
-            Err(error) if error.starts_with("BUSYKEY") => Ok(false),
+            Err(error) if error == key_exists() => Ok(false),
             result => result.map(|_| true),
         }
     }
@@ -414,7 +414,7 @@ fn items(reply: Reply) -> Result<Vec<Reply>, Reply> {
     match reply {
         Reply::Array(items) => Ok(items),
         Reply::Listing(listing) => items(listing.to_reply()),
-        Reply::Declined(Declined::TooLarge) => {
+        _ if reply.declined() == Some(Declined::TooLarge) => {
             Err(Reply::error("ERR the range is too large to copy to another slot; give both keys a common {hash tag}"))
         }
         _ => Err(unexpected_reply()),

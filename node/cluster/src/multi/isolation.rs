@@ -126,7 +126,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     let mut retried_since = None;
     router.scouted.clear();
     loop {
-        debug_assert!(!router.has_written, "rule X4: {} starts over after it has written", body.name());
+        debug_assert!(!router.mailbox.lock().has_written, "rule X4: {} starts over after it has written", body.name());
         // Primaries decline the calls of an ID that no member has.
         let owner = router.mailbox.lock().member.unwrap_or(MemberId(0));
         let max_keys = if body.has_script() { MAX_KEYS_OF_SCRIPT } else { MAX_KEYS };
@@ -207,7 +207,7 @@ async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet
         debug_assert!(router.mailbox.lock().locked.is_sorted(), "rule X3: {id:?} locks {partition:?} out of order");
         match router.exchange(vec![Outgoing::call(*partition, id, CallAction::Lock(keys.clone()))]).await.pop() {
             Some(reply) if reply == Reply::OK => {}
-            Some(Reply::Declined(Declined::Conflict)) => {
+            Some(reply) if reply.declined() == Some(Declined::Conflict) => {
                 return router.fail(Failure::Conflict(vec![(*partition, keys.clone())]));
             }
             _ => return router.fail(Failure::NotNow),

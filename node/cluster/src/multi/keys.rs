@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Args, Database, ReplyMerge, Route, borrow_args,
+        Args, Database, ReplyMerge, Route, Split, borrow_args,
         command_table::{Command, CommandId},
         copy_args,
         request::unexpected_reply,
@@ -33,13 +33,13 @@ impl Scatter {
             Route::Partition(partition) => {
                 Some(Self { parts: vec![Part { partition, database, args: args.to_vec() }], merge: None })
             }
-            Route::Split(parts, merge) => Some(Self::split(parts, merge, database)),
+            Route::Split(split) => Some(Self::split(split, database)),
             _ => None,
         }
     }
 
     /// Copies the arguments of each part of a [`Route::Split`].
-    pub(super) fn split(parts: Vec<(Partition, Vec<&[u8]>)>, merge: ReplyMerge, database: Database) -> Self {
+    pub(super) fn split(Split { parts, merge }: Split<'_>, database: Database) -> Self {
         let parts = parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
         Self { parts: parts.collect(), merge: Some(merge) }
     }

@@ -31,8 +31,6 @@ pub enum Output {
     /// A command to be executed and answered as if the client had sent it now: a command of a transaction, or a
     /// pipelined command that had to wait for earlier ones (rule F2, order of commands).
     Command(Vec<Bytes>),
-    /// An `MGET` for the next keys of a long `MGET`. Only the first has `length`, the total number of keys.
-    Items { args: Vec<Bytes>, length: Option<usize> },
     /// The result of `WATCH`.
     Watched(Vec<WatchedKey>),
 }
@@ -104,6 +102,8 @@ pub(super) struct Mailbox {
     pub(super) round: Vec<Slot>,
     /// Number of the round's slots that are still waiting.
     pub(super) pending: usize,
+    /// A write or a commit may have taken effect.
+    pub(super) has_written: bool,
     /// The connection is closing, so the task should stop waiting for other clients.
     pub(super) is_interrupted: bool,
     /// See [`Task::reply_bytes`](super::Task::reply_bytes).

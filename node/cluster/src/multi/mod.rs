@@ -17,13 +17,11 @@
 //! | [`steps`] | the commands of a transaction |
 //! | [`isolation`] | locks, retries and commits (rules X1 to X10, isolation) |
 //! | [`commands`], [`transaction`] | choose between one partition, isolation, and neither |
-//! | [`final_reply`] | keeps a command that has written from replying "not executed" |
 //! | [`task`] | polls a command's future, and submits its requests |
 
 mod attempt;
 mod commands;
 mod cross_slot;
-mod final_reply;
 mod isolation;
 mod key_listing;
 mod keys;

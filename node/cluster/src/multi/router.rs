@@ -49,7 +49,7 @@ const MAX_COMMIT_WAIT: Duration = Duration::from_secs(6);
 /// The replies of one round are limited to twice the maximum value size, plus this many bytes.
 const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The reply to every command of an attempt that has failed.
-pub(super) const ABORTED: Reply = Reply::Declined(Declined::Aborted);
+pub(super) const ABORTED: Reply = Declined::Aborted.reply();
 
 /// The reply, or an error reply.
 pub(super) type CommandResult = Result<Reply, Reply>;
@@ -74,15 +74,12 @@ pub(super) struct Part {
     pub(super) args: Vec<Bytes>,
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Router {
     pub(super) task_resources: Arc<TaskResources>,
     pub(super) mailbox: Arc<Mutex<Mailbox>>,
     pub(super) attempt: Option<Attempt>,
     /// The level when the task was created. A change in the middle could refuse a command that has written.
     pub(super) isolation: Isolation,
-    /// A write or a commit may have taken effect.
-    pub(super) has_written: bool,
     /// A write that a script had not waited for has failed, so later attempts wait for each (rule C6, scripts).
     pub(super) awaits_each_write: bool,
     /// The reads of an attempt that took too many round trips, which later attempts prefetch.
@@ -108,7 +105,6 @@ impl Router {
             mailbox,
             attempt: None,
             isolation,
-            has_written: false,
             awaits_each_write: false,
             scouted: Vec::new(),
             uses_reserve: false,
@@ -283,7 +279,7 @@ impl Router {
             "rule X4: {:?} is retried, although a partition has applied it",
             attempt.id
         );
-        self.has_written |= writes && outcome != CommitOutcome::NotApplied;
+        self.mailbox.lock().has_written |= writes && outcome != CommitOutcome::NotApplied;
         outcome
     }
 
@@ -375,9 +371,9 @@ impl Router {
         let replies: Vec<_> =
             round.zip(&accesses).map(|(slot, access)| decode(slot, *access, max_bytes).without_loading()).collect();
         let has_written = |(reply, access): (&Reply, &Access)| {
-            *access == Access::Write && !reply.promises_no_effect() && !matches!(reply, Reply::Declined(_))
+            *access == Access::Write && !reply.promises_no_effect() && reply.declined().is_none()
         };
-        self.has_written |= has_effects && replies.iter().zip(&accesses).any(has_written);
+        mailbox.has_written |= has_effects && replies.iter().zip(&accesses).any(has_written);
         replies
     }
 
@@ -486,7 +482,7 @@ impl Router {
 
     /// Resets `has_written` and releases the reserved memory, before a command that had no effect runs again.
     pub(super) fn start_over(&mut self) {
-        self.has_written = false;
+        self.mailbox.lock().has_written = false;
         self.memory.shrink(0);
     }
 
@@ -516,7 +512,7 @@ fn decode(slot: Slot, access: Access, max_bytes: usize) -> Reply {
 
 fn too_long(access: Access) -> Reply {
     match access {
-        Access::Read => Reply::Declined(Declined::TooLarge),
+        Access::Read => Declined::TooLarge.reply(),
         Access::Write => Reply::error("ERR executed, but the reply is too long for the available memory"),
     }
 }

@@ -261,7 +261,7 @@ impl ScriptCommand {
         }
         match keys::execute(router, self.database, self.command, &self.args).await.unwrap_or_else(|error| error) {
             _ if router.has_failed() => Err(ABORTED),
-            Reply::Declined(Declined::TooLarge) => {
+            reply if reply.declined() == Some(Declined::TooLarge) => {
                 Err(Reply::error("ERR the script read too much data and was aborted"))
             }
             reply if reply.promises_no_effect() || reply.is_outcome_unknown() => Err(reply),

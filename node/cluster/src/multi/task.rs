@@ -10,7 +10,7 @@ use mizuya_settings::Isolation;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Args, MAX_KEYS_AT_ONCE, Route, borrow_args,
+        Args, Route, borrow_args,
         command_table::{Command, CommandId},
         copy_args,
         olric::lock_timeout,
@@ -25,12 +25,11 @@ use parking_lot::Mutex;
 
 use super::{
     commands,
-    final_reply::FinalReply,
     keys::{self, Scatter},
     mailbox::{Intent, Job, Mailbox, Outgoing, Output, WAKE_UP},
     olric_lock,
     router::{Router, TaskContext},
-    transaction::{self, Watched},
+    transaction::{self, Pipeline, Watched},
 };
 use crate::{
     call::CallContext,
@@ -54,14 +53,14 @@ pub enum TaskProgress {
     Emit(Output),
     /// The caller runs the job on another thread, and then gives the task any reply with this id.
     Compute(RequestId, Job),
-    /// The task has finished with this reply, which is [`Reply::Written`] if the whole reply was already emitted.
-    Done(Reply),
+    /// The task has finished with this reply, or has emitted all of its reply.
+    Done(Option<Reply>),
 }
 
 /// A command with several steps. Give it to [`RequestsApi::advance`](crate::api::RequestsApi::advance) until it is
 /// done, or else to [`RequestsApi::abandon`](crate::api::RequestsApi::abandon).
 pub struct Task {
-    future: Pin<Box<dyn Future<Output = FinalReply> + Send>>,
+    future: Pin<Box<dyn Future<Output = Option<Reply>> + Send>>,
     mailbox: Arc<Mutex<Mailbox>>,
     waker: Waker,
     id: RequestId,
@@ -88,14 +87,19 @@ impl Wake for WakeByReply {
 }
 
 impl Task {
-    fn new<F>(context: TaskContext, request_bytes: usize, command: impl FnOnce(Router) -> F) -> Self
+    fn new<F, R: Into<Option<Reply>>>(
+        context: TaskContext,
+        request_bytes: usize,
+        command: impl FnOnce(Router) -> F + Send + 'static,
+    ) -> Self
     where
-        F: Future<Output = FinalReply> + Send + 'static,
+        F: Future<Output = Result<R, Reply>> + Send + 'static,
     {
         let TaskContext { id, options, random, .. } = context;
         let waker = Arc::new(WakeByReply(context.task_resources.clone(), RequestId { part: WAKE_UP, ..id })).into();
         let mailbox = Arc::new(Mutex::new(Mailbox::default()));
-        let future = Box::pin(command(Router::new(context, mailbox.clone())));
+        let router = Router::new(context, mailbox.clone());
+        let future = Box::pin(async move { command(router).await.map_or_else(Some, Into::into) });
         Self {
             future,
             mailbox,
@@ -115,19 +119,15 @@ impl Task {
         let bytes = size_of_args(args);
         let database = context.options.database;
         let route = match route {
-            Route::Split(parts, merge) if command.id != CommandId::Watch => {
-                let scatter = Scatter::split(parts, merge, database);
-                return Self::new(context, bytes, async move |mut router| {
-                    FinalReply::new(Ok(scatter.execute(&mut router).await), &router)
-                });
+            Route::Split(split) if command.id != CommandId::Watch => {
+                let scatter = Scatter::split(split, database);
+                return Self::new(context, bytes, async move |mut router| Ok(scatter.execute(&mut router).await));
             }
             route => route,
         };
         let owned = copy_args(args);
         if let Some(timeout) = lock_timeout(args).filter(|_| command.id == CommandId::DmLock) {
-            let acquire = async move |mut router| {
-                FinalReply::new(olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await, &router)
-            };
+            let acquire = async move |mut router| olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await;
             return Self { is_interruptible: true, ..Self::new(context, bytes, acquire) };
         }
         match route {
@@ -138,48 +138,31 @@ impl Task {
                     && known.as_ref().is_some_and(|known| known.stays_in_its_partition());
                 let pipelined_to = only_partition(command, args, context.task_resources.partitions).filter(|_| stays);
                 let eval = async move |mut router| {
-                    FinalReply::new(
-                        commands::eval(&mut router, database, command, &borrow_args(&owned), known).await,
-                        &router,
-                    )
+                    commands::eval(&mut router, database, command, &borrow_args(&owned), known).await
                 };
                 Self { pipelined_to, is_script: true, ..Self::new(context, bytes, eval) }
             }
             Route::Connection => Self::new(context, bytes, async move |mut router| {
-                FinalReply::new(commands::control_scripts(&mut router, &borrow_args(&owned)).await, &router)
+                commands::control_scripts(&mut router, &borrow_args(&owned)).await
             }),
             Route::CrossSlot(kind) => Self::new(context, bytes, async move |mut router| {
-                FinalReply::new(commands::cross_slot(&mut router, database, command, kind, &owned).await, &router)
+                commands::cross_slot(&mut router, database, command, kind, &owned).await
             }),
             _ if command.id == CommandId::Watch => Self::new(context, bytes, async move |mut router| {
-                FinalReply::new(commands::watch(&mut router, database, command, &owned).await, &router)
+                commands::watch(&mut router, database, command, &owned).await
             }),
             _ => Self::new(context, bytes, async move |mut router| {
-                FinalReply::new(keys::execute(&mut router, database, command, &owned).await, &router)
+                keys::execute(&mut router, database, command, &owned).await
             }),
         }
     }
 
     /// Creates the task that runs `MGET`, `MSET`, `DEL` or a relative atomically.
-    pub fn several_keys(context: TaskContext, command: &'static Command, args: &Args<'_>) -> Self {
+    pub fn isolated(context: TaskContext, command: &'static Command, args: &Args<'_>) -> Self {
         let database = context.options.database;
         let owned = (command.keys_in(args).count() <= MAX_ATOMIC_ARGS).then(|| copy_args(args));
         Self::new(context, size_of_args(args), async move |mut router| {
-            FinalReply::new(commands::several_keys(&mut router, database, command, owned.as_deref()).await, &router)
-        })
-    }
-
-    /// Creates the task for an `MGET` whose values are streamed to the client in parts.
-    pub fn long_list(context: TaskContext, args: &Args<'_>) -> Self {
-        // Pack the keys, because a slow client keeps them in memory for long: as separate arguments, short keys would
-        // take several times their size.
-        let mut steps = CommandQueue::default();
-        for keys in args[1..].chunks(MAX_KEYS_AT_ONCE) {
-            steps.push(&[&args[..1], keys].concat());
-        }
-        let length = args.len() - 1;
-        Self::new(context, steps.bytes(), async move |mut router| {
-            FinalReply::new(commands::long_list(&mut router, steps, length).await, &router)
+            commands::several_keys(&mut router, database, command, owned.as_deref()).await
         })
     }
 
@@ -187,20 +170,11 @@ impl Task {
     pub fn transaction(context: TaskContext, queue: CommandQueue, watched: Watched) -> Self {
         let database = context.options.database;
         let bytes = queue.bytes() + watched.iter().map(|watched| watched.key.len()).sum::<usize>();
-        Self::new(context, bytes, async move |mut router| {
-            FinalReply::new(transaction::exec(&mut router, database, queue, watched).await, &router)
-        })
-    }
-
-    /// Creates the task for an `EXEC` without `WATCH` that has only [short
-    /// writes](CommandQueue::partition_of_short_writes) to this partition.
-    pub fn short_transaction(context: TaskContext, queue: CommandQueue, partition: Partition) -> Self {
-        let bytes = queue.bytes();
-        let database = context.options.database;
-        let task = Self::new(context, bytes, async move |mut router| {
-            FinalReply::new(transaction::exec_short(&mut router, database, queue, partition).await, &router)
-        });
-        Self { pipelined_to: Some(partition), ..task }
+        let pipelined_to =
+            queue.partition_of_short_writes(context.task_resources.partitions).filter(|_| watched.is_empty());
+        let pipeline = if pipelined_to.is_some() { Pipeline::Continues } else { Pipeline::Waits };
+        let exec = async move |mut router| transaction::exec(&mut router, database, queue, watched, pipeline).await;
+        Self { pipelined_to, ..Self::new(context, bytes, exec) }
     }
 
     /// Returns the field `request` that all of the task's [`RequestId`]s share.
@@ -244,7 +218,13 @@ impl Task {
             let mut mailbox = self.mailbox.lock();
             cx.effects.work += std::mem::take(&mut mailbox.work);
             break match (poll, mailbox.intent.take()) {
-                (Poll::Ready(reply), _) => TaskProgress::Done(reply.into_reply()),
+                // The error of one step is not that of the whole request (rule C8, not executed).
+                (Poll::Ready(reply), _)
+                    if mailbox.has_written && !mutant!("task_that_has_written_says_not_executed") =>
+                {
+                    TaskProgress::Done(reply.map(Reply::after_writes))
+                }
+                (Poll::Ready(reply), _) => TaskProgress::Done(reply),
                 (_, Some(Intent::Emit(output))) => TaskProgress::Emit(output),
                 (_, Some(Intent::Compute { part, job })) => TaskProgress::Compute(RequestId { part, ..self.id }, job),
                 (_, Some(Intent::Sleep(until))) => TaskProgress::Wait(Some(until)),

@@ -2,14 +2,14 @@
 //!
 //! | transaction | how it runs |
 //! |---|---|
-//! | all keys in one partition | as one request, under that partition's lock |
-//! | no `WATCH`, and each command stays in one partition | as one batch per partition, concurrently and without locks |
-//! | any other; above `isolation: auto`, or if it stores a pinned key, also the previous row | isolated |
-//! | too large for isolation | command by command; refused with `WATCH`, and above `auto` |
+//! | all keys in one partition | in parts, of which there is one: a request that runs under that partition's lock |
+//! | `isolation: auto`, no `WATCH`, script or pinned key, and each command stays in one partition | in parts: one request per partition, concurrently and without locks |
+//! | any other | isolated |
+//!
+//! A transaction that is too large for its way runs command by command, or is refused.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
@@ -23,82 +23,95 @@ use mizuya_store::{
 
 use super::{
     attempt::Limit,
-    commands::refuse,
     isolation::{Body, Fallback, isolated},
     mailbox::{Outgoing, Output},
-    router::{CommandResult, Router},
+    router::Router,
     steps::{self, TransactionCommand, Work},
 };
 
 /// The keys that a connection watches.
 pub type Watched = Vec<WatchedKey>;
 
-const TOO_LARGE: Reply = Reply::Declined(Declined::TooLarge);
+/// The requests of a transaction that runs in parts.
+type Parts = BTreeMap<Partition, Transaction>;
 
-/// Runs `EXEC`. Returns [`Reply::Written`] if the reply was emitted in parts.
+const TOO_LARGE: Reply = Declined::TooLarge.reply();
+const ANY_TRANSACTION: Body<'_> = Body::Transaction(&[], &[]);
+
+/// What the connection's later commands do while a transaction runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pipeline {
+    Waits,
+    /// They would overtake commands that run one by one, so those are refused.
+    Continues,
+}
+
+/// Runs `EXEC`. Returns `None` if the reply was emitted in parts.
 pub(super) async fn exec(
     router: &mut Router,
     database: Database,
     mut queue: CommandQueue,
     watched: Watched,
-) -> CommandResult {
-    let fallback = if watched.is_empty() { Fallback::StepByStep } else { Fallback::Refuse };
+    pipeline: Pipeline,
+) -> Result<Option<Reply>, Reply> {
+    let fallback =
+        if watched.is_empty() && pipeline == Pipeline::Waits { Fallback::StepByStep } else { Fallback::Refuse };
     if queue.is_too_long() {
-        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Keys, fallback)?;
+        ANY_TRANSACTION.allow_unisolated(router, Limit::Keys, fallback)?;
         router.emit(header(queue.iter().map(|(command, _)| command.access))).await;
-        return one_by_one(router, std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
+        while let Some((_, args)) = queue.pop() {
+            router.emit(Output::Command(args)).await;
+        }
+        return Ok(None);
     }
     let steps = steps::plan(router, queue, database).await?;
-    match atomically(router, &steps, &watched).await {
-        Ok(Reply::Array(replies)) => answer(router, steps, replies).await,
-        Ok(reply) => Ok(reply),
-        Err(limit) => {
-            Body::Transaction(&[], &[]).allow_unisolated(router, limit, fallback)?;
-            router.emit(header(steps.iter().map(|step| step.command.access))).await;
-            one_by_one(router, steps.into_iter().map(|step| step.args)).await
+    let replies = match atomically(router, &steps, &watched).await {
+        Ok(Reply::Array(replies)) => {
+            if pipeline == Pipeline::Waits && replies.contains(&TOO_LARGE) {
+                ANY_TRANSACTION.allow_unisolated(router, Limit::Bytes, Fallback::StepByStep)?;
+            }
+            replies
         }
-    }
-}
-
-/// Runs an `EXEC` without `WATCH` that has only short writes to this partition. Later commands of the pipeline don't
-/// wait for it, so it can't continue step by step at a limit.
-pub(super) async fn exec_short(
-    router: &mut Router,
-    database: Database,
-    queue: CommandQueue,
-    partition: Partition,
-) -> CommandResult {
-    let at_limit = if router.isolation == Isolation::Auto { AtLimit::Stop } else { AtLimit::Undo };
-    let transaction = Transaction { at_limit, ..queue.into_transaction(database) };
-    match router.request(partition, database, Request::Transaction(Box::new(transaction))).await {
-        Reply::Declined(Declined::TooLarge) => refuse(router, Body::Transaction(&[], &[]), Limit::Bytes),
-        reply => Ok(reply),
-    }
+        Ok(reply) => return Ok(Some(reply)),
+        Err(limit) => ANY_TRANSACTION.allow_unisolated(router, limit, fallback).map(|()| Vec::new())?,
+    };
+    Ok(answer(router, steps, replies, pipeline).await)
 }
 
 /// Returns an array with the replies of the steps that use keys, or the whole reply if none was executed.
 async fn atomically(router: &mut Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> Result<Reply, Limit> {
-    let keyed = || steps.iter().filter(|step| step.uses_keys());
-    let has_scripts = keyed().any(|step| matches!(step.work, Work::Script(_)));
-    let is_batch = watched.is_empty() && !has_scripts && router.isolation == Isolation::Auto;
-    if is_batch && keyed().all(|step| step.partition.is_some()) && !may_be_refused_in_part(router, steps) {
-        return Ok(batches(router, steps).await);
-    }
-    let of_watched = watched.iter().map(|watched| Some(partition_of(&watched.key, router.task_resources.partitions)));
-    let mut partitions = keyed().map(|step| step.partition).chain(of_watched);
-    if let Some(partition) = partitions.next().flatten().filter(|first| partitions.all(|other| other == Some(*first))) {
-        let steps = keyed().map(for_partition).collect();
-        let transaction = Transaction { watched: watched.to_vec(), steps, ..Transaction::default() };
-        match router.request(partition, Database::default(), Request::Transaction(Box::new(transaction))).await {
-            Reply::Declined(Declined::NeedsOtherPartitions) => {}
-            Reply::Declined(Declined::TooLarge) => return Err(Limit::Bytes),
-            reply => return Ok(reply),
+    if let Some(parts) = split(router, steps, watched) {
+        let reply = in_parts(router, steps, parts).await;
+        match reply.declined() {
+            Some(Declined::NeedsOtherPartitions) => {}
+            Some(Declined::TooLarge) => return Err(Limit::Bytes),
+            _ => return Ok(reply),
         }
     }
     isolated(router, Body::Transaction(steps, watched)).await
 }
 
-/// Whether one batch could take effect, while another gets `OOM` for a pinned key (rule W15, pinned entries).
+/// Returns `None` if the transaction has to be isolated.
+fn split(router: &Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> Option<Parts> {
+    let keyed = || steps.iter().filter(|step| step.uses_keys());
+    let are_parts_independent = router.isolation == Isolation::Auto
+        && watched.is_empty()
+        && keyed().all(|step| matches!(step.work, Work::Keys))
+        && !may_be_refused_in_part(router, steps);
+    let at_limit = if are_parts_independent { AtLimit::Stop } else { AtLimit::Undo };
+    let new = || Transaction { at_limit, ..Transaction::default() };
+    let mut parts = Parts::new();
+    for key in watched {
+        let partition = partition_of(&key.key, router.task_resources.partitions);
+        parts.entry(partition).or_insert_with(new).watched.push(key.clone());
+    }
+    for step in keyed() {
+        parts.entry(step.partition?).or_insert_with(new).steps.push(for_partition(step));
+    }
+    (are_parts_independent || parts.len() == 1 || mutant!("transaction_is_never_isolated")).then_some(parts)
+}
+
+/// Whether one part could take effect, while another gets `OOM` for a pinned key (rule W15, pinned entries).
 fn may_be_refused_in_part(router: &Router, steps: &[TransactionCommand]) -> bool {
     let stores_pinned = |step: &TransactionCommand| {
         let map =
@@ -125,64 +138,72 @@ fn for_partition(step: &TransactionCommand) -> request::Step {
     }
 }
 
-/// Sends one batch to each partition, which runs it atomically. Commands beyond a partition's limits are not executed,
-/// and get [`TOO_LARGE`].
-async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
-    let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
-    let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
-    keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
-    let partitions: Vec<_> = batches.keys().copied().collect();
+/// Sends each part to its partition, which runs it atomically. With [`AtLimit::Stop`], commands beyond a partition's
+/// limits are not executed, and get [`TOO_LARGE`].
+async fn in_parts(router: &mut Router, steps: &[TransactionCommand], parts: Parts) -> Reply {
+    let partitions: Vec<_> = parts.keys().copied().collect();
     if writes_to_several_partitions(steps) {
         if let Err(error) = router.begin_steps() {
             return error;
         }
         router.task_resources.report.count_split_transaction();
     }
-    let request = |(partition, steps)| {
-        let transaction = Transaction { steps, at_limit: AtLimit::Stop, ..Transaction::default() };
-        Outgoing { partition, database: Database::default(), request: Request::Transaction(Box::new(transaction)) }
+    let request = |(partition, part)| Outgoing {
+        partition,
+        database: Database::default(),
+        request: Request::Transaction(Box::new(part)),
     };
-    let replies = router.exchange(batches.into_iter().map(request).collect()).await;
-    let has_failed =
-        |reply: &Reply| reply.promises_no_effect() || replies.len() == 1 && matches!(reply, Reply::Error(_));
-    if let Some(error) = replies.first().filter(|_| replies.iter().all(has_failed)) {
-        return error.clone();
+    let mut replies = router.exchange(parts.into_iter().map(request).collect()).await;
+    if replies.len() == 1 || !replies.is_empty() && replies.iter().all(Reply::promises_no_effect) {
+        return replies.swap_remove(0);
     }
+    let has_written = router.mailbox.lock().has_written;
     let of_commands = |reply| -> Box<dyn Iterator<Item = Reply>> {
         match reply {
             Reply::Array(items) => Box::new(items.into_iter()),
             // Client libraries raise an item's error as the error of the whole transaction (rule C8, not executed).
-            error if router.has_written => Box::new(std::iter::repeat(error.after_writes())),
+            error if has_written => Box::new(std::iter::repeat(error.after_writes())),
             error => Box::new(std::iter::repeat(error)),
         }
     };
     let mut replies: BTreeMap<_, _> = partitions.into_iter().zip(replies.into_iter().map(of_commands)).collect();
-    let reply = |(partition, _)| replies.get_mut(&partition).and_then(Iterator::next).unwrap_or_else(unexpected_reply);
-    Reply::Array(keyed().map(reply).collect())
+    let reply = |step: &TransactionCommand| replies.get_mut(&step.partition?)?.next();
+    Reply::Array(
+        steps
+            .iter()
+            .filter(|step| step.uses_keys())
+            .map(reply)
+            .map(|reply| reply.unwrap_or_else(unexpected_reply))
+            .collect(),
+    )
 }
 
-/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too
-/// large.
-async fn answer(router: &mut Router, steps: Vec<TransactionCommand>, replies: Vec<Reply>) -> CommandResult {
-    let is_cut_short = replies.contains(&TOO_LARGE);
-    if !is_cut_short && steps.iter().all(TransactionCommand::uses_keys) {
-        return Ok(Reply::Array(replies));
-    }
-    if is_cut_short {
-        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, Fallback::StepByStep)?;
-    }
-    router.mailbox.lock().reply_bytes = replies.iter().map(Reply::size_hint).sum();
-    router.emit(header(steps.iter().map(|step| step.command.access))).await;
+/// Completes the `replies` of the steps that use keys. The connection executes the other steps, and those that were too
+/// large or have no reply. Returns `None` if the reply was emitted for that.
+async fn answer(
+    router: &mut Router,
+    steps: Vec<TransactionCommand>,
+    replies: Vec<Reply>,
+    pipeline: Pipeline,
+) -> Option<Reply> {
     let mut replies = replies.into_iter();
-    for TransactionCommand { args, work, .. } in steps {
-        let reply = match work {
-            Work::Connection => None,
-            Work::Failed(error) => Some(error),
-            Work::Keys | Work::Script(_) => replies.next().filter(|reply| *reply != TOO_LARGE),
-        };
-        router.emit(reply.map_or(Output::Command(args), Output::Reply)).await;
+    let reply_to = |step: &TransactionCommand| match &step.work {
+        Work::Connection => None,
+        Work::Failed(error) => Some(error.clone()),
+        Work::Keys | Work::Script(_) => {
+            replies.next().filter(|reply| pipeline == Pipeline::Continues || *reply != TOO_LARGE)
+        }
+    };
+    let items: Vec<_> = steps.iter().map(reply_to).collect();
+    if items.iter().all(Option::is_some) {
+        return Some(Reply::Array(items.into_iter().flatten().collect()));
     }
-    Ok(Reply::Written)
+    router.mailbox.lock().reply_bytes = items.iter().flatten().map(Reply::size_hint).sum();
+    router.emit(header(steps.iter().map(|step| step.command.access))).await;
+    for (step, item) in steps.into_iter().zip(items) {
+        router.emit(item.map_or(Output::Command(step.args), Output::Reply)).await;
+    }
+    None
 }
 
 /// Begins a reply that is emitted in parts, for commands with these accesses.
@@ -194,11 +215,4 @@ fn header(accesses: impl Iterator<Item = Access>) -> Output {
         writes |= access == Access::Write;
     }
     Output::Transaction { count, access: if writes { Access::Write } else { Access::Read } }
-}
-
-async fn one_by_one(router: &mut Router, commands: impl Iterator<Item = Vec<Bytes>>) -> CommandResult {
-    for args in commands {
-        router.emit(Output::Command(args)).await;
-    }
-    Ok(Reply::Written)
 }

@@ -51,16 +51,14 @@ use mizuya_store::{
     },
     entries::{Key, LookupHint},
     partition::Partition,
-    resp::{Declined, Obstacle, Reply, ReplyWriter},
+    resp::{Declined, Obstacle, Reply},
 };
 use parking_lot::Mutex;
 
 use self::{
     delayed::{Delayed, FetchDeadline},
     execute::{
-        execute, known_command,
-        local_reads::try_local_get,
-        read_from_replica,
+        execute, known_command, read_from_replica,
         scripts::{LocalScript, run_local_script},
     },
     forward::{
@@ -93,12 +91,9 @@ pub const MIN_PREFETCH_BATCH: usize = 4;
 /// A client may have given up a write that has waited this long, and repeated it elsewhere (rule C10, late writes).
 pub const LATE_AFTER: Duration = Duration::from_millis(250);
 
-/// Initial capacity for a reply to another member. Longer replies grow the buffer.
-const SMALL_REPLY: usize = 256;
-
 /// All requests that this member works on.
 pub(crate) struct Requests {
-    queues: Queues,
+    pub(crate) queues: Queues,
     pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
     fences: Fences,
@@ -260,15 +255,6 @@ impl Execution {
     }
 }
 
-/// Which part of an array reply is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListPart {
-    /// The array header, and then all items.
-    Whole,
-    /// Only items, for an array whose header is already written.
-    Items,
-}
-
 /// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not
 /// sent yet. Must be given to [`RequestsApi::send_forwards`](crate::api::RequestsApi::send_forwards) after the last
 /// command.
@@ -334,14 +320,12 @@ impl Requests {
         self.forwards.lock().count() + self.queues.count()
     }
 
-    /// Submits a client's command. Returns `None` if the reply comes later, as an effect. Values may be written
-    /// directly to the client's `writer`.
+    /// Submits a client's command. Returns `None` if the reply comes later, as an effect.
     pub(crate) fn submit(
         &self,
         batch: &mut BatchContext,
         request_id: RequestId,
         routed: RoutedCommand<'_>,
-        mut writer: Option<ReplyWriter<'_>>,
         shared: &Shared,
         effects: &mut Effects,
     ) -> Option<Reply> {
@@ -356,14 +340,9 @@ impl Requests {
             Envelope { options, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         if self.queues.can_execute_locally(&batch.routing, partition) {
-            if let Some(writer) = &mut writer
-                && try_local_get(&routed, clock.now, writer, shared)
-            {
-                return Some(Reply::Written);
-            }
             let mut cx = CallContext { shared, clock, random, effects };
             let deadline = clock + MAX_QUEUE_WAIT;
-            match execute(&Origin::Client(request_id), routed, &self.near_cache, deadline, writer, &mut cx) {
+            match execute(&Origin::Client(request_id), routed, &self.near_cache, deadline, &mut cx) {
                 Execution::Answered { reply, .. }
                     if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
                 {
@@ -380,8 +359,7 @@ impl Requests {
         }
         if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
             let cx = &mut CallContext { shared, clock, random, effects };
-            let writer = writer.as_mut().map(ReplyWriter::reborrow);
-            if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, writer, cx) {
+            if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, cx) {
                 return Some(reply);
             }
         }
@@ -391,7 +369,7 @@ impl Requests {
                 if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
                     shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
                 }
-                return Some(near_cache::reply(value, writer));
+                return Some(Reply::Bulk(value));
             }
             NearCacheLookup::Hot => true,
             NearCacheLookup::Cold => false,
@@ -417,18 +395,6 @@ impl Requests {
         self.serve_in_order(Envelope { options, accepts_long_reply: true, ..request }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
         Some(cx.effects.replies.remove(earlier + own).1)
-    }
-
-    /// Reads keys of the default map atomically, if that needs no other member. Returns false if nothing was done.
-    pub(crate) fn try_local_mget(
-        &self,
-        batch: &mut BatchContext,
-        keys: &[(Partition, &[u8])],
-        part: ListPart,
-        writer: ReplyWriter<'_>,
-        shared: &Shared,
-    ) -> bool {
-        execute::local_reads::try_local_mget(&self.queues, batch, keys, part, writer, shared)
     }
 
     /// Runs `EVAL` or a variant if this member is the primary of its keys, and the script has never needed another
@@ -539,7 +505,7 @@ impl Requests {
 }
 
 /// The reply to a call that can be neither executed nor forwarded now.
-const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
+const NOT_NOW: Reply = Declined::NotNow.reply();
 
 fn overloaded() -> Reply {
     Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")

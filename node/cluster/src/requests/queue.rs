@@ -71,7 +71,7 @@ impl Waiters {
 }
 
 /// One queue per partition.
-pub(super) struct Queues {
+pub(crate) struct Queues {
     by_partition: Box<[Queue]>,
     total: AtomicUsize,
     /// The partition whose queue is served first, so that one with slow commands starves no other.

@@ -4,11 +4,11 @@
 use mizuya_store::{
     commands::request::{KeySet, Request},
     partition::Partition,
-    resp::{Declined, Obstacle, OutputBuffer, Reply},
+    resp::{Declined, Obstacle, Reply},
 };
 
 use super::{
-    Envelope, Execution, LATE_AFTER, Requests, SMALL_REPLY,
+    Envelope, Execution, LATE_AFTER, Requests,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     overloaded,
@@ -55,7 +55,7 @@ impl Requests {
             let ends = request.ends_attempt();
             let last_call = request.call().filter(|_| ends);
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
-                cx.reply(lock.origin, Reply::Declined(Declined::Aborted));
+                cx.reply(lock.origin, Declined::Aborted.reply());
             }
             // The earlier requests may have been served meanwhile.
             let is_next = lanes.is_next(&request) || lanes.lets_call_pass(&request, cx);
@@ -122,9 +122,8 @@ impl Requests {
                 return Err(NotServed::Locked(request, KeySet::default()));
             }
         }
-        let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
         let execution = match &request.body {
-            Request::Command(_) => execute_queued(&request, &self.near_cache, &mut encoded, cx),
+            Request::Command(_) => execute_queued(&request, &self.near_cache, cx),
             Request::Script(_) | Request::Transaction(_) => execute_together(&request, cx),
             Request::Call(call) => RoutedCall { scope: Scope::of(&request), call, wanted: waiters.keys() }.execute(cx),
             Request::KillScripts => {
@@ -132,9 +131,6 @@ impl Requests {
             }
         };
         match execution {
-            Execution::Answered { reply: Reply::Written, near_cache_ms } => {
-                cx.shared.outboxes.reply_encoded(request.origin, encoded, near_cache_ms, cx.effects);
-            }
             Execution::Answered { reply, near_cache_ms } => {
                 self.delayed.reply_or_retry(request, reply, near_cache_ms, cx)
             }
@@ -161,8 +157,7 @@ impl Requests {
                 Ok(()) => {}
                 Err(NotServed::Locked(request, _)) if cx.now() >= request.deadline => {
                     let is_call = request.call().is_some();
-                    let reply =
-                        if is_call { Reply::Declined(Declined::Conflict) } else { still_locked(request.partition) };
+                    let reply = if is_call { Declined::Conflict.reply() } else { still_locked(request.partition) };
                     cx.reply(request.origin, reply);
                 }
                 Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),

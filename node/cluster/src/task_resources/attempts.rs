@@ -145,14 +145,14 @@ impl CommitPart {
     fn take_reply(&mut self, decided: Millis, now: Millis) {
         let CommitProgress::Sent(slot) = &self.progress else { return };
         let Some(reply) = slot.take() else { return };
-        let is_definite = matches!(reply, Reply::Declined(_)) || reply.promises_no_effect();
+        let is_definite = reply.declined().is_some() || reply.promises_no_effect();
         self.is_in_doubt |= !is_definite;
         self.progress = match reply {
             _ if reply == Reply::OK || mutant!("failed_commit_is_ignored") => CommitProgress::Applied,
             // A primary gives up after `SILENCE_LIMIT`. The margin covers a pause just before the decision.
             _ if reply == INHERITED && now < decided + SILENCE_LIMIT / 2 => CommitProgress::Applied,
             _ if reply == INHERITED => CommitProgress::Failed,
-            Reply::Declined(Declined::LeaseExpired) => CommitProgress::Failed,
+            _ if reply.declined() == Some(Declined::LeaseExpired) => CommitProgress::Failed,
             _ if mutant!("commit_is_sent_once") => CommitProgress::Failed,
             _ => CommitProgress::Due(now + REPEAT_AFTER),
         };

@@ -28,7 +28,7 @@ impl Net {
                 source: ReadSource::Primary,
             };
             let request_id = RequestId { connection: 1, request, part: 0 };
-            assert_eq!(node.requests().submit_in_batch(&mut batch, request_id, routed, None, effects), None);
+            assert_eq!(node.requests().submit_in_batch(&mut batch, request_id, routed, effects), None);
         }
         node.requests().send_forwards(&mut batch, effects);
     }

@@ -17,15 +17,17 @@ use bytes::Bytes;
 use mizuya_settings::{Environment, Eviction, Isolation, ReadFrom, quorum::MemberQuorum};
 use mizuya_store::{
     clock::{Clock, Millis},
+    commands::{borrow_args, command_table},
     partition::Partition,
     resp::Reply,
 };
 
 use crate::{
-    NearCacheConfig, Node,
+    NearCacheConfig, Node, ReadSource, RoutedCommand,
     config::{Config, Identity, RepairPolicy},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName, ProtocolRange},
+    protocol::origin::RequestOptions,
     protocol::{message::Message, origin::RequestId},
     topology::{LiveSettings, Topology, electorate::MaxVoters},
 };
@@ -346,4 +348,28 @@ fn a_primary_that_cannot_reach_the_coordinator_tells_it_of_a_lost_copy_through_a
     net.cut.insert((1, 0));
     net.nodes[1].0.peers().stream_down(&a, net.clock, &mut Effects::default());
     assert_eq!(net.set(1, partition), Reply::OK);
+}
+
+impl crate::api::RequestsApi<'_> {
+    /// Submits one command in a batch of its own.
+    fn submit(
+        self,
+        id: RequestId,
+        partition: Partition,
+        args: &[Bytes],
+        clock: Clock,
+        random: u64,
+        effects: &mut Effects,
+    ) -> Option<Reply> {
+        let args = &borrow_args(args);
+        let routed = match command_table::lookup(args) {
+            Ok(command) => RoutedCommand::new(command, partition, RequestOptions::default(), args),
+            Err(error) => return Some(error),
+        };
+        let mut batch = self.begin_batch(clock, random);
+        let reply =
+            self.submit_in_batch(&mut batch, id, RoutedCommand { source: ReadSource::NearCache, ..routed }, effects);
+        self.send_forwards(&mut batch, effects);
+        reply
+    }
 }

@@ -190,7 +190,7 @@ fn a_client_with_a_pending_command_for_the_partition_bypasses_the_near_cache() {
     let submit = |source| {
         let request_id = RequestId { connection: 4, request: 0, part: 0 };
         let batch = &mut net.nodes[0].0.requests().begin_batch(net.clock, 1);
-        net.nodes[0].0.requests().submit_in_batch(batch, request_id, ask(source), None, &mut Effects::default())
+        net.nodes[0].0.requests().submit_in_batch(batch, request_id, ask(source), &mut Effects::default())
     };
     assert_eq!(submit(ReadSource::Primary), None);
     assert_eq!(submit(ReadSource::NearCache), Some(value("old")));

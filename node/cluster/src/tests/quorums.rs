@@ -205,14 +205,20 @@ fn requests_that_wait_are_kept_within_a_bound_and_then_refused() {
     assert!(error.starts_with("OVERLOADED not executed: "), "{error:?}");
 }
 
+fn key_of(partition: Partition, node: &crate::Node) -> String {
+    let mut keys = (0..u32::MAX).map(|number| format!("key{number}"));
+    keys.find(|key| mizuya_store::partition::partition_of(key.as_bytes(), node.config().partitions) == partition)
+        .unwrap()
+}
+
 /// Returns this node's local reply to a list read with one key of this partition.
 fn writer(net: &Net, partition: Partition) -> (bool, Bytes) {
     let node = &net.nodes[0].0;
     let mut output = bytes::BytesMut::new();
     let writer = ReplyWriter { sink: &mut output, protocol: Protocol::Resp2 };
     let answered = node.requests().try_local_mget(
-        &mut node.requests().begin_batch(net.clock, 1),
-        &[(partition, b"key")],
+        &node.requests().begin_batch(net.clock, 1),
+        &[key_of(partition, node).as_bytes()],
         ListPart::Whole,
         writer,
     );
@@ -224,7 +230,8 @@ fn a_value_goes_straight_to_the_client_only_where_this_member_may_answer_alone()
     let mut net = Net::new(3, MemberQuorum::Auto);
     let own = net.held_by(0, 1);
     let other = net.held_by(1, 0);
-    assert_eq!(net.set(0, own), Reply::OK);
+    let key = key_of(own, &net.nodes[0].0);
+    assert_eq!(net.call(0, own, &["SET", &key, "value"]), Reply::OK);
     assert_eq!(writer(&net, own), (true, Bytes::from_static(b"*1\r\n$5\r\nvalue\r\n")));
     assert_eq!(writer(&net, other), (false, Bytes::new()));
     // Without a lease no node answers (rule W7, leases).

@@ -137,7 +137,8 @@ impl Driver {
         options.set_tcp_notsent_lowat(MAX_UNSENT)?;
         // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-        let (peer, local) = (canonical(socket.peer_addr()?), canonical(socket.local_addr()?));
+        let peer = canonical(socket.peer_addr()?);
+        let local = canonical(socket.local_addr()?);
         let ends = Ends { peer, local, transport: stream.transport() };
         let (sender, late_replies) = mpsc::unbounded();
         let id = context.engine.replies().open(sender);

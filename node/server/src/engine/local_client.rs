@@ -110,7 +110,7 @@ impl LocalClient {
         let replies =
             join_all(partitions.map(|partition| self.call_partition(CommandId::Invalidateprefix, partition, &args)))
                 .await;
-        replies.into_iter().find(|reply| matches!(reply, Reply::Error(_))).unwrap_or(Reply::OK)
+        replies.into_iter().find(Reply::is_error).unwrap_or(Reply::OK)
     }
 
     /// Closes the connection. Pending calls return an `OUTCOMEUNKNOWN` error.

@@ -276,7 +276,7 @@ impl TopologyWriter {
             let began = Instant::now();
             match self.folder.claim().and_then(|()| topology_file::try_write(self.folder.path(), topology)) {
                 Ok(()) if began.elapsed() < PROMPT => {
-                    engine.call(|node, clock, _, effects| node.volume().write_loaded(clock, effects));
+                    engine.call(|node, clock, _, effects| node.volume().write_recovered(clock, effects));
                     return true;
                 }
                 Ok(()) => {}

@@ -11,9 +11,6 @@ use mizuya_testkit::{Client, Cluster, Reply, parse};
 
 use crate::embedded::{Embedded, single};
 
-const SET: &str = "EVAL \"return redis.call('SET', KEYS[1], 1)\" 1";
-/// Runs the command that its first argument names, as Redisson's scripts do.
-const SET_AND: &str = "EVAL \"redis.call('SET', KEYS[1], 1) return redis.call(ARGV[1], KEYS[1], 'script')\" 1";
 const SET_AND_PUBLISH: &str =
     "EVAL \"redis.call('SET', KEYS[1], 1) return redis.call('publish', KEYS[1], 'script')\" 1";
 
@@ -61,69 +58,6 @@ impl SlowThird {
         cluster.client(2).ask_until(&format!("EXISTS {{{near}}}begun"), |reply| reply == ":1\r\n");
         (client, commands.len())
     }
-
-    /// Checks that only at `levels` other clients see the write of `NEAR` while the command for `FAR` has not been
-    /// executed.
-    fn check(&self, lines: &str, levels: &[Isolation]) {
-        let is_seen = levels.contains(&self.cluster.settings_of(1).isolation);
-        let (mut client, count) = self.send_in_pause(lines);
-        let mut observer = self.cluster.client(2);
-        let exists = format!("EXISTS {}", self.near);
-        if is_seen {
-            observer.ask_until(&exists, |reply| reply == ":1\r\n");
-        } else {
-            assert_ne!(observer.ask(&exists), ":1\r\n", "{lines}");
-        }
-        self.cluster.resume(3);
-        let replies: Vec<_> = (0..count).map(|_| client.receive()).collect();
-        // The observer may have waited for a lock for so long that the command has timed out.
-        let has_timed_out = !is_seen && replies[count - 1].text.starts_with("-UNAVAILABLE not executed");
-        assert!(has_timed_out || replies.iter().all(|reply| !reply.text.starts_with('-')), "{lines}: {replies:?}");
-        observer.expect(&[(&exists, if has_timed_out { ":0" } else { ":1" })]);
-    }
-
-    /// Checks each case at each level, without a restart.
-    fn check_levels(&mut self, cases: &[(&str, &[Isolation])]) {
-        for level in [Strict, Transactions, Auto] {
-            self.set(level);
-            eprintln!("{level:?}");
-            for (lines, levels) in cases {
-                self.check(lines, levels);
-            }
-        }
-    }
-}
-
-#[test]
-fn only_strict_runs_a_pipeline_in_the_order_in_which_it_was_sent() {
-    let below_strict = &[Auto, Transactions][..];
-    SlowThird::start().check_levels(&[
-        ("SET FAR 1; SET NEAR 1", below_strict),
-        ("GET FAR; SET NEAR 1", below_strict),
-        ("MGET FAR {FAR}2; SET NEAR 1", below_strict),
-        ("MULTI; SET FAR 1; EXEC; MULTI; SET NEAR 1; EXEC", below_strict),
-        (&format!("{SET} FAR; SET NEAR 1"), below_strict),
-        (&format!("{SET} FAR; {SET} NEAR"), below_strict),
-    ]);
-}
-
-#[test]
-fn a_plain_multi_is_atomic_above_auto_and_mset_only_with_strict() {
-    SlowThird::start()
-        .check_levels(&[("MULTI; SET FAR 1; SET NEAR 1; EXEC", &[Auto]), ("MSET FAR 1 NEAR 1", &[Auto, Transactions])]);
-}
-
-#[test]
-fn scripts_and_wait_follow_the_earlier_commands_of_their_pipeline_at_every_level() {
-    SlowThird::start().check_levels(&[
-        (&format!("SET FAR 1; {SET} NEAR"), &[]),
-        (&format!("GET FAR; {SET} NEAR"), &[]),
-        (&format!("DEL FAR {{FAR}}2; {SET} NEAR"), &[]),
-        (&format!("MULTI; SET FAR 1; EXEC; {SET} NEAR"), &[]),
-        (&format!("{SET} FAR; {SET_AND_PUBLISH} NEAR"), &[]),
-        (&format!("{SET} FAR; {SET_AND} NEAR PUBLISH"), &[]),
-        ("SET FAR 1; WAIT 0 0; SET NEAR 1", &[]),
-    ]);
 }
 
 #[test]

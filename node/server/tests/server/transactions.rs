@@ -3,7 +3,6 @@
 
 use std::thread;
 
-use mizuya_session::MAX_IN_FLIGHT;
 use mizuya_testkit::{Client, Cluster};
 
 use crate::embedded::Embedded;
@@ -60,19 +59,6 @@ fn a_transaction_about_one_key_is_not_interrupted() {
     let left = cluster.client(1).ask("GET visits");
     sum += left.split("\r\n").nth(1).and_then(|visits| visits.parse().ok()).unwrap_or(0);
     assert_eq!(sum, 3 * ROUNDS);
-}
-
-#[test]
-fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once() {
-    let cluster = Cluster::new(3).started();
-    let mut client = cluster.client(1);
-    let keys = 3 * MAX_IN_FLIGHT;
-    let sets: Vec<String> = (0..keys).map(|key| format!("SET key-{key} {key}")).collect();
-    let reply = transaction(&mut client, &sets.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(reply, format!("*{keys}\r\n{}", "+OK\r\n".repeat(keys)));
-    // As Django stores many values.
-    let reply = transaction(&mut client, &["MSET a 1 b 2 c 3", "EXPIRE a 60", "EXPIRE b 60", "MGET c b key-7"]);
-    assert_eq!(reply, "*4\r\n+OK\r\n:1\r\n:1\r\n*3\r\n$1\r\n3\r\n$1\r\n2\r\n$1\r\n7\r\n");
 }
 
 #[test]

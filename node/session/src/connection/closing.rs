@@ -52,12 +52,12 @@ impl Connection {
             _ if self.session.client().is_killed() => return Step::Fail("the connection was killed"),
             State::Flushing { until, discarded } => {
                 *discarded += read;
-                let (until, discarded) = (*until, *discarded);
+                let discarded = *discarded;
                 self.has_input_ended |= discarded >= Linger::LONG.1;
                 if !self.session.has_output() {
                     return self.shut_down(discarded);
                 }
-                if now >= until || self.session.is_broken() {
+                if now >= *until || self.session.is_broken() {
                     return Step::Fail("the client doesn't read its last replies");
                 }
             }

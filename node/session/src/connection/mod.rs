@@ -361,7 +361,7 @@ impl Connection {
         if polls && !wait.is_throttled {
             wait.shorten(POLL);
         }
-        for deadline in [delayed_until, ends, self.session.task_deadline()].into_iter().flatten() {
+        for deadline in [delayed_until, ends, self.session.deadline()].into_iter().flatten() {
             wait.shorten(self.time_until(deadline));
         }
         if let State::Open { is_idle } = &mut self.state {

@@ -1,4 +1,4 @@
-//! Routes and executes a command: on the connection, on one partition, on several in parallel, or as a task.
+//! Admits a command, and carries out its [plan](super::plan).
 
 use std::sync::atomic::Ordering;
 
@@ -11,9 +11,9 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
+        Access, Args, ReplyMerge, Route, Split, borrow_args,
         command_table::{self, Command, CommandId},
-        copy_args, http_keys, partition,
+        copy_args, http_keys,
         request::size_of_args,
         transaction::only_partition,
     },
@@ -28,9 +28,9 @@ use super::{
     Dispatch, Session,
     confirmation::{Confirmation, InterestReply},
     loads,
-    long_list::{MgetParts, is_long_list},
     outbox::CloseState,
     parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
+    plan::{Plan, Planner, is_long_list},
     subscriptions::{publish_weight, reply_for_subscriber},
     tasks::script_request,
     tracking::{self, is_tracked, is_tracking_command},
@@ -180,16 +180,8 @@ impl Session {
 
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
-        let is_long_list = is_long_list(command, args.len());
-        if command.id == CommandId::Mget && !is_long_list && self.try_local_mget(batch, args, ListPart::Whole) {
-            return Dispatch::Accepted;
-        }
-        if self.is_strict() && self.needs_isolation(command, args) && !mutant!("strict_splits_a_command") {
-            self.start(batch, Task::several_keys(self.task_context(), command, args));
-            return Dispatch::Accepted;
-        }
-        if is_long_list {
-            self.start(batch, Task::long_list(self.task_context(), args));
+        let is_short_mget = command.id == CommandId::Mget && !is_long_list(command, args);
+        if is_short_mget && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
         }
         if command.id == CommandId::Watch
@@ -198,83 +190,41 @@ impl Session {
             self.answer(error);
             return Dispatch::Accepted;
         }
-        if command.id == CommandId::Mget && batch.has_loads {
-            return self.execute_list(batch, args, ReplyMerge::InOrder).unwrap_or_else(|error| {
-                self.answer(error);
-                Dispatch::Accepted
-            });
+        match self.planner().plan(command, args) {
+            Err(error) => self.answer(error),
+            Ok(plan) if self.awaits_earlier_commands(command, args, &plan) => return Dispatch::MustWait,
+            Ok(Plan::Connection) => self.execute_in_session(batch, command, args),
+            Ok(Plan::Whole(partition)) => return self.execute_on_partition(batch, command, partition, None, args),
+            Ok(Plan::Parts(split)) => return self.execute_in_parts(batch, command, split),
+            Ok(Plan::Steps(list)) => self.waits.push(Wait::List(list)),
+            Ok(Plan::Isolated) => self.start(batch, Task::isolated(self.task_context(), command, args)),
+            Ok(Plan::Task(Route::Script)) if self.try_local_script(batch, command, args) => {}
+            Ok(Plan::Task(route)) => self.start(batch, Task::command(self.task_context(), command, args, route)),
         }
-        match commands::route(command, args, self.port.backend.partitions()) {
-            Ok(route) if self.awaits_earlier_commands(command, args, &route) => Dispatch::MustWait,
-            Ok(route) => self.execute_routed(batch, command, args, route),
-            Err(error) => {
-                self.answer(error);
-                Dispatch::Accepted
-            }
-        }
+        Dispatch::Accepted
+    }
+
+    pub(super) fn planner(&self) -> Planner<'_> {
+        Planner { backend: &self.port.backend, database: self.database, is_restricted: !self.login.is_unrestricted() }
     }
 
     /// Whether a command must wait until earlier commands of the connection are answered.
-    fn awaits_earlier_commands(&self, command: &Command, args: &Args<'_>, route: &Route<'_>) -> bool {
+    fn awaits_earlier_commands(&self, command: &Command, args: &Args<'_>, plan: &Plan<'_>) -> bool {
         let queue = self.outbox.queue();
-        match route {
+        match plan {
             // `WAIT` covers earlier writes, and earlier commands must still see the old subscriptions. Statistics of
             // all nodes must reflect every earlier command.
-            Route::Connection => {
+            Plan::Connection => {
                 (command.id == CommandId::Wait || command.changes_subscriptions()) && !queue.awaited().is_empty()
                     || may_ask_all_nodes(command, args) && !queue.is_empty()
             }
             // Subscribers must see the connection's earlier writes (rule P2, order after writes).
-            Route::Partition(partition) => command.is_publish() && !queue.awaited().has_only(*partition),
-            Route::Script => self.would_script_overtake(command, args),
-            Route::Split(..) | Route::CrossSlot(_) | Route::AllPartitions(_) | Route::Scan(_) => false,
-        }
-    }
-
-    /// Executes a command directly if its route allows that, and otherwise as a task.
-    fn execute_routed(
-        &mut self,
-        batch: &mut Batch,
-        command: &'static Command,
-        args: &Args<'_>,
-        route: Route<'_>,
-    ) -> Dispatch {
-        if command.needs_task {
-            return self.execute_as_task(batch, command, args, route);
-        }
-        match route {
-            Route::Connection => {
-                self.execute_in_session(batch, command, args);
-                Dispatch::Accepted
+            Plan::Whole(partition) => {
+                command.is_publish() && !queue.awaited().has_only(*partition) && !mutant!("message_overtakes_a_write")
             }
-            Route::Partition(partition) => self.execute_on_partition(batch, command, partition, None, args),
-            Route::Split(parts, merge) if command.id == CommandId::Mget || args.len() <= MAX_KEYS_AT_ONCE => {
-                let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
-                self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part])
-            }
-            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted
-            // user's `RANDOMKEY`, whose task hides keys that the user may not read.
-            Route::AllPartitions(merge)
-                if command.access == Access::Read
-                    && (command.id != CommandId::Randomkey || self.login.is_unrestricted()) =>
-            {
-                let all: Vec<_> = (0..self.port.backend.partitions()).map(Partition).collect();
-                self.execute_in_parts(batch, command, &all, merge, |_| args)
-            }
-            Route::Script if self.try_local_script(batch, command, args) => Dispatch::Accepted,
-            route => self.execute_as_task(batch, command, args, route),
+            Plan::Task(Route::Script) => self.would_script_overtake(command, args),
+            Plan::Parts(_) | Plan::Steps(_) | Plan::Isolated | Plan::Task(_) => false,
         }
-    }
-
-    fn execute_as_task(
-        &mut self,
-        batch: &mut Batch,
-        command: &'static Command,
-        args: &Args<'_>,
-        route: Route<'_>,
-    ) -> Dispatch {
-        self.start(batch, Task::command(self.task_context(), command, args, route));
-        Dispatch::Accepted
     }
 
     /// Executes a command that needs no partition.
@@ -305,22 +255,6 @@ impl Session {
     #[inline]
     pub(super) fn request_options(&self) -> RequestOptions {
         RequestOptions { database: self.database, no_touch: self.client.no_touch.load(Ordering::Relaxed) }
-    }
-
-    #[inline]
-    fn is_strict(&self) -> bool {
-        self.port.backend.node().task_resources().isolation() == Isolation::Strict
-    }
-
-    /// Whether `isolation: strict` has to isolate a command that other levels split into parts (rule X11, levels). Only
-    /// the loader writes loaded keys, and an isolated read could not load them.
-    fn needs_isolation(&self, command: &Command, args: &Args<'_>) -> bool {
-        let backend = &self.port.backend;
-        command.is_isolated_when_strict()
-            && !(command.id == CommandId::Mget
-                && args[1..].iter().all(|key| loads::is_loadable(backend, self.database, key)))
-            && (is_long_list(command, args.len())
-                || matches!(commands::route(command, args, backend.partitions()), Ok(Route::Split(..))))
     }
 
     /// Whether a script of one partition has to wait for the connection's earlier commands in other partitions (rule
@@ -416,19 +350,11 @@ impl Session {
     }
 
     /// Writes the values of an `MGET` directly from the store to the output. Returns false, without any effect, if this
-    /// fast path doesn't apply.
-    pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
-        if !self.outbox.queue().is_empty() || self.request_options() != RequestOptions::default() {
-            return false;
-        }
-        let partition = |key: &&'a [u8]| Some((partition(key, self.port.backend.partitions()).ok()?, *key));
-        let Some(keys) = args[1..].iter().map(partition).collect::<Option<SmallVec<[_; 64]>>>() else { return false };
-        let writer = self.outbox.writer();
-        let is_written = self.port.backend.try_local_mget(batch, &keys, part, writer);
-        if is_written {
-            self.answer(Reply::Written);
-        }
-        is_written
+    /// fast way doesn't apply.
+    pub(super) fn try_local_mget(&mut self, batch: &Batch, args: &Args<'_>, part: ListPart) -> bool {
+        let requests = self.port.backend.node().requests();
+        self.request_options() == RequestOptions::default()
+            && self.outbox.write_directly(|writer| requests.try_local_mget(&batch.context, &args[1..], part, writer))
     }
 
     /// Executes `EVAL` or one of its variants on this node, if it is the primary of the keys (rule C6, scripts).
@@ -463,11 +389,14 @@ impl Session {
         if awaited.is_empty() {
             return true;
         }
-        if self.is_strict() && !matches!(partitions, [partition] if awaited.has_only(*partition)) {
+        let node = self.port.backend.node();
+        if node.task_resources().isolation() == Isolation::Strict
+            && !matches!(partitions, [partition] if awaited.has_only(*partition))
+            && !mutant!("strict_reorders_partitions")
+        {
             return false;
         }
-        let epoch = self.port.backend.node().epoch();
-        partitions.iter().all(|partition| awaited.may_send(*partition, epoch))
+        partitions.iter().all(|partition| awaited.may_send(*partition, node.epoch()))
     }
 
     /// Submits a command for one partition to the backend, which executes, forwards or queues it. Answers the command
@@ -492,9 +421,11 @@ impl Session {
             source: self.outbox.queue().awaited().read_source(partition, source),
             ..RoutedCommand::new(command, partition, self.request_options(), args)
         };
-        // Only the reply to the oldest command can be written directly.
-        let writer = self.outbox.queue().is_empty().then_some(self.outbox.writer());
-        let mut reply = self.port.backend.submit_in_batch(batch, request_id, request, writer);
+        let requests = self.port.backend.node().requests();
+        if self.outbox.write_directly(|writer| requests.try_local_read(&batch.context, &request, writer)) {
+            return Dispatch::Accepted;
+        }
+        let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
         if let Some(reply) = reply.take_if(|reply| !reply.needs_load()) {
             self.answer(reply);
         } else {
@@ -534,52 +465,37 @@ impl Session {
         self.outbox.push_pending(parts, epoch);
     }
 
-    /// Sends the parts of an `MGET` to their partitions. `merge` takes the positions of each part's keys.
-    pub(super) fn execute_list(
-        &mut self,
-        batch: &mut Batch,
-        args: &Args<'_>,
-        merge: fn(Vec<Vec<usize>>) -> ReplyMerge,
-    ) -> Result<Dispatch, Reply> {
-        let command = CommandId::Mget.row();
-        let MgetParts { partitions, requests, positions } = MgetParts::split(&self.port.backend, self.database, args)?;
-        Ok(self.execute_in_parts(batch, command, &partitions, merge(positions), |part| &requests[part]))
-    }
-
-    /// Sends one part of a command to each of the partitions. `args` returns a part's arguments by its index.
-    fn execute_in_parts<'a>(
+    /// Sends each part of a command to its partition.
+    pub(super) fn execute_in_parts(
         &mut self,
         batch: &mut Batch,
         command: &'static Command,
-        partitions: &[Partition],
-        merge: ReplyMerge,
-        args: impl Fn(usize) -> &'a Args<'a>,
+        split: Split<'_>,
     ) -> Dispatch {
-        if !self.may_send(partitions) {
+        let Split { parts, merge } = split;
+        let partitions: SmallVec<_> = parts.iter().map(|(partition, _)| *partition).collect();
+        if !self.may_send(&partitions) {
             return Dispatch::MustWait;
         }
-        let submit = |(part, partition): (usize, &Partition)| {
+        let mut replies = SmallVec::with_capacity(parts.len());
+        let mut misses = Vec::new();
+        for (part, (partition, args)) in parts.iter().enumerate() {
+            let request_id = self.request_id(part as u32);
             let request = RoutedCommand {
                 source: self.outbox.queue().awaited().read_source(*partition, ReadSource::Replica),
-                ..RoutedCommand::new(command, *partition, self.request_options(), args(part))
+                ..RoutedCommand::new(command, *partition, self.request_options(), args)
             };
-            self.port.backend.submit_in_batch(batch, self.request_id(part as u32), request, None)
-        };
-        let mut replies: SmallVec<[Option<Reply>; 1]> = partitions.iter().enumerate().map(submit).collect();
-        let mut misses = Vec::new();
-        for (part, reply) in replies.iter_mut().enumerate() {
-            misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (self.request_id(part as u32), miss)));
+            let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
+            misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (request_id, miss)));
             if reply.is_none() && batch.has_loads {
-                let request_id = self.request_id(part as u32);
-                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args(part));
+                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args);
             }
+            replies.push(reply.map(PartReply::Here));
         }
         let is_answered = replies.iter().all(Option::is_some);
-        let replies = replies.into_iter().map(|reply| reply.map(PartReply::Here)).collect();
         let values = merge.positions().map_or(1, |positions| positions.iter().map(|part| part.len() as u32).sum());
-        let request_bytes =
-            (0..partitions.len()).map(|part| size_of_args(args(part)) as u32).fold(0, u32::saturating_add);
-        let parts = Parts { partitions: partitions.into(), replies, merge: Some(merge), values, request_bytes };
+        let request_bytes = parts.iter().map(|(_, args)| size_of_args(args) as u32).fold(0, u32::saturating_add);
+        let parts = Parts { partitions, replies, merge: Some(merge), values, request_bytes };
         if is_answered {
             self.outbox.push_answered(parts, &self.port.command_stats);
         } else {

@@ -141,6 +141,17 @@ impl Outbox {
         ReplyWriter { sink: &mut self.output, protocol: self.protocol }
     }
 
+    /// Lets `write` answer the newest command, if no earlier reply is pending. Returns whether it did.
+    #[allow(clippy::inline_always)] // the call would cost a pipelined `GET` one percent
+    #[inline(always)]
+    pub(super) fn write_directly(&mut self, write: impl FnOnce(ReplyWriter<'_>) -> bool) -> bool {
+        let is_written = self.queue.is_empty() && write(self.writer());
+        if is_written {
+            self.queue.skip();
+        }
+        is_written
+    }
+
     /// Answers the newest command.
     #[inline]
     pub(super) fn push_ready(&mut self, reply: Reply, stats: &CommandStats) {
@@ -185,6 +196,13 @@ impl Outbox {
 
     pub(super) fn write_push(&mut self, push: &Reply) {
         self.queue.push_shared(push, self.protocol, &mut self.output);
+    }
+
+    /// Writes a push before the queued replies, unless the client isn't reading anyway.
+    pub(super) fn write_ahead(&mut self, push: &Reply) {
+        if !self.output.has_remaining() {
+            push.encode(self.protocol, &mut self.output);
+        }
     }
 
     /// Writes more of a long reply if the client has read the output, and fetches the next piece from the member that

@@ -196,13 +196,15 @@ impl PushState {
     }
 
     /// Writes a push from the mailbox, if the connection still wants it and its user's ACL allows it.
-    pub(super) fn write(&self, push: &Push, login: &Login, database: Database, outbox: &mut Outbox) {
+    pub(super) fn write(&mut self, push: &Push, login: &Login, database: Database, outbox: &mut Outbox) {
         match push.kind {
             PushKind::Message if self.accepts_message(push, login, outbox) => outbox.write_message(push),
-            PushKind::Invalidation { broadcast_in } if self.tracking().is_some() => {
+            PushKind::Message => {}
+            PushKind::Invalidation { broadcast_in } => {
+                let Some(tracking) = self.tracking_mut() else { return };
                 write_invalidation(&push.reply, broadcast_in, login, outbox);
+                tracking.wait_behind(outbox.queue().next_request());
             }
-            PushKind::Message | PushKind::Invalidation { .. } => {}
             PushKind::MonitorLine => monitor::write_line(&push.reply, login, database, outbox),
         }
     }

@@ -12,8 +12,7 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     commands::{
-        Access, Args, ReplyMerge, borrow_args,
-        command_table::{self, CommandId},
+        Access, Args, ReplyMerge, Split, borrow_args, command_table, request::unexpected_reply,
         transaction::CommandQueue,
     },
     partition::Partition,
@@ -23,6 +22,7 @@ use mizuya_store::{
 use super::{
     Dispatch, Session,
     outbox::CloseState,
+    plan::LongList,
     waits::{OF_TASK, Wait, advance},
 };
 use crate::{
@@ -59,7 +59,7 @@ impl Session {
         };
         let request = SingleRequest { is_script: task.is_script, ..script_request(partition, task.request_bytes) };
         match advance(&self.port.backend, batch, &mut self.jobs, task) {
-            Ok(reply) => self.answer(reply),
+            Ok(reply) => self.answer(reply.unwrap_or_else(unexpected_reply)),
             Err((wait, _)) => {
                 self.outbox.push_single(request, batch.context.epoch());
                 self.waits.push_pipelined(wait);
@@ -79,13 +79,7 @@ impl Session {
         if let Some(tracking) = self.pushes.tracking() {
             tracking.track_transaction(&self.port, self.client.id, &queue, &mut self.outbox);
         }
-        let context = self.task_context();
-        let task = match queue.partition_of_short_writes(self.port.backend.partitions()).filter(|_| watched.is_empty())
-        {
-            Some(partition) => Task::short_transaction(context, queue, partition),
-            None => Task::transaction(context, queue, watched),
-        };
-        self.start(batch, task);
+        self.start(batch, Task::transaction(self.task_context(), queue, watched));
     }
 
     /// Closes the connection after the reply to the present command, or to the transaction that contains it.
@@ -107,7 +101,7 @@ impl Session {
                         RequestId { connection: self.client.id, request: task.number() & !OF_TASK, part: 0 };
                     match advance(&self.port.backend, batch, &mut self.jobs, task) {
                         Ok(reply) => {
-                            self.receive_reply(request_id, LateReply::Whole(reply));
+                            self.receive_reply(request_id, LateReply::Whole(reply.unwrap_or_else(unexpected_reply)));
                             // A long reply may be the next one now, and nothing else would start it.
                             self.outbox.continue_long_reply(&self.port);
                         }
@@ -147,7 +141,7 @@ impl Session {
                     if !self.waits.is_blocked() {
                         self.outbox.set_scope(ReplyScope::Request);
                     }
-                    if reply != Reply::Written {
+                    if let Some(reply) = reply {
                         self.answer(reply);
                     }
                     return true;
@@ -158,6 +152,11 @@ impl Session {
                 Ok(()) => return true,
                 Err(output) => (Wait::Output(output), None),
             },
+            Err(Wait::List(_)) if self.outbox.discards() => return true,
+            Err(Wait::List(list)) if self.may_emit(batch) && self.outbox.queue().is_empty() => {
+                self.read_step(batch, list);
+                return true;
+            }
             Err(Wait::Nodes) if self.outbox.queue().is_empty() => return true,
             Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards() => return true,
             Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {
@@ -172,27 +171,27 @@ impl Session {
         true
     }
 
+    /// Whether the client has read enough for the next part of a reply.
+    fn may_emit(&mut self, batch: &mut Batch) -> bool {
+        batch.effects.work += OUTPUT_WORK;
+        let is_within_limits = self.outbox.is_within_limits(&self.port.memory, &self.login);
+        if !is_within_limits {
+            self.outbox.wait_for_reader();
+        }
+        is_within_limits
+    }
+
     /// Handles a task's output or a deferred command. Returns it as `Err` if it still has to wait.
     fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
-        if !self.outbox.is_within_limits(&self.port.memory, &self.login) {
-            self.outbox.wait_for_reader();
+        if !self.may_emit(batch) {
             return Err(output);
         }
-        batch.effects.work += OUTPUT_WORK;
         match output {
             Output::Reply(reply) => self.answer(reply),
             Output::Watched(keys) => self.transaction.add_watched(keys),
             Output::Transaction { count, access } => {
                 self.answer(Reply::ArrayHeader(count));
-                if access == Access::Write {
-                    self.outbox.set_scope(ReplyScope::Transaction);
-                }
-            }
-            Output::Items { .. } if self.outbox.discards() => self.waits.abandon_top(&self.port.backend),
-            Output::Items { args, length } => {
-                if self.read_items(batch, &borrow_args(&args), length) == Dispatch::MustWait {
-                    return Err(Output::Items { args, length });
-                }
+                self.outbox.set_scope(if access == Access::Write { ReplyScope::Transaction } else { ReplyScope::Item });
             }
             Output::Command(args) => {
                 if self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
@@ -215,29 +214,31 @@ impl Session {
         }
     }
 
-    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
-    /// first keys.
-    fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Dispatch {
-        let command = CommandId::Mget.row();
-        if !self.outbox.queue().is_empty() {
-            return Dispatch::MustWait;
-        }
-        if let Some(length) = length {
+    /// Reads the next keys of a long `MGET`. All values before them must be written.
+    fn read_step(&mut self, batch: &mut Batch, mut list: LongList) {
+        let Some((command, args)) = list.steps.pop() else { return };
+        let args = &borrow_args(&args);
+        if let Some(length) = list.length.take() {
             // Permissions may have changed while the command waited.
             if let Err(error) = self.authorizer().check(batch, self.database, command, args) {
-                self.answer(error);
-                self.waits.abandon_top(&self.port.backend);
-                return Dispatch::Accepted;
+                return self.answer(error);
             }
             self.outbox.writer().array(length);
-        }
-        if !self.try_local_mget(batch, args, ListPart::Items) {
-            if self.execute_list(batch, args, ReplyMerge::NextItems).is_err() {
-                self.outbox.close(CloseState::Broken);
+            if !self.waits.is_blocked() {
+                self.outbox.set_scope(ReplyScope::Item);
             }
+        }
+        if !self.try_local_mget(batch, args, ListPart::Items)
+            && let Ok(Split { parts, merge: ReplyMerge::InOrder(positions) }) = self.planner().split_list(args)
+        {
+            self.execute_in_parts(batch, command, Split { parts, merge: ReplyMerge::NextItems(positions) });
             // If a part has already failed, no late reply will arrive, so continue here.
             self.outbox.continue_long_reply(&self.port);
         }
-        Dispatch::Accepted
+        if !list.steps.is_empty() {
+            self.waits.push(Wait::List(list));
+        } else if !self.waits.is_blocked() {
+            self.outbox.set_scope(ReplyScope::Request);
+        }
     }
 }

@@ -1,15 +1,17 @@
 //! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6,
 //! tracking).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::protocol::event::InterestTicket;
 use mizuya_store::{
+    clock::Millis,
     commands::{
         Access, Args, Database, MAX_KEY_BYTES,
         command_table::{Command, CommandId},
         transaction::CommandQueue,
     },
+    mutant,
     resp::Reply,
 };
 
@@ -26,17 +28,23 @@ use crate::{
 
 /// Keys of one command that are tracked under one lock.
 const KEYS_AT_ONCE: usize = 256;
+/// How long an invalidation may wait for the replies before it.
+const MAX_WAIT: Duration = Duration::from_millis(100);
 
 /// The tracking of a connection between `CLIENT TRACKING ON` and `OFF`.
 pub(super) struct ClientTracking {
     options: TrackingOptions,
+    /// The newest invalidation reaches the output when this many requests have.
+    behind: u64,
+    /// While an invalidation waits: when it is overdue, and its `behind`.
+    overdue: Option<(Millis, u64)>,
 }
 
 impl ClientTracking {
     /// Registers the mailbox for invalidations. `ticket` is the result of adding the options' interests.
     pub(super) fn enable(port: &Port, mailbox: Arc<Mailbox>, options: TrackingOptions, ticket: InterestTicket) -> Self {
         port.pushes.trackers.enable(mailbox, options.listener.clone(), ticket, &port.backend);
-        Self { options }
+        Self { options, behind: 0, overdue: None }
     }
 
     /// Unregisters the connection, and removes its interests.
@@ -49,6 +57,32 @@ impl ClientTracking {
 
     pub(super) fn options(&self) -> &TrackingOptions {
         &self.options
+    }
+
+    /// Records that an invalidation can't be written before this many requests are.
+    pub(super) fn wait_behind(&mut self, requests: u64) {
+        self.behind = requests;
+    }
+
+    /// Invalidates everything at once, if an invalidation has waited too long behind a command, whose primary may be
+    /// unreachable for seconds (rule I5, missed changes). The invalidation still follows that command's reply.
+    pub(super) fn overtake_slow_commands(&mut self, outbox: &mut Outbox, now: Millis) {
+        let written = outbox.queue().written_requests();
+        if let Some((_, behind)) = self.overdue.take_if(|(at, _)| now >= *at || self.behind <= written)
+            && behind > written
+            && outbox.queue().is_between_replies()
+            && !mutant!("invalidation_waits_for_slow_commands")
+        {
+            outbox.write_ahead(&invalidate(Reply::Nil));
+        }
+        if self.behind > written {
+            self.overdue.get_or_insert((now + MAX_WAIT, self.behind));
+        }
+    }
+
+    /// Returns when to call [`Self::overtake_slow_commands`] again.
+    pub(super) fn deadline(&self) -> Option<Millis> {
+        self.overdue.map(|(at, _)| at)
     }
 
     /// Answers `CLIENT CACHING`, whose argument is valid only in `mode`.

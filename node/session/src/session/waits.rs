@@ -8,7 +8,7 @@ use mizuya_cluster::{
 };
 use mizuya_store::{clock::Millis, commands::request::size_of_args, mutant, resp::Reply};
 
-use super::confirmation::Confirmation;
+use super::{confirmation::Confirmation, plan::LongList};
 use crate::{
     backend::{Backend, Batch, LateReply},
     jobs::Job,
@@ -29,6 +29,8 @@ pub(super) enum Wait {
     Turn(Task),
     /// The task waits for the replies to its requests, or for `until`.
     Replies { task: Task, until: Option<Millis> },
+    /// The next step of a long `MGET` waits until the client has read the values before it.
+    List(LongList),
     /// A command waits for the replies of all nodes.
     Nodes,
     /// A command waits until all members know the connection's interests.
@@ -38,7 +40,7 @@ pub(super) enum Wait {
 impl Wait {
     fn task(&mut self) -> Option<&mut Task> {
         match self {
-            Self::Output(_) | Self::Nodes | Self::Interests(_) => None,
+            Self::Output(_) | Self::List(_) | Self::Nodes | Self::Interests(_) => None,
             Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => Some(task),
         }
     }
@@ -46,6 +48,7 @@ impl Wait {
     fn bytes(&self) -> usize {
         match self {
             Self::Output(Output::Command(args)) => size_of_args(args),
+            Self::List(list) => list.steps.bytes(),
             Self::Output(_) | Self::Nodes | Self::Interests(_) => 0,
             Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => task.request_bytes,
         }
@@ -58,13 +61,6 @@ impl Wait {
             Self::Replies { task, until: Some(until) } if now >= until => Ok(task),
             Self::Turn(task) => Ok(task),
             wait => Err(wait),
-        }
-    }
-
-    /// Releases the locks of the task, if there is one.
-    fn abandon(self, backend: &Backend) {
-        if let Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } = self {
-            backend.call(|node, clock, _, effects| node.requests().abandon(task, clock, effects));
         }
     }
 }
@@ -206,29 +202,24 @@ impl Waits {
         None
     }
 
-    /// Stops the task on top of the stack, whose output the connection has refused.
-    pub(super) fn abandon_top(&mut self, backend: &Backend) {
-        if let Some(wait) = self.pop() {
-            wait.abandon(backend);
-        }
-    }
-
     /// Releases the locks of all tasks.
     pub(super) fn abandon_all(&mut self, backend: &Backend) {
-        if let Some(waits) = self.0.take() {
-            waits.stack.into_iter().chain(waits.pipelined).for_each(|wait| wait.abandon(backend));
+        for wait in self.0.take().into_iter().flat_map(|waits| waits.stack.into_iter().chain(waits.pipelined)) {
+            if let Wait::Begin(task) | Wait::Turn(task) | Wait::Replies { task, .. } = wait {
+                backend.call(|node, clock, _, effects| node.requests().abandon(task, clock, effects));
+            }
         }
     }
 }
 
-/// Runs a task until it stops. Returns the task's reply, or else its wait and its output.
+/// Runs a task until it stops. Returns the task's reply, unless it was emitted, or else its wait and its output.
 #[expect(clippy::result_large_err, reason = "the task is given back, which a box would make slower")]
 pub(super) fn advance(
     backend: &Backend,
     batch: &mut Batch,
     jobs: &mut VecDeque<Job>,
     mut task: Task,
-) -> Result<Reply, (Wait, Option<Output>)> {
+) -> Result<Option<Reply>, (Wait, Option<Output>)> {
     // The task's requests must not overtake the connection's earlier commands.
     backend.node().requests().send_forwards(&mut batch.context, &mut batch.effects);
     Err(match backend.node().requests().advance(&mut task, batch.context.clock(), &mut batch.effects) {

@@ -192,13 +192,17 @@ impl Cluster {
                 self.shut_down(host);
                 return None;
             }
+        } else if self.nodes.process(host)?.is_port_closed {
+            if self.drain_sockets(host) && progress.drained {
+                self.finish_leave(host);
+                departure.leaving_since = Some(now);
+            }
         } else if matches!(state, Some(MemberState::Leaving(_))) {
             let may_leave =
                 self.nodes.is_empty(host) && departure.cancelled_at.is_none() && self.others_are_active(host);
-            if may_leave && self.drain_sockets(host) {
+            if may_leave {
                 self.begin_leave(host, Intent::Restart);
-                self.finish_leave(host);
-                departure.leaving_since = Some(now);
+                self.drain_sockets(host);
             }
         } else if repeats {
             self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Leaving(Intent::Depart)));

@@ -160,9 +160,7 @@ impl Cache {
     pub(super) fn send_to(&mut self, host: usize, commands: &[Vec<Bytes>]) -> Vec<Reply> {
         self.cluster.answers.clear();
         for command in commands {
-            let random = self.cluster.world.rng.random();
-            let reply = self.cluster.execute_with(random, host, command);
-            self.cluster.answers.extend(reply);
+            self.cluster.begin(host, command);
         }
         while self.cluster.answers.len() < commands.len() && self.cluster.nodes.node(host).is_some() {
             self.run_for(10);
@@ -319,7 +317,7 @@ impl Cache {
     /// Waits until the cluster has recovered, and returns the keys that it has lost since the last call.
     #[track_caller]
     pub(super) fn lost(&mut self) -> Vec<Bytes> {
-        self.cluster.wait_until("no node is paused", |c| c.nodes.processes().all(|process| !process.is_paused));
+        self.cluster.wait_until("no node is paused", |c| c.nodes.processes().all(|process| process.pause.is_none()));
         let mut ballot = None;
         while ballot != self.cluster.nodes.topology().map(|topology| topology.ballot) || !self.cluster.is_healthy() {
             self.cluster.wait_until_healthy();

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, ops::Range};
 
 use bytes::Bytes;
 
-use super::{Args, CommandOutcome, Context, Lookup, MAX_VALUE_BYTES, errors, write_value};
+use super::{Args, CommandOutcome, Context, MAX_VALUE_BYTES, errors};
 use crate::{
     clock::Millis,
     entries::{
@@ -21,7 +21,7 @@ use crate::{
         collection::{CollectionView, Elements, Excerpt, Kind},
         overwritten,
     },
-    resp::{Listing, Reply, ReplyWriter, Shape, integer},
+    resp::{Listing, Reply, Shape, integer},
     rules::Visibility,
     version::Version,
 };
@@ -42,9 +42,8 @@ pub(super) fn check_elements_at_once(count: usize) -> Result<(), Reply> {
     if count <= MAX_ELEMENTS_AT_ONCE {
         return Ok(());
     }
-    Err(Reply::error(format!(
-        "{}, copy or combine at most {MAX_ELEMENTS_AT_ONCE} elements; split the command",
-        errors::TOO_MUCH_AT_ONCE
+    Err(Reply::limit(format!(
+        "ERR a command can change, copy or combine at most {MAX_ELEMENTS_AT_ONCE} elements; split the command"
     )))
 }
 
@@ -53,9 +52,8 @@ pub(super) fn check_bytes_at_once(bytes: usize) -> Result<(), Reply> {
     if bytes <= MAX_VALUE_BYTES {
         return Ok(());
     }
-    Err(Reply::error(format!(
-        "{} or copy at most {} MiB of a hash, set or list; work on it in parts",
-        errors::TOO_MUCH_AT_ONCE,
+    Err(Reply::limit(format!(
+        "ERR a command can change or copy at most {} MiB of a hash, set or list; work on it in parts",
         MAX_VALUE_BYTES >> 20
     )))
 }
@@ -166,7 +164,6 @@ pub(crate) struct CommandCall<'a, 's> {
     pub(super) map: &'a [u8],
     pub(super) database: Database,
     pub(super) outcome: &'s mut CommandOutcome<'a>,
-    pub(super) writer: Option<ReplyWriter<'s>>,
     /// The value being written was read from the database after the key's last deletion.
     pub(super) is_up_to_date: bool,
     /// Tags for the values that the command sets.
@@ -245,48 +242,6 @@ impl<'a> CommandCall<'a, '_> {
                 bytes: args.iter().map(|arg| arg.len()).sum(),
             });
         }
-    }
-
-    /// Replies with a key's value. With a [`ReplyWriter`], writes the value directly, which saves a copy.
-    pub(super) fn reply_value(&mut self, key: &'a [u8]) -> Reply {
-        let Some(mut writer) = self.writer.take() else {
-            return match self.lookup_served(key) {
-                Served::Value(value) => Reply::Bulk(value),
-                Served::Nothing => Reply::Nil,
-                Served::WrongKind => errors::wrong_kind(),
-            };
-        };
-        match self.write_value(key, &mut writer) {
-            Lookup::Hit => {}
-            Lookup::Miss => writer.nil(),
-            Lookup::WrongKind => return errors::wrong_kind(),
-        }
-        Reply::Written
-    }
-
-    /// Replies with a list of the keys' values, as [`CommandCall::reply_value`] does with one.
-    pub(super) fn reply_values(&mut self, keys: &[&'a [u8]]) -> Reply {
-        let Some(mut writer) = self.writer.take() else {
-            let value = |key: &&'a [u8]| match self.lookup_served(key) {
-                Served::Value(value) => Reply::Bulk(value),
-                Served::Nothing | Served::WrongKind => Reply::Nil,
-            };
-            return Reply::Array(keys.iter().map(value).collect());
-        };
-        writer.array(keys.len());
-        for key in keys {
-            if self.write_value(key, &mut writer) != Lookup::Hit {
-                writer.nil();
-            }
-        }
-        Reply::Written
-    }
-
-    fn write_value(&mut self, key: &'a [u8], writer: &mut ReplyWriter<'_>) -> Lookup {
-        let key = self.key(key);
-        let found = write_value(self.store, self.map, key, self.context.clock.now, writer);
-        self.count(found != Lookup::Miss);
-        found
     }
 
     /// The collection of a key, for a command that only reads. Counts a hit or a miss, unless a rule hides the key.

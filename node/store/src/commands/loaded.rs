@@ -97,7 +97,7 @@ pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCal
         let Some(template) = loads.find(key) else { continue };
         let is_too_old = access.reads && template.usable_until() <= call.now();
         if is_too_old || loads_rows(command) && !call.has_answer(key) {
-            return Err(Reply::Declined(Declined::NeedsLoad));
+            return Err(Declined::NeedsLoad.reply());
         }
         if command.id == CommandId::Fetch {
             let row = call.lookup_read(key).map(|found| found.string().cloned()).transpose()?;

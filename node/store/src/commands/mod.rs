@@ -45,7 +45,9 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
-    errors::{cluster_disabled, is_size_error, pinned_memory_full, refusals_in, refused_command, undoes_request},
+    errors::{
+        cluster_disabled, is_size_error, key_exists, pinned_memory_full, refusals_in, refused_command, wrong_kind,
+    },
     fill::{
         asks_for_long_lease,
         budget::{Fill, FillBudget},
@@ -59,7 +61,7 @@ pub use self::{
         keys::{CopyOptions, parse_database},
         strings::MultiSet,
     },
-    route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
+    route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, Split, partition, partition_of_only_key, route, split},
 };
 pub use crate::entries::Database;
 use crate::{
@@ -158,14 +160,12 @@ pub struct CommandOutcome<'a> {
 /// Runs a command on one partition and returns its reply. `args` must have passed [`command_table::lookup`].
 ///
 /// The store stays as it is, except for the use counts of entries that were read. The caller makes the changes in
-/// `outcome`, which is empty after an error. Commands that only return values write them to `writer` if there is one,
-/// and return [`Reply::Written`].
+/// `outcome`, which is empty after an error.
 pub fn execute<'a>(
     command: &Command,
     args: &'a Args<'a>,
     store: &mut Store,
     context: &'a Context<'a>,
-    writer: Option<ReplyWriter<'_>>,
     outcome: &mut CommandOutcome<'a>,
 ) -> Reply {
     use RequestPolicy::{AllPartitions, Channel, Connection, EachKey, OnePartition, Scan, Script, SingleKey};
@@ -188,7 +188,6 @@ pub fn execute<'a>(
         map,
         database: context.database,
         outcome,
-        writer,
         is_up_to_date: false,
         tags: Tags::default(),
     };

@@ -8,10 +8,11 @@ use super::{
     Args, MAX_VALUE_BYTES,
     command_table::{Command, CommandId, CrossSlot, RequestPolicy},
     errors,
-    merge::{ReplyMerge, ResponsePolicy},
+    merge::ReplyMerge,
     olric,
     redis::{pubsub, scan::ClusterScan},
     request::size_of_args,
+    transaction::only_partition,
 };
 use crate::{
     partition::{Partition, partition_of},
@@ -34,9 +35,8 @@ pub enum Route<'a> {
     Connection,
     /// In one partition, unchanged.
     Partition(Partition),
-    /// In several partitions, each with its own arguments. A partition with many keys or long values appears several
-    /// times.
-    Split(Vec<(Partition, Vec<&'a [u8]>)>, ReplyMerge),
+    /// In several partitions, each with its own arguments.
+    Split(Split<'a>),
     /// As several commands about one key each.
     CrossSlot(CrossSlot),
     /// In all partitions, unchanged.
@@ -45,6 +45,14 @@ pub enum Route<'a> {
     Scan(ClusterScan),
     /// A script, whose keys are known only at run time.
     Script,
+}
+
+/// A command whose parts run in one round.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Split<'a> {
+    /// The partition and the arguments of each part. A partition with many keys or long values appears several times.
+    pub parts: Vec<(Partition, Vec<&'a [u8]>)>,
+    pub merge: ReplyMerge,
 }
 
 /// Routes a request in a cluster of `partitions`. `args` must have passed [`command_table::lookup`].
@@ -57,7 +65,14 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
         RequestPolicy::Channel => {
             pubsub::check_publish(args).map(|()| Route::Partition(partition_of(args[1], partitions)))
         }
-        RequestPolicy::EachKey(_, policy) => split(command, policy, args, partitions),
+        RequestPolicy::EachKey(..) => {
+            let is_short = args.len() <= MAX_KEYS_AT_ONCE && !is_long(args);
+            if let Some(partition) = only_partition(command, args, partitions).filter(|_| is_short) {
+                return Ok(Route::Partition(partition));
+            }
+            let split = split(command, args, partitions, |_| false)?;
+            Ok(if let [(partition, _)] = split.parts[..] { Route::Partition(partition) } else { Route::Split(split) })
+        }
         // Each partition gets a copy.
         RequestPolicy::AllPartitions(..) if is_long(args) => Err(errors::syntax()),
         RequestPolicy::AllPartitions(_, policy) => Ok(Route::AllPartitions(policy.merge(Vec::new()))),
@@ -107,8 +122,15 @@ pub fn partition(key: &[u8], partitions: u16) -> Result<Partition, Reply> {
     Ok(partition_of(key, partitions))
 }
 
-/// Groups keys, with the arguments that belong to each (the value in `MSET`), by partition.
-fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partitions: u16) -> Result<Route<'a>, Reply> {
+/// Groups the keys of `MGET`, `MSET`, `DEL` or a relative by partition, each with the arguments that belong to it. Keys
+/// that are `is_apart` share no part with the others.
+pub fn split<'a>(
+    command: &Command,
+    args: &Args<'a>,
+    partitions: u16,
+    is_apart: impl Fn(&[u8]) -> bool,
+) -> Result<Split<'a>, Reply> {
+    let RequestPolicy::EachKey(_, policy) = command.request_policy else { return Err(errors::syntax()) };
     let (common, keyed) = args.split_at(command.keys.first);
     let groups = keyed.chunks_exact(command.keys.step);
     if is_long(common) {
@@ -117,35 +139,33 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
     if !groups.remainder().is_empty() {
         return Err(errors::arity(command.name));
     }
-    let mut placed: Vec<(Partition, usize)> = Vec::with_capacity(groups.len());
+    let mut placed: Vec<(Partition, bool, usize)> = Vec::with_capacity(groups.len());
     for (position, group) in groups.enumerate() {
-        placed.push((partition(group[0], partitions)?, position));
-    }
-    let first = placed[0].0;
-    let is_one_part = placed.len() <= MAX_KEYS_AT_ONCE && size_of_args(keyed) <= MAX_BYTES_AT_ONCE;
-    if is_one_part && placed.iter().all(|(partition, _)| *partition == first) {
-        return Ok(Route::Partition(first));
+        placed.push((partition(group[0], partitions)?, is_apart(group[0]), position));
     }
     placed.sort_unstable();
     let most = placed.len().min(partitions.into());
-    let mut requests: Vec<(Partition, Vec<&[u8]>)> = Vec::with_capacity(most);
+    let mut parts: Vec<(Partition, Vec<&[u8]>)> = Vec::with_capacity(most);
     let mut positions: Vec<Vec<usize>> = Vec::with_capacity(most);
-    let mut bytes = 0;
-    for (partition, position) in placed {
-        let group = &keyed[position * command.keys.step..][..command.keys.step];
-        bytes += size_of_args(group);
-        if let Some(((last, request), of_part)) = requests.last_mut().zip(positions.last_mut())
-            && *last == partition
-            && of_part.len() < MAX_KEYS_AT_ONCE
-            && bytes <= MAX_BYTES_AT_ONCE
-        {
-            request.extend(group);
-            of_part.push(position);
-        } else {
-            requests.push((partition, [common, group].concat()));
-            positions.push(vec![position]);
-            bytes = size_of_args(group);
+    for together in placed.chunk_by(|one, other| (one.0, one.1) == (other.0, other.1)) {
+        // The bytes of the last part, once these keys have one.
+        let mut bytes = None;
+        for (partition, _, position) in together {
+            let group = &keyed[position * command.keys.step..][..command.keys.step];
+            if let Some((((_, request), of_part), bytes)) =
+                parts.last_mut().zip(positions.last_mut()).zip(bytes.as_mut())
+                && of_part.len() < MAX_KEYS_AT_ONCE
+                && *bytes + size_of_args(group) <= MAX_BYTES_AT_ONCE
+            {
+                *bytes += size_of_args(group);
+                request.extend(group);
+                of_part.push(*position);
+            } else {
+                bytes = Some(size_of_args(group));
+                parts.push((*partition, [common, group].concat()));
+                positions.push(vec![*position]);
+            }
         }
     }
-    Ok(Route::Split(requests, policy.merge(positions)))
+    Ok(Split { parts, merge: policy.merge(positions) })
 }

@@ -37,7 +37,7 @@ impl Scratch {
     pub fn answer(&mut self, request: &Request) -> Reply {
         match request {
             Request::Command(args) => self.answer_command(args),
-            Request::Script(_) => Reply::Declined(Declined::NeedsOtherPartitions),
+            Request::Script(_) => Declined::NeedsOtherPartitions.reply(),
             Request::Transaction(transaction) => self.answer_steps(transaction),
             Request::Call(call) => call.commands().map_or(Reply::OK, |commands| {
                 RunReply { lease: u32::MAX.into(), needs_commit: None, reply: self.answer_steps(commands) }.into_reply()
@@ -50,7 +50,7 @@ impl Scratch {
         let answer =
             |step: &Step| if let Step::Command(_, args) = step { Some(self.answer_command(args)) } else { None };
         let replies: Option<_> = transaction.steps.iter().map(answer).collect();
-        replies.map_or(Reply::Declined(Declined::NeedsOtherPartitions), Reply::Array)
+        replies.map_or(Declined::NeedsOtherPartitions.reply(), Reply::Array)
     }
 
     /// Answers one command as an empty partition would, and stores nothing.
@@ -77,7 +77,7 @@ impl Scratch {
             samples: &Samples::default(),
         };
         let mut outcome = CommandOutcome::default();
-        let reply = execute(command, args, &mut self.store, &context, None, &mut outcome);
+        let reply = execute(command, args, &mut self.store, &context, &mut outcome);
         self.misses = self.misses.saturating_add(outcome.misses);
         for change in &outcome.changes {
             self.store.change(change, Version::default());

@@ -18,7 +18,7 @@ use crate::{
 /// Checks and executes a command, as a node does.
 fn checked<'a>(args: &'a Args<'a>, store: &mut Store, context: &'a Context<'a>) -> (Reply, CommandOutcome<'a>) {
     let mut outcome = CommandOutcome::default();
-    let mut execute = |command| execute(command, args, store, context, None, &mut outcome);
+    let mut execute = |command| execute(command, args, store, context, &mut outcome);
     let reply = command_table::lookup(args).map_or_else(|error| error, &mut execute);
     (reply, outcome)
 }
@@ -102,7 +102,7 @@ impl World {
                 panic!("{args:?} is not executed by partitions")
             }
             Ok(Route::Partition(partition)) => self.on(partition, args),
-            Ok(Route::Split(parts, merge)) => {
+            Ok(Route::Split(Split { parts, merge })) => {
                 let replies = parts.iter().map(|(partition, args)| self.on(*partition, args)).collect();
                 merge.merge(replies)
             }
@@ -437,47 +437,6 @@ fn reads_are_counted() {
     store.change(&put.changes[0], Version::default());
     let read = checked(&mget, &mut store, &context).1;
     assert_eq!((read.hits, read.misses, read.changes.len()), (1, 2, 0));
-}
-
-#[test]
-fn values_that_are_written_directly_equal_the_reply() {
-    let mut store = Store::new(1);
-    let context = Context {
-        database: Database::default(),
-        clock: Clock::default(),
-        random: 0,
-        default_map: &Bytes::from_static(b"m"),
-        max_value: 1000,
-        max_collection: 1000,
-        hint: None,
-        rules: &rules::NONE,
-        reader: 0,
-        fills: None,
-        samples: &Samples::default(),
-    };
-    let long = "x".repeat(20_000);
-    for line in ["SET a 1".to_owned(), format!("SET long {long}"), "SET empty \"\"".to_owned()] {
-        let line = args(&line);
-        let line = borrow_args(&line);
-        let put = checked(&line, &mut store, &context).1;
-        store.change(&put.changes[0], Version::default());
-    }
-    for line in ["GET a", "GET none", "GET long", "GET empty", "MGET a none long", "MGET none"] {
-        for protocol in [Protocol::Resp2, Protocol::Resp3] {
-            let line = args(line);
-            let line = borrow_args(&line);
-            let mut out = BytesMut::new();
-            let mut expected = BytesMut::new();
-            let (reply, kept) = checked(&line, &mut store, &context);
-            reply.encode(protocol, &mut expected);
-            let writer = Some(ReplyWriter { sink: &mut out, protocol });
-            let command = command_table::lookup(&line).unwrap();
-            let mut outcome = CommandOutcome::default();
-            assert_eq!(execute(command, &line, &mut store, &context, writer, &mut outcome), Reply::Written);
-            assert_eq!((outcome.hits, outcome.misses), (kept.hits, kept.misses));
-            assert_eq!(out, expected, "{line:?}");
-        }
-    }
 }
 
 /// Values of `user:` are served stale for 30 s after they expire.
@@ -1251,7 +1210,7 @@ fn no_command_does_unbounded_work_on_a_large_value() {
         ([words(&["ZUNION", "1000"]), words(&["set"; 1000])].concat(), "combines at most"),
     ] {
         let reply = world.run(&request);
-        assert!(reply.command_error().is_some_and(|text| text.contains(error)), "{:?}: {reply:?}", request[0]);
+        assert!(reply.error_text().is_some_and(|text| text.contains(error)), "{:?}: {reply:?}", request[0]);
     }
     assert_eq!(world.line("LINSERT list BEFORE x first"), r":600004\r\n");
     assert_eq!(world.line("LPOS list x RANK -2"), r":600001\r\n");
@@ -1277,7 +1236,7 @@ fn a_small_change_of_a_long_string_neither_copies_nor_replicates_it() {
     let mut run = |line: &str| {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut outcome = CommandOutcome::default();
-        execute(command_table::lookup(&args).unwrap(), &args, &mut store, &context, None, &mut outcome);
+        execute(command_table::lookup(&args).unwrap(), &args, &mut store, &context, &mut outcome);
         let [change] = &outcome.changes[..] else { panic!("{line}: {:?}", outcome.changes.len()) };
         store.change(change, Version::default());
         (change.value_len(), store.peek(b"", &b"key"[..], Millis(0)).unwrap().string().unwrap().as_ptr())

@@ -7,7 +7,6 @@ use super::{
     Access, Args, Database, borrow_args,
     command_table::{self, BY_COUNT, Command, CommandId},
     parse_database, partition,
-    request::{AtLimit, Step, Transaction},
 };
 use crate::partition::Partition;
 
@@ -89,7 +88,7 @@ impl CommandQueue {
     }
 
     /// Returns the partition of all commands, if they share one, at least one writes, and all are fast. Such a
-    /// transaction needs no task, and doesn't delay later commands of a pipeline.
+    /// transaction doesn't delay later commands of a pipeline.
     pub fn partition_of_short_writes(&self, partitions: u16) -> Option<Partition> {
         let mut common = None;
         let mut writes = false;
@@ -101,12 +100,6 @@ impl CommandQueue {
             writes |= command.access == Access::Write;
         }
         common.filter(|_| writes)
-    }
-
-    /// Builds the request for commands that all belong to one partition. Commands beyond a limit will be declined.
-    pub fn into_transaction(mut self, database: Database) -> Transaction {
-        let steps = std::iter::from_fn(|| self.pop()).map(|(_, args)| Step::Command(database, args)).collect();
-        Transaction { steps, at_limit: AtLimit::Stop, ..Transaction::default() }
     }
 }
 
@@ -168,6 +161,5 @@ mod tests {
         assert_eq!(popped.pop().unwrap().1, ["set", "a", "1"]);
         assert_eq!(popped.pop().unwrap().0.name, "mget");
         assert!(popped.pop().is_none() && popped.is_empty());
-        assert_eq!(queue.into_transaction(Database::default()).steps.len(), 2);
     }
 }

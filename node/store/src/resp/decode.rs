@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Declined, Error, Reply, integer};
+use super::{Error, Reply, integer};
 
 /// Deepest nesting that is accepted. Replies of commands have up to three levels.
 pub const MAX_DEPTH: usize = 16;
@@ -89,10 +89,7 @@ impl<'a> Decoder<'a> {
             b'+' => Ok(status(&text(line)?)),
             b'-' => Ok(Reply::error(text(line)?)),
             b':' => Ok(Reply::Integer(number(line)?)),
-            b'!' if line.contains(&b' ') => {
-                Error::from_peer(&text(line)?).map(Reply::Error).ok_or(DecodeError::Malformed)
-            }
-            b'!' => Declined::from_number(number(line)?).map(Reply::Declined).ok_or(DecodeError::Malformed),
+            b'!' => Error::from_peer(&text(line)?).map(Reply::Error).ok_or(DecodeError::Malformed),
             b'$' => Ok(Reply::Bulk(self.buffer.slice_ref(self.block(line)?))),
             b'=' => Ok(Reply::Verbatim(text(self.block(line)?.strip_prefix(b"txt:").ok_or(DecodeError::Malformed)?)?)),
             b'_' if line.is_empty() => Ok(Reply::Nil),
@@ -187,7 +184,7 @@ mod tests {
             ".{0,20}".prop_map(Reply::Verbatim),
             Just(Reply::Nil),
             Just(Reply::NilArray),
-            Just(Reply::Declined(Declined::Conflict)),
+            Just(crate::resp::Declined::Conflict.reply()),
             any::<f64>().prop_filter("nan equals nothing", |n| !n.is_nan()).prop_map(Reply::Double),
             any::<bool>().prop_map(Reply::Boolean),
         ];

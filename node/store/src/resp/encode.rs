@@ -193,12 +193,6 @@ pub struct ReplyWriter<'a> {
 }
 
 impl ReplyWriter<'_> {
-    /// Returns a writer to the same output, for a callee that may not use it.
-    #[inline]
-    pub fn reborrow(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter { sink: self.sink, protocol: self.protocol }
-    }
-
     /// Starts an array. Exactly `length` values must follow.
     #[inline]
     pub fn array(&mut self, length: usize) {
@@ -287,7 +281,6 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
             out.put(text.as_bytes());
             out.put(b"\r\n");
         }
-        Reply::Written => {}
         Reply::Nil if dialect == Dialect::Resp2 => out.put(b"$-1\r\n"),
         Reply::NilArray if dialect != Dialect::Resp3 => out.put(b"*-1\r\n"),
         Reply::Nil | Reply::NilArray => out.put(b"_\r\n"),
@@ -307,8 +300,6 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Map(items) => pairs(Aggregate::Map, items, dialect, out),
         Reply::Pairs(items) => pairs(Aggregate::Pairs, items, dialect, out),
         Reply::Listing(listing) => write_listing(listing, dialect, out),
-        Reply::Declined(reason) if dialect == Dialect::Peer => header(b'!', *reason as i64, out),
-        Reply::Declined(reason) => write_error(&reason.error(), dialect, out),
     }
 }
 

@@ -16,9 +16,9 @@ mod transcoder;
 
 pub use decode::{DecodeError, count_replies};
 pub use encode::{Protocol, ReplyWriter, Sink, double};
-pub use error::{Error, Obstacle};
+pub use error::{Declined, Error, Obstacle};
 pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;
-pub use reply::{Declined, Reply};
+pub use reply::Reply;
 pub use request::{Limits, ProtocolError, Request, RequestParser};
 pub use transcoder::Transcoder;

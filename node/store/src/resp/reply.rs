@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::{
-    error::{Error, Obstacle},
+    error::{Declined, Error, Obstacle},
     listing::{Listing, Shape},
 };
 
@@ -43,63 +43,12 @@ pub enum Reply {
     NextItems(Vec<Reply>),
     /// An unordered collection: `~` in RESP3, an array in RESP2.
     Set(Vec<Reply>),
-    /// The command already wrote its reply to the connection's output, with a [`ReplyWriter`](super::ReplyWriter).
-    Written,
     /// Key-value pairs: `%` in RESP3, a flat array in RESP2.
     Map(Vec<(Reply, Reply)>),
     /// A list of pairs, such as members with their scores: an array of arrays in RESP3, a flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
     /// Elements of a collection: clients see an array, set, map or pairs.
     Listing(Box<Listing>),
-    /// A request was not executed. The node that sent it may retry, or use another execution path.
-    Declined(Declined),
-}
-
-/// Why a request was not executed, for the node that sent it. The numbers are sent between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Declined {
-    /// A script has used a key of another partition, and was rolled back.
-    NeedsOtherPartitions = 1,
-    /// The request exceeds the limits for atomic work.
-    TooLarge = 2,
-    /// Another command has locked one of the request's keys, or waits for that lock (rule X1, locks).
-    Conflict = 3,
-    /// The partition is being handed over, has no primary, or is short of memory (rule X9, handovers).
-    NotNow = 4,
-    /// The primary doesn't know the attempt any more (rule X8, leases).
-    LeaseExpired = 5,
-    /// The attempt that the request belongs to has already failed.
-    Aborted = 6,
-    /// The key's row must be loaded from the database first (rule G1, where rows are loaded).
-    NeedsLoad = 7,
-}
-
-impl Declined {
-    pub(super) fn from_number(number: i64) -> Option<Self> {
-        use Declined::{Aborted, Conflict, LeaseExpired, NeedsLoad, NeedsOtherPartitions, NotNow, TooLarge};
-        let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted, NeedsLoad];
-        all.into_iter().find(|reason| *reason as i64 == number)
-    }
-
-    /// Returns the error that a client gets if its node can't retry the request.
-    pub(super) fn error(self) -> Error {
-        match self {
-            Self::TooLarge => Error::Command(
-                "ERR this command was skipped, because earlier commands in its transaction read or rewrote too much \
-                 data; send it separately"
-                    .into(),
-            ),
-            Self::NeedsLoad => Error::Command(
-                "NOTLOADED the row is not in the cache; load it first with GET or MGET, outside of MULTI and scripts"
-                    .into(),
-            ),
-            _ => Error::NotExecuted(
-                Obstacle::Unavailable,
-                "the keys are in use or moving to another node; try again".into(),
-            ),
-        }
-    }
 }
 
 impl Reply {
@@ -116,6 +65,11 @@ impl Reply {
         Self::Error(Error::Command(text.into()))
     }
 
+    /// An [`Error::Limit`].
+    pub fn limit(text: impl Into<String>) -> Self {
+        Self::Error(Error::Limit(text.into()))
+    }
+
     /// An error that guarantees that nothing was executed. `reason` also names the remedy.
     pub fn not_executed(obstacle: Obstacle, reason: impl Into<Cow<'static, str>>) -> Self {
         Self::Error(Error::NotExecuted(obstacle, reason.into()))
@@ -128,17 +82,13 @@ impl Reply {
 
     /// Whether the command failed.
     pub fn is_error(&self) -> bool {
-        matches!(self, Self::Error(_) | Self::Declined(_))
+        matches!(self, Self::Error(_))
     }
 
     /// The text that a client gets, if this is an error.
     #[inline]
     pub fn error_text(&self) -> Option<Cow<'_, str>> {
-        match self {
-            Self::Error(error) => Some(error.text()),
-            Self::Declined(reason) => Some(reason.error().to_string().into()),
-            _ => None,
-        }
+        if let Self::Error(error) = self { Some(error.text()) } else { None }
     }
 
     /// Returns the text of an error of the command itself.
@@ -147,22 +97,33 @@ impl Reply {
         if let Self::Error(Error::Command(text)) = self { Some(text) } else { None }
     }
 
+    /// Returns why a primary has declined the request.
+    #[inline]
+    pub fn declined(&self) -> Option<Declined> {
+        if let Self::Error(Error::Declined(reason)) = self { Some(*reason) } else { None }
+    }
+
     /// Whether a read has missed a row that the client's node can load.
     #[inline]
     pub fn needs_load(&self) -> bool {
-        matches!(self, Self::Declined(Declined::NeedsLoad))
+        self.declined() == Some(Declined::NeedsLoad)
     }
 
     /// Turns [`Declined::NeedsLoad`] into an ordinary error, for a step of a transaction, script or task. No row is
     /// loaded there.
     #[must_use]
     pub fn without_loading(self) -> Self {
-        if self.needs_load() { Self::Error(Declined::NeedsLoad.error()) } else { self }
+        if self.needs_load() { Self::Error(Declined::NeedsLoad.for_client()) } else { self }
     }
 
-    /// Whether this is an error with this prefix.
+    /// Whether this is an error with this prefix. For tests: the node decides by an error's type.
     pub fn starts_with(&self, prefix: &str) -> bool {
-        matches!(self, Self::Error(error) if error.text().starts_with(prefix))
+        self.error_text().is_some_and(|text| text.starts_with(prefix))
+    }
+
+    /// Whether this is an [`Error::Limit`].
+    pub fn exceeds_limit(&self) -> bool {
+        matches!(self, Self::Error(Error::Limit(_)))
     }
 
     /// Whether this is an error that guarantees that nothing was executed.
@@ -184,7 +145,7 @@ impl Reply {
                 "the command was executed in part; read before you retry ({} {reason})",
                 obstacle.prefix()
             )),
-            Self::Declined(reason) => Self::Error(reason.error()).after_writes(),
+            Self::Error(Error::Declined(reason)) => Self::Error(reason.for_client()).after_writes(),
             _ => self,
         }
     }

@@ -91,7 +91,7 @@ pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) -> bool
 /// Returns Redis' error if a command could never fit into the memory budget.
 pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-    (bytes as u64 > budget).then(|| Reply::error("OOM command not allowed when used memory > 'maxmemory'."))
+    (bytes as u64 > budget).then(|| Reply::limit("OOM command not allowed when used memory > 'maxmemory'."))
 }
 
 /// Always false, except in a mutation test.

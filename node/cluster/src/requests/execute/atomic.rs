@@ -4,12 +4,12 @@
 
 use mizuya_store::{
     clock::Millis,
+    commands::wrong_kind,
     commands::{
         Access, Args, Database, MAX_WORK,
         command_table::{Command, CommandId},
         request::{KeySet, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
-        undoes_request,
     },
     entries::mix,
     partition::Partition,
@@ -34,7 +34,7 @@ pub(super) enum Halt {
 }
 
 impl Halt {
-    pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
+    pub(super) const TOO_LARGE: Self = Self::Failed(Declined::TooLarge.reply());
 }
 
 /// The origin, partition and options for the commands of a transaction or script.
@@ -80,7 +80,7 @@ impl<'a> Scope<'a> {
         copy.keep_changes();
         match result {
             Err(Halt::Locked(keys)) => Execution::Locked(keys),
-            Err(Halt::Failed(Reply::Declined(Declined::NotNow))) => Execution::RetryUntil(deadline),
+            Err(Halt::Failed(reply)) if reply.declined() == Some(Declined::NotNow) => Execution::RetryUntil(deadline),
             Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
             Ok(reply) if requirements.access == Access::Read && copy.last().sequence == before => {
                 let reply = copy.answer_read(origin, reply, cx.now());
@@ -167,7 +167,7 @@ impl ExecutionBudget {
             for key in &args[1..] {
                 let one = RoutedCommand { command: CommandId::Get.row(), args: &[&b"get"[..], *key], ..routed };
                 match self.execute_step(copy, origin, one, cx)? {
-                    reply if reply.starts_with("WRONGTYPE") => values.push(Reply::Nil),
+                    reply if reply.is_error() && reply == wrong_kind() => values.push(Reply::Nil),
                     // After any other error, such as `NOTLOADED`, the key may exist.
                     error if error.is_error() => return Ok(error),
                     value => values.push(value),
@@ -176,8 +176,8 @@ impl ExecutionBudget {
             return Ok(Reply::Array(values));
         }
         let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
-        let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, self.allowance, None, cx);
-        if undoes_request(&done.reply) && copy.is_undoable() {
+        let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, self.allowance, cx);
+        if done.reply.exceeds_limit() && copy.is_undoable() {
             return Err(Halt::Failed(done.reply));
         }
         if done.last_change.is_some() {

@@ -5,13 +5,13 @@
 //! so do all later commands of the batch.
 
 use mizuya_store::{
-    commands::{Access, command_table, copy_args, request::Request},
+    commands::{command_table, copy_args, request::Request},
     entries::LookupHint,
-    resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
+    resp::{OutputBuffer, Protocol, ReplyWriter},
 };
 use smallvec::SmallVec;
 
-use super::{execute, local_reads::try_local_get};
+use super::{execute, local_reads::try_local_read};
 use crate::{
     call::{CallContext, Shared},
     effects::Effects,
@@ -23,13 +23,15 @@ use crate::{
     },
     replica::MAX_QUEUE_WAIT,
     requests::{
-        BatchContext, Execution, MIN_PREFETCH_BATCH, RoutedCommand, SMALL_REPLY, forward::table::credit_for,
-        near_cache::NearCache, queue::Queues,
+        BatchContext, Execution, MIN_PREFETCH_BATCH, RoutedCommand, forward::table::credit_for, near_cache::NearCache,
+        queue::Queues,
     },
 };
 
 /// Commands whose keys are prefetched together.
 const GROUP: usize = 16;
+/// Initial capacity for a reply. Longer replies grow the buffer.
+const SMALL_REPLY: usize = 256;
 
 /// A command that was decoded and looked up.
 pub(crate) struct Received<'a> {
@@ -115,29 +117,23 @@ impl<'a> BatchRun<'a> {
             request,
             connection,
         };
-        let clock = self.context.clock;
-        let mut writer = ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
-        let execution = if try_local_get(&routed, clock.now, &mut writer, self.shared) {
-            Execution::Answered { reply: Reply::Written, near_cache_ms: 0 }
+        let writer = ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
+        if try_local_read(self.queues, &self.context, &routed, writer, self.shared) {
+            if !self.replies.push_encoded(id, &mut self.encoded, reply_credit) {
+                let reply = std::mem::replace(&mut self.encoded, OutputBuffer::for_peer(SMALL_REPLY));
+                self.shared.outboxes.reply_encoded(origin(), reply, 0, self.effects);
+            }
         } else {
-            let writer = (command.access == Access::Read).then_some(writer);
             let mut cx = self.context.call(self.shared, self.effects);
-            execute(&origin(), routed, self.near_cache, clock + MAX_QUEUE_WAIT, writer, &mut cx)
-        };
-        match execution {
-            Execution::Answered { reply: Reply::Written, .. } => {
-                if !self.replies.push_encoded(id, &mut self.encoded, reply_credit) {
-                    let reply = std::mem::replace(&mut self.encoded, OutputBuffer::for_peer(SMALL_REPLY));
-                    self.shared.outboxes.reply_encoded(origin(), reply, 0, self.effects);
+            match execute(&origin(), routed, self.near_cache, cx.clock + MAX_QUEUE_WAIT, &mut cx) {
+                Execution::Answered { reply, .. } => {
+                    if !self.replies.push(id, &reply, reply_credit) {
+                        self.shared.outboxes.reply(origin(), reply, 0, self.effects);
+                    }
                 }
+                Execution::AwaitsCopies => {}
+                Execution::RetryUntil(_) | Execution::Locked(_) => return false,
             }
-            Execution::Answered { reply, .. } => {
-                if !self.replies.push(id, &reply, reply_credit) {
-                    self.shared.outboxes.reply(origin(), reply, 0, self.effects);
-                }
-            }
-            Execution::AwaitsCopies => {}
-            Execution::RetryUntil(_) | Execution::Locked(_) => return false,
         }
         if self.replies.len() >= FULL_BATCH_BYTES {
             self.send_replies();

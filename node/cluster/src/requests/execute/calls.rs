@@ -41,7 +41,7 @@ pub(crate) struct RoutedCall<'a> {
 }
 
 fn declined(reason: Declined) -> Execution {
-    Execution::Answered { reply: Reply::Declined(reason), near_cache_ms: 0 }
+    Execution::Answered { reply: reason.reply(), near_cache_ms: 0 }
 }
 
 impl RoutedCall<'_> {
@@ -217,5 +217,5 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
         || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());
     (copy.refuse_write(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
-        .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
+        .or_else(|| must_wait.then_some(Declined::NotNow.reply()))
 }

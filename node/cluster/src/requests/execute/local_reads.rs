@@ -1,9 +1,11 @@
-//! The fast paths of `GET` and `MGET`. Most commands only read a value, which takes a single lookup unless a rule or
-//! a read quorum applies.
+//! The fast ways of `GET` and `MGET`, which write values from the store straight to the output.
+//!
+//! Most commands only read a value, which takes a single lookup unless a rule or a read quorum applies. In any other
+//! case these functions do nothing and return false, and the command takes [the general way](super::execute).
 
 use mizuya_store::{
     clock::Millis,
-    commands::{self, Lookup, command_table::CommandId, loaded::is_unusable_row},
+    commands::{self, Args, Lookup, command_table::CommandId, loaded::is_unusable_row},
     entries::{Key, LookupHint},
     partition::Partition,
     resp::ReplyWriter,
@@ -17,31 +19,49 @@ use super::{
 };
 use crate::{
     call::Shared,
-    protocol::origin::RequestOptions,
     replica::PartitionCopy,
-    requests::{BatchContext, ListPart, RoutedCommand, queue::Queues},
+    requests::{BatchContext, ReadSource, RoutedCommand, queue::Queues},
 };
 
-/// Answers a client's `GET` directly from the store, if that needs no other member. Returns false if nothing was
-/// done. This is the fast path of [`execute`](super::execute) for the most frequent command.
+/// Which part of an array reply is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListPart {
+    /// The array header, and then all items.
+    Whole,
+    /// Only items, for an array whose header is already written.
+    Items,
+}
+
+/// Answers a `GET` or an `MGET` of one partition, if that needs no other member.
 #[allow(clippy::inline_always)] // the call would cost a pipelined `GET` one percent
 #[inline(always)]
-pub(crate) fn try_local_get(
+pub(crate) fn try_local_read(
+    queues: &Queues,
+    batch: &BatchContext,
     routed: &RoutedCommand<'_>,
-    now: Millis,
-    writer: &mut ReplyWriter<'_>,
+    mut writer: ReplyWriter<'_>,
     shared: &Shared,
 ) -> bool {
-    let ([_, key], true) =
-        (routed.args, routed.command.id == CommandId::Get && routed.options == RequestOptions::default())
-    else {
+    let RoutedCommand { command, partition, options, args, hint, source } = *routed;
+    if !matches!(command.id, CommandId::Get | CommandId::Mget) || options.no_touch {
         return false;
-    };
-    let map = &shared.partitions.default_map;
-    let key = Key::at(key, routed.hint);
-    let mut copy = shared.partitions.lock(routed.partition);
-    if !can_serve(&mut copy, now, shared)
-        || !needs_no_other_copy(&copy, key, now, shared) && !mutant!("fast_path_ignores_the_read_quorum")
+    }
+    let is_primary = queues.can_execute_locally(&batch.routing, partition);
+    if !is_primary && (source == ReadSource::Primary || !batch.routing.has_readable_replica(partition)) {
+        return false;
+    }
+    if command.id == CommandId::Mget {
+        return options.database.is_default()
+            && try_local_mget(queues, batch, &args[1..], ListPart::Whole, writer, shared);
+    }
+    let now = batch.clock.now;
+    let default_map = &shared.partitions.default_map[..];
+    let map = mutant!("fast_get_ignores_the_database", options.database.map(default_map), default_map);
+    let key = Key::at(args[1], hint);
+    let mut copy = shared.partitions.lock(partition);
+    let may_read = if is_primary { can_serve(&mut copy, now, shared) } else { may_read_replica(&copy, now, shared) };
+    if !may_read
+        || !needs_no_other_copy(&copy, map, key, now, shared) && !mutant!("fast_path_ignores_the_read_quorum")
         || copy.has_locks() && !reads_ignore_locks()
     {
         return false;
@@ -52,7 +72,7 @@ pub(crate) fn try_local_get(
         return false;
     }
     check_clean(&copy, map, [key], now, shared);
-    let found = commands::write_value(&mut copy.store, map, key, now, writer);
+    let found = commands::write_value(&mut copy.store, map, key, now, &mut writer);
     if found == Lookup::WrongKind || found == Lookup::Miss && loaded.is_some() {
         return false;
     }
@@ -64,16 +84,18 @@ pub(crate) fn try_local_get(
         writer.nil();
     }
     copy.counts.count_read(found == Lookup::Hit);
+    if !is_primary {
+        copy.record_hit(map, key);
+    }
     true
 }
 
-/// Reads these keys of the default map atomically, and writes the values directly to the client, if that needs no
-/// other member. Returns false if nothing was done. The connection must have no unanswered request (rule H6, own
-/// requests). No other code locks more than one partition.
+/// Reads these keys of the default map atomically, if that needs no other member. The connection must have no
+/// unanswered request (rule H6, own requests). No other code locks more than one partition.
 pub(crate) fn try_local_mget(
     queues: &Queues,
     batch: &BatchContext,
-    keys: &[(Partition, &[u8])],
+    keys: &Args<'_>,
     part: ListPart,
     mut writer: ReplyWriter<'_>,
     shared: &Shared,
@@ -81,17 +103,19 @@ pub(crate) fn try_local_mget(
     let now = batch.clock.now;
     let partitions = &shared.partitions;
     let rules = partitions.protection.rules();
-    let is_here = |partition| {
-        batch.routing.has_readable_replica(partition) || queues.can_execute_locally(&batch.routing, partition)
-    };
-    if rules.hide_keys() || !keys.iter().all(|(partition, _)| is_here(*partition)) {
+    let mut order: SmallVec<[(Partition, usize); 64]> = SmallVec::with_capacity(keys.len());
+    for (at, key) in keys.iter().enumerate() {
+        let Ok(partition) = commands::partition(key, shared.config.partitions) else { return false };
+        if !batch.routing.has_readable_replica(partition) && !queues.can_execute_locally(&batch.routing, partition) {
+            return false;
+        }
+        order.push((partition, at));
+    }
+    if rules.hide_keys() {
         return false;
     }
-    let mut sought: SmallVec<[(LookupHint, usize); 64]> =
-        keys.iter().map(|(_, key)| (partitions.hint(key), 0)).collect();
+    let mut sought: SmallVec<[(LookupHint, usize); 64]> = keys.iter().map(|key| (partitions.hint(key), 0)).collect();
     // Partitions are locked in ascending order, so that two such reads can't deadlock.
-    let mut order: SmallVec<[(Partition, usize); 64]> =
-        keys.iter().enumerate().map(|(at, (partition, _))| (*partition, at)).collect();
     order.sort_unstable();
     let mut copies: Vec<MutexGuard<'_, PartitionCopy>> = Vec::with_capacity(keys.len());
     let mut last = None;
@@ -115,22 +139,22 @@ pub(crate) fn try_local_mget(
         *hint = copies[*place].store.prefetch_entry(*hint);
     }
     if !copies.iter().all(|copy| copy.can_read_locally())
-        && !keys
-            .iter()
-            .zip(&sought)
-            .all(|((_, key), (hint, place))| needs_no_other_copy(&copies[*place], Key::at(key, *hint), now, shared))
-    {
-        return false;
-    }
-    if rules.any_serves_stale()
-        && keys.iter().zip(&sought).any(|((_, key), (hint, place))| {
-            is_expired_but_stored(&mut copies[*place], Key::at(key, *hint), now, shared)
+        && !keys.iter().zip(&sought).all(|(key, (hint, place))| {
+            needs_no_other_copy(&copies[*place], &partitions.default_map, Key::at(key, *hint), now, shared)
         })
     {
         return false;
     }
+    if rules.any_serves_stale()
+        && keys
+            .iter()
+            .zip(&sought)
+            .any(|(key, (hint, place))| is_expired_but_stored(&mut copies[*place], Key::at(key, *hint), now, shared))
+    {
+        return false;
+    }
     if !rules.loads().is_empty()
-        && keys.iter().zip(&sought).any(|((_, key), (_, place))| {
+        && keys.iter().zip(&sought).any(|(key, (_, place))| {
             is_unusable_row(&copies[*place].store, &partitions.default_map, key, now, rules.loads())
         })
     {
@@ -139,15 +163,15 @@ pub(crate) fn try_local_mget(
     if part == ListPart::Whole {
         writer.array(keys.len());
     }
-    for ((_, key), (hint, place)) in keys.iter().zip(sought) {
+    for (key, (hint, place)) in keys.iter().zip(sought) {
         write_value(&mut copies[place], Key::at(key, hint), now, &mut writer, shared);
     }
     true
 }
 
 #[inline]
-fn needs_no_other_copy(copy: &PartitionCopy, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
-    copy.can_read_locally() || copy.is_key_clean(&shared.partitions.default_map, key, read_time(now, shared))
+fn needs_no_other_copy(copy: &PartitionCopy, map: &[u8], key: Key<'_>, now: Millis, shared: &Shared) -> bool {
+    copy.can_read_locally() || copy.is_key_clean(map, key, read_time(now, shared))
 }
 
 /// Writes a key's value, or nil.

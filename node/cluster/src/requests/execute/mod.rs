@@ -12,7 +12,7 @@ mod admission;
 pub(super) mod atomic;
 pub(super) mod batch;
 pub(super) mod calls;
-pub(super) mod local_reads;
+pub mod local_reads;
 mod publish;
 pub mod scripts;
 pub(super) mod transactions;
@@ -21,13 +21,13 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        self, Access, CommandOutcome, Context, Lookup, borrow_args,
+        self, Access, CommandOutcome, Context, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
         request::{KeySet, LockMode},
     },
     entries::{Change, Key, is_hidden},
-    resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
+    resp::Reply,
 };
 
 use self::{
@@ -66,7 +66,6 @@ pub(super) fn execute(
     routed: RoutedCommand<'_>,
     near_cache: &NearCache,
     deadline: Millis,
-    writer: Option<ReplyWriter<'_>>,
     cx: &mut CallContext<'_>,
 ) -> Execution {
     let RoutedCommand { command, partition, args, .. } = routed;
@@ -85,17 +84,12 @@ pub(super) fn execute(
     }
     let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
     let near_cache_ms = if wants_near_cache { near_cache.allow(&copy, routed, cx) } else { 0 };
-    let reply = execute_locked(origin, &mut copy, routed, writer, cx);
+    let reply = execute_locked(origin, &mut copy, routed, cx);
     reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
 }
 
-/// Executes a queued command like [`execute`]. A value for another member is written to `encoded`.
-pub(super) fn execute_queued(
-    request: &Envelope,
-    near_cache: &NearCache,
-    encoded: &mut OutputBuffer,
-    cx: &mut CallContext<'_>,
-) -> Execution {
+/// Executes a queued command like [`execute`].
+pub(super) fn execute_queued(request: &Envelope, near_cache: &NearCache, cx: &mut CallContext<'_>) -> Execution {
     let Envelope { origin, partition, options, command, .. } = request;
     let args = &borrow_args(request.args());
     let Some(command) = command else {
@@ -107,19 +101,12 @@ pub(super) fn execute_queued(
     };
     let hint = cx.shared.partitions.hint_for(command, options.database, args);
     let routed = RoutedCommand { hint, ..RoutedCommand::new(command, *partition, *options, args) };
-    let goes_back = command.access == Access::Read && matches!(origin, Origin::Peer { .. });
-    let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
-    execute(origin, routed, near_cache, request.deadline, writer, cx)
+    execute(origin, routed, near_cache, request.deadline, cx)
 }
 
 /// Answers a read from this member's replica. Returns `None`, without any effect, unless all keys are clean hits
 /// (rule H4, clean hits).
-pub(super) fn read_from_replica(
-    origin: &Origin,
-    routed: RoutedCommand<'_>,
-    mut writer: Option<ReplyWriter<'_>>,
-    cx: &mut CallContext<'_>,
-) -> Option<Reply> {
+pub(super) fn read_from_replica(origin: &Origin, routed: RoutedCommand<'_>, cx: &mut CallContext<'_>) -> Option<Reply> {
     let partitions = &cx.shared.partitions;
     let now = cx.now();
     let mut copy = partitions.lock(routed.partition);
@@ -136,13 +123,7 @@ pub(super) fn read_from_replica(
     copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
     routed.keys().for_each(|key| copy.record_hit(map, key));
     copy.store.no_touch = false;
-    if let ([_, key], true, Some(writer)) = (routed.args, routed.command.id == CommandId::Get, &mut writer)
-        && commands::write_value(&mut copy.store, map, Key::at(key, routed.hint), now, writer) == Lookup::Hit
-    {
-        copy.counts.count_read(true);
-        return Some(Reply::Written);
-    }
-    Some(execute_on_store(origin, &mut copy, routed, Allowance::Normal, writer, cx).reply)
+    Some(execute_on_store(origin, &mut copy, routed, Allowance::Normal, cx).reply)
 }
 
 /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
@@ -151,14 +132,12 @@ fn execute_locked(
     origin: &Origin,
     copy: &mut PartitionCopy,
     routed: RoutedCommand<'_>,
-    writer: Option<ReplyWriter<'_>>,
     cx: &mut CallContext<'_>,
 ) -> Option<Reply> {
     let command = routed.command;
     let clock = cx.clock;
     let before = copy.last().sequence;
-    let Executed { reply, last_change, changes, .. } =
-        execute_on_store(origin, copy, routed, Allowance::Normal, writer, cx);
+    let Executed { reply, last_change, changes, .. } = execute_on_store(origin, copy, routed, Allowance::Normal, cx);
     if let Some(sequence) = last_change {
         // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
         if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
@@ -201,7 +180,6 @@ pub(super) fn execute_on_store(
     copy: &mut PartitionCopy,
     routed: RoutedCommand<'_>,
     allowance: Allowance,
-    writer: Option<ReplyWriter<'_>>,
     cx: &mut CallContext<'_>,
 ) -> Executed {
     let RoutedCommand { command, args, hint, .. } = routed;
@@ -210,10 +188,6 @@ pub(super) fn execute_on_store(
     let partitions = &cx.shared.partitions;
     let protection = &partitions.protection;
     let rules = protection.rules();
-    // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
-    let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
-    let never_waits = || copy.can_read_locally() || !copy.is_primary();
-    let writer = writer.filter(|_| is_plain && command.access == Access::Read && never_waits());
     let can_change = command.access == Access::Write
         || copy.is_primary()
             && copy.has_log_capacity(partitions.log_limit())
@@ -233,7 +207,7 @@ pub(super) fn execute_on_store(
     };
     let mut outcome = CommandOutcome::default();
     copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
-    let reply = commands::execute(command, args, &mut copy.store, &context, writer, &mut outcome);
+    let reply = commands::execute(command, args, &mut copy.store, &context, &mut outcome);
     copy.store.no_touch = false;
     if cfg!(debug_assertions) && (copy.has_locks() || copy.is_private()) {
         check_locks(copy, routed, &outcome);

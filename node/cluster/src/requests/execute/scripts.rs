@@ -15,7 +15,6 @@ use mizuya_store::{
         request::{KeySet, Script, size_of_args},
         script::{Arguments, Calls, Rights, access_of, allows_oom},
         transaction::only_partition,
-        undoes_request,
     },
     entries::mix,
     resp::{Declined, Reply},
@@ -101,13 +100,13 @@ impl Invocation<'_> {
             // A message is published from the script's partition, so that the script stays atomic (rule P2, order after
             // writes).
             if !command.is_publish() && needed != Some(partition) {
-                return Err(Reply::Declined(Declined::NeedsOtherPartitions));
+                return Err(Declined::NeedsOtherPartitions.reply());
             }
             if copy.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
                 locked = Some(KeySet::of(command, args)).filter(|keys| copy.is_locked(keys));
             }
             if locked.is_some() {
-                return Err(Reply::Declined(Declined::Conflict));
+                return Err(Declined::Conflict.reply());
             }
             let routed = scope.in_database(calls.database).route(command, args);
             let result = budget.execute_for_script(copy, origin, routed, cx);
@@ -119,7 +118,7 @@ impl Invocation<'_> {
                 budget.allowance = Allowance::Reserve;
             }
             result.map_err(|halt| match halt {
-                Halt::Failed(refusal) if refusal.promises_no_effect() || undoes_request(&refusal) => refusal,
+                Halt::Failed(refusal) if refusal.promises_no_effect() || refusal.exceeds_limit() => refusal,
                 _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
         });
@@ -127,7 +126,7 @@ impl Invocation<'_> {
         if ran.work > limits.time.as_nanos() as usize && !is_runaway {
             if !is_resting {
                 running.rest_after(clock.now, ran.duration);
-                if matches!(ran.result, Err(Reply::Error(_))) {
+                if ran.result.as_ref().is_err_and(|error| error.declined().is_none()) {
                     running.add_runaway(source, clock.now);
                 }
             } else if ran.result.is_err() {
@@ -169,7 +168,7 @@ pub(in crate::requests) fn run_local_script(
         invocation.run(copy, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
     });
     match execution {
-        Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {
+        Execution::Answered { reply, .. } if reply.declined() == Some(Declined::NeedsOtherPartitions) => {
             known.record_run(Locality::SeveralPartitions);
             LocalScript::NeedsTask
         }

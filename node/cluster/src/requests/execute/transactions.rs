@@ -7,7 +7,6 @@ use mizuya_store::{
         command_table::{self, Cost},
         request::{AtLimit, Request, Step, Transaction, WatchedKey, size_of_args},
         transaction::MAX_READ_BYTES,
-        undoes_request,
     },
     resp::{Declined, Reply},
     version,
@@ -90,11 +89,11 @@ pub(super) fn execute_steps(
         };
         match result {
             Ok(reply) if budget.reply_bytes <= max_reply_bytes => replies.push(reply),
-            Err(Halt::Failed(reply)) if undoes_request(&reply) => return Err(Halt::Failed(reply)),
+            Err(Halt::Failed(reply)) if reply.exceeds_limit() => return Err(Halt::Failed(reply)),
             Err(halt) if !stops => return Err(halt),
             _ => break,
         }
     }
-    replies.resize(steps.len(), Reply::Declined(Declined::TooLarge));
+    replies.resize(steps.len(), Declined::TooLarge.reply());
     Ok(Reply::Array(replies))
 }

@@ -34,7 +34,7 @@ use mizuya_store::{
     entries::mix,
     loaded_keys::Template,
     partition::Partition,
-    resp::{Reply, ReplyWriter},
+    resp::Reply,
     version::PartitionEpoch,
 };
 use parking_lot::Mutex;
@@ -371,12 +371,6 @@ impl NearCache {
         let left = entry.expires().into_iter().chain(usable_until).min().map_or(u64::MAX, |at| at.since(cx.now()));
         left.min(self.config.ttl.as_millis() as u64)
     }
-}
-
-pub(crate) fn reply(value: Bytes, writer: Option<ReplyWriter<'_>>) -> Reply {
-    let Some(mut writer) = writer else { return Reply::Bulk(value) };
-    writer.shared_bulk(&value);
-    Reply::Written
 }
 
 fn hash_key(key: &[u8]) -> u64 {

@@ -12,7 +12,6 @@ use crate::resp::Reply;
 pub(super) const MAX_REPEATED: usize = 128;
 
 const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list can have at most";
-pub(super) const TOO_MUCH_AT_ONCE: &str = "ERR a command can change";
 const VALUE_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 /// Begins with Redis' text.
 const PINNED_MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'. Keys with eviction: never \
@@ -30,14 +29,8 @@ pub fn is_size_error(error: &str) -> bool {
         && error != PINNED_MEMORY_FULL
 }
 
-/// Whether a command was refused at a limit at which Redis wouldn't stop a script halfway. The whole script or
-/// transaction is then undone, so that no item is popped without being pushed (rule W15, pinned entries).
-pub fn undoes_request(reply: &Reply) -> bool {
-    ["OOM ", COLLECTION_TOO_LARGE, VALUE_TOO_LONG, TOO_MUCH_AT_ONCE].iter().any(|start| reply.starts_with(start))
-}
-
 pub fn pinned_memory_full() -> Reply {
-    Reply::error(PINNED_MEMORY_FULL)
+    Reply::limit(PINNED_MEMORY_FULL)
 }
 
 /// Returns the name under which to count an error reply, if it refuses a command that the cache lacks. A script can
@@ -71,12 +64,16 @@ pub(super) fn not_positive() -> Reply {
     Reply::error("ERR value is out of range, must be positive")
 }
 
-pub(super) fn wrong_kind() -> Reply {
+pub fn key_exists() -> Reply {
+    Reply::error("BUSYKEY Target key name already exists.")
+}
+
+pub fn wrong_kind() -> Reply {
     Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value")
 }
 
 pub(super) fn collection_too_large(limit: usize) -> Reply {
-    Reply::error(format!("{COLLECTION_TOO_LARGE} {limit} bytes; split it across several keys"))
+    Reply::limit(format!("{COLLECTION_TOO_LARGE} {limit} bytes; split it across several keys"))
 }
 
 pub(super) fn reply_too_long(limit: usize) -> Reply {
@@ -143,7 +140,7 @@ pub(super) fn key_too_long(limit: usize) -> Reply {
 }
 
 pub(super) fn value_too_long() -> Reply {
-    Reply::error(VALUE_TOO_LONG)
+    Reply::limit(VALUE_TOO_LONG)
 }
 
 pub(super) fn not_for_a_partition(command: &str) -> Reply {

@@ -105,7 +105,7 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(Reply::error("ERR Invalid TTL value, must be >= 0"));
     }
     if !replaces && call.lookup_write(key).is_some() {
-        return Err(Reply::error("BUSYKEY Target key name already exists."));
+        return Err(errors::key_exists());
     }
     if is_redis_payload(call.arg(3)) {
         return Err(Reply::error(

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     commands::{
         Args,
-        call::{CommandCall, CommandResult, STEP_OF, StoredValue},
+        call::{CommandCall, CommandResult, STEP_OF, Served, StoredValue},
         errors,
     },
     entries::{DELETED, NewValue},
@@ -25,7 +25,11 @@ fn value_or_nil(found: Option<&StoredValue>) -> CommandResult {
 
 /// `GET key`
 pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(call.reply_value(call.arg(1)))
+    match call.lookup_served(call.arg(1)) {
+        Served::Value(value) => Ok(Reply::Bulk(value)),
+        Served::Nothing => Ok(Reply::Nil),
+        Served::WrongKind => Err(errors::wrong_kind()),
+    }
 }
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`,
@@ -175,7 +179,11 @@ pub(crate) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `MGET key [key ...]`
 pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(call.reply_values(&call.args[1..]))
+    let values = call.args[1..].iter().map(|key| match call.lookup_served(key) {
+        Served::Value(value) => Reply::Bulk(value),
+        Served::Nothing | Served::WrongKind => Reply::Nil,
+    });
+    Ok(Reply::Array(values.collect()))
 }
 
 /// `MSET key value [key value ...]`
