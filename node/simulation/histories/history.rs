@@ -138,6 +138,10 @@ fn recover_and_check(cluster: &mut Cluster) {
     }
     cluster.check_recovered(RECOVERY_TIMEOUT);
     cluster.check_subscribers();
+    // A delayed request to drain a node must not take effect during the final reads.
+    cluster.clients.stop();
+    cluster.run_until(DRAIN_TIMEOUT, |cluster| cluster.clients.are_idle());
+    become_healthy(cluster, 5000);
     cluster.check_clients();
     // Entries expire and are evicted at any time, so copies may differ for a moment.
     if !cluster.run_until(DRAIN_TIMEOUT, |cluster| cluster.check_at_rest().is_none()) {

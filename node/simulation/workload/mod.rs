@@ -189,7 +189,10 @@ impl Clients {
         } else {
             0
         };
-        self.send(request, write_args(key, value.map(|value| key.value(value, bytes)), ttl, self.next_value), world);
+        // Each partition keeps the invalidation of a prefix or tag, and a few of those would fill a tiny budget.
+        let number =
+            if self.spec.evicts() && !self.next_value.is_multiple_of(4) { None } else { Some(self.next_value) };
+        self.send(request, write_args(key, value.map(|value| key.value(value, bytes)), ttl, number), world);
     }
 
     /// Two keys are used more than others, so that commands for one key overlap.
@@ -437,21 +440,21 @@ fn via(nodes: &Nodes, host: usize) -> Via {
     (host, nodes.generation_of(host).map_or(0, |generation| generation.0))
 }
 
-/// `number` selects one of the commands that remove a key.
-fn write_args(key: EntryKey, value: Option<Bytes>, ttl: Option<u64>, number: u64) -> Vec<Bytes> {
+/// `number` selects one of the commands that remove a key, instead of `DEL`.
+fn write_args(key: EntryKey, value: Option<Bytes>, ttl: Option<u64>, number: Option<u64>) -> Vec<Bytes> {
     let word = |text: &'static str| Bytes::from_static(text.as_bytes());
     let map = Bytes::from(MAPS[usize::from(key.map)]);
     let is_put = value.is_some();
     let has_tag = key.map == 0 && key.key.is_multiple_of(2);
-    let mut args = match (key.map, value) {
-        (0, None) if number.is_multiple_of(4) => vec![word("INVALIDATE"), key.text()],
-        (0, None) if has_tag && !number.is_multiple_of(2) => vec![word("INVALIDATETAG"), key.text()],
+    let mut args = match (key.map, value, number.map(|number| number % 4)) {
+        (0, None, Some(0)) => vec![word("INVALIDATE"), key.text()],
+        (0, None, Some(1 | 3)) if has_tag => vec![word("INVALIDATETAG"), key.text()],
         // Key 1 is excluded, because its text is a prefix of other keys.
-        (0, None) if number.is_multiple_of(2) && key.key != 1 => vec![word("INVALIDATEPREFIX"), key.text()],
-        (0, None) => vec![word("DEL"), key.text()],
-        (0, Some(value)) => vec![word("SET"), key.text(), value],
-        (_, None) => vec![word("DM.DEL"), map, key.text()],
-        (_, Some(value)) => vec![word("DM.PUT"), map, key.text(), value],
+        (0, None, Some(2)) if key.key != 1 => vec![word("INVALIDATEPREFIX"), key.text()],
+        (0, None, _) => vec![word("DEL"), key.text()],
+        (0, Some(value), _) => vec![word("SET"), key.text(), value],
+        (_, None, _) => vec![word("DM.DEL"), map, key.text()],
+        (_, Some(value), _) => vec![word("DM.PUT"), map, key.text(), value],
     };
     if let Some(ttl) = ttl {
         args.extend([word("PX"), Bytes::from(ttl.to_string())]);

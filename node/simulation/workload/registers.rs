@@ -191,6 +191,10 @@ impl Registers {
         for (at, id) in ids.iter().enumerate() {
             let operation = self.operation(*id);
             let answer = match (operation.command, reply) {
+                // A value that was lost after the first ones were sent (rule M1, long replies).
+                (Command::Get, Reply::Array(values)) if values.get(at).is_some_and(Reply::promises_no_effect) => {
+                    continue;
+                }
                 (Command::Get, Reply::Array(values)) => {
                     values.get(at).map_or(WRONG, |value| answer(Command::Get, value))
                 }
