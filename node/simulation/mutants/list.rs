@@ -133,7 +133,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("tracking_ignores_prefixes_and_tags", "scenarios::tracking::tracked_values_follow_writes_through_moves"),
     mutant(
         "tracking_ignores_gaps",
-        "scenarios::tracking::tracked_values_are_invalidated_when_their_events_are_lost_with_a_stream",
+        "scenarios::tracking::a_value_whose_only_invalidation_is_lost_with_a_stream_is_dropped",
     ),
     mutant(
         "tracking_trusts_a_stalled_stream",
@@ -716,7 +716,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("slow_replica_gets_duplicates", "replica::tests::a_change_is_sent_again_only_if_the_replica_lacks_it"),
     mutant(
         "write_from_a_down_member_is_executed",
-        "scenarios::late_pods::the_writes_of_a_node_that_was_declared_down_overwrite_no_later_ones",
+        "scenarios::late_pods::the_forwards_of_a_node_that_was_declared_down_overwrite_no_later_writes",
     ),
     mutant(
         "unused_copy_evicts",

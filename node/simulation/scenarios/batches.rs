@@ -11,7 +11,7 @@ use crate::{
 
 impl Cluster {
     /// Sends these commands to a node in one write. Their replies go to [`Cluster::answers`].
-    pub(super) fn begin_batch(&mut self, host: usize, commands: &[String]) {
+    fn begin_batch(&mut self, host: usize, commands: &[String]) {
         let commands: Vec<_> = commands.iter().map(|text| words(text)).collect();
         self.call(host, Caller::Scenario, &commands.iter().map(Vec::as_slice).collect::<Vec<_>>());
     }
@@ -22,7 +22,7 @@ impl Cluster {
 #[test]
 fn a_batch_that_meets_a_moving_partition_executes_each_command_once_and_in_order() {
     let keys: Vec<String> = (0..24).map(|number| format!("key{number}")).collect();
-    for seed in 1300..1304 {
+    for seed in 1316..1328 {
         let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         cluster.start(3);
         let mut expected = String::new();

@@ -137,8 +137,8 @@ fn a_crash_during_a_move_never_loses_the_value() {
 /// The primary drops the attempt while the owner is away, so it must not confirm the repeated `Commit`.
 #[test]
 fn an_owner_that_was_declared_down_reports_no_false_success() {
-    for moment in MOMENTS {
-        let (mut cluster, [_, b, _]) = cluster_with_keys(1600 + moment);
+    for (seed, moment) in [1700, 1800].into_iter().flat_map(|seed| MOMENTS.map(move |moment| (seed, moment))) {
+        let (mut cluster, [_, b, _]) = cluster_with_keys(seed + moment);
         let reply = cluster.disturb(&increments(&[&b]), moment, |cluster| {
             cluster.cut_off(0, &[1, 2]);
             cluster.break_stream(0, 1);

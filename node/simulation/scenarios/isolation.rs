@@ -106,7 +106,9 @@ fn readers_do_not_starve_a_writer() {
 fn a_command_that_waits_for_a_lock_holds_up_its_own_connection_only() {
     let (mut cluster, [_, b, _]) = cluster_with_keys(920);
     cluster.begin_and_pause(&format!("redis.call('SET','{b}','script')"), 300);
-    cluster.begin_batch(2, &[format!("SET {b} data"), format!("SET {{{b}}}ready 1")]);
+    let socket = cluster.send_lines(2, &format!("SET {b} data"));
+    cluster.run_for(10);
+    cluster.send_bytes(socket, format!("SET {{{b}}}ready 1\n").as_bytes());
     cluster.run_for(50);
     assert_eq!(cluster.ask(1, &format!("GET {{{b}}}ready")), Reply::Nil);
     cluster.run_for(500);

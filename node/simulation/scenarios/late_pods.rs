@@ -661,6 +661,18 @@ fn a_full_cache_that_starts_without_one_volume_builds_no_spare_copies() {
 }
 
 #[test]
+fn the_forwards_of_a_node_that_was_declared_down_overwrite_no_later_writes() {
+    let mut cache = Cache::new(Layout::HALF_FULL, 0);
+    // The node has read these, and stands still before it sends them on.
+    commands("SET key:# old").iter().for_each(|command| cache.cluster.begin(0, command));
+    cache.cluster.pause(0, 10_000);
+    cache.run_for(5000);
+    assert!(!cache.send_to(1, &commands("SET key:# new")).iter().any(Reply::is_error));
+    cache.run_for(10_000);
+    assert_eq!(cache.send(&commands("GET key:#")), vec![Reply::Bulk("new".into()); 20]);
+}
+
+#[test]
 fn the_writes_of_a_node_that_was_declared_down_overwrite_no_later_ones() {
     let mut cache = Cache::new(Layout::HALF_FULL, 0);
     cache.cluster.pause(0, 10_000);

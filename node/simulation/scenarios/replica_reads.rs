@@ -192,8 +192,9 @@ fn no_replica_shows_a_part_of_a_commit() {
     let wan = Environments::new(Environment::Wan, None);
     let variation = Variation::Environments(wan, wan);
     let script = "redis.call('INCR',ARGV[1])return\tredis.call('INCR',ARGV[2])";
-    for (is_reversed, (from, to)) in [false, true].into_iter().flat_map(|order| LINKS.map(|link| (order, link))) {
-        let (mut cluster, [a, b, _]) = cluster_with_counters(ClusterSpec { variation, ..THREE_COPIES }, 1204);
+    let cases = [(false, 1205), (true, 1205), (false, 1206), (true, 1206)];
+    for ((is_reversed, seed), (from, to)) in cases.into_iter().flat_map(|case| LINKS.map(|link| (case, link))) {
+        let (mut cluster, [a, b, _]) = cluster_with_counters(ClusterSpec { variation, ..THREE_COPIES }, seed);
         cluster.world.network.extra_delay[from][to] = SLOW;
         let keys = if is_reversed { [&b, &a] } else { [&a, &b] };
         cluster.begin(0, &words(&format!("EVAL {script} 0 {} {}", keys[0], keys[1])));

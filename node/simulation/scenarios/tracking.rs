@@ -193,3 +193,23 @@ fn tracked_values_are_not_kept_while_their_primary_cannot_reach_the_node() {
         }
     });
 }
+
+/// The stream is back before its silence or a waiting read could invalidate anything.
+#[test]
+fn a_value_whose_only_invalidation_is_lost_with_a_stream_is_dropped() {
+    let mut cluster = Cluster::healthy(ClusterSpec { factor: 1, ..ClusterSpec::THREE_NODES }, 60);
+    let mut client = CachingClient::connect(&mut cluster);
+    client.run_for(3000, &mut cluster);
+    let primary = |key: &&EntryKey| {
+        cluster.nodes.node(1).unwrap().routing().primary(key.partition()) == Some(cluster.nodes.name(1))
+    };
+    let key = *client.cached.keys().find(primary).expect("a key of host 1");
+    cluster.world.network.block(1, HOST, Cut::Everything);
+    assert_eq!(cluster.execute(1, &[Bytes::from("SET"), key.text(), Bytes::from("new")]), Some(Reply::OK));
+    cluster.run_for(30);
+    cluster.break_stream(1, HOST);
+    cluster.unblock(1, HOST, Cut::Everything);
+    cluster.run_for(MAX_STALE);
+    client.receive(&mut cluster);
+    assert!(!client.cached.contains_key(&key), "{}", cluster.trace());
+}

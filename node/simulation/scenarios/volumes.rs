@@ -414,7 +414,7 @@ fn a_topology_is_on_disk_before_writes_depend_on_it() {
 /// Only the node that left has a snapshot, and the others are slow to write the topologies that exclude it.
 #[test]
 fn keys_that_were_deleted_after_a_final_snapshot_stay_deleted() {
-    for seed in 0..24 {
+    for seed in 24..72 {
         let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, ClusterSpec::THREE_NODES, seed, Restore::Strict);
         cluster.write_keys(0..40, "1");
         let left = seed as usize % 3;
@@ -619,26 +619,28 @@ fn a_final_snapshot_is_not_restored_if_the_others_went_on_with_full_volumes() {
 /// which can't build on it.
 #[test]
 fn a_third_node_joins_although_its_volume_has_the_other_side_of_a_split() {
-    let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
-    let mut cluster = Cluster::with_volumes(FaultModel::SplitBrain, spec, 1, Restore::Strict);
-    cluster.pause(1, 20_000);
-    cluster.run_for(3000);
-    // Each drain and each cancellation is another topology.
-    cluster.start(2);
-    for _ in 0..8 {
-        cluster.run_for(700);
-        cluster.drain(2);
-        cluster.run_for(700);
-        cluster.cancel_drain(2);
+    for seed in 1..4 {
+        let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
+        let mut cluster = Cluster::with_volumes(FaultModel::SplitBrain, spec, seed, Restore::Strict);
+        cluster.pause(1, 20_000);
+        cluster.run_for(3000);
+        // Each drain and each cancellation is another topology.
+        cluster.start(2);
+        for _ in 0..8 {
+            cluster.run_for(700);
+            cluster.drain(2);
+            cluster.run_for(700);
+            cluster.cancel_drain(2);
+        }
+        cluster.crash(0);
+        cluster.crash(2);
+        cluster.run_for(10_000);
+        cluster.world.disks.hosts[2] = Disk::default();
+        cluster.start(2);
+        cluster.run_for(3000);
+        cluster.start(0);
+        cluster.wait_until_healthy();
     }
-    cluster.crash(0);
-    cluster.crash(2);
-    cluster.run_for(10_000);
-    cluster.world.disks.hosts[2] = Disk::default();
-    cluster.start(2);
-    cluster.run_for(3000);
-    cluster.start(0);
-    cluster.wait_until_healthy();
 }
 
 /// With all faults, and volumes that are slow at times.
