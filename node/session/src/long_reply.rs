@@ -120,7 +120,7 @@ pub(crate) struct LongReply {
     /// The number of values written so far.
     written: usize,
     /// Whether part of the reply was already written to the client, so that an error can't replace it.
-    is_begun: bool,
+    pub(crate) is_begun: bool,
 }
 
 #[derive(Debug)]

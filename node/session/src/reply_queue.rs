@@ -211,11 +211,11 @@ impl ReplyQueue {
         })
     }
 
-    /// Whether the output ends with a whole reply.
-    pub(crate) fn is_between_replies(&self) -> bool {
-        let front = self.queue.front();
-        front.map_or(self.scope, |front| front.scope) == ReplyScope::Request
-            && !front.is_some_and(|front| matches!(front.state, ReplyState::Long(_)))
+    /// Whether the output ends with a whole reply, and the client expects the next one in RESP3.
+    pub(crate) fn allows_push_ahead(&self) -> bool {
+        let Some(front) = self.queue.front() else { return self.scope == ReplyScope::Request };
+        let has_begun = matches!(&front.state, ReplyState::Long(long) if long.is_begun);
+        front.scope == ReplyScope::Request && front.protocol == Protocol::Resp3 && !has_begun
     }
 
     /// Sets the scope of the requests that are added from now on.

@@ -8,6 +8,7 @@ use mizuya_cluster::membership::member::Intent;
 use mizuya_store::resp::Reply;
 use rand::RngExt;
 
+use super::{isolation::with_keys, transactions::words};
 use crate::{
     cluster::Cluster,
     spec::ClusterSpec,
@@ -212,4 +213,41 @@ fn a_value_whose_only_invalidation_is_lost_with_a_stream_is_dropped() {
     cluster.run_for(MAX_STALE);
     client.receive(&mut cluster);
     assert!(!client.cached.contains_key(&key), "{}", cluster.trace());
+}
+
+/// Each pipeline waits for a paused primary, while another client changes the tracked key.
+#[test]
+fn an_invalidation_of_everything_overtakes_a_reply_that_has_not_begun() {
+    const EVERYTHING: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+    let script = "EVAL \"return redis.call('GET', ARGV[1])\" 0 FAR";
+    for lines in ["GET FAR", script, "GET FAR\nSET NEAR mine", "GET FAR\nMULTI\nSET NEAR mine\nEXEC", "GET {FAR}long"] {
+        let (mut cluster, [near, _, far]) =
+            with_keys(Cluster::healthy(ClusterSpec { factor: 1, ..ClusterSpec::THREE_NODES }, 61));
+        cluster.ask(0, &format!("SETRANGE {{{far}}}long 2000000 x"));
+        let socket = cluster.send_lines(0, &format!("HELLO 3\nCLIENT TRACKING ON\nGET {near}"));
+        cluster.run_for(500);
+        cluster.read_bytes(socket);
+        cluster.send_bytes(socket, format!("{}\n", lines.replace("FAR", &far).replace("NEAR", &near)).as_bytes());
+        // The primary announces the long value, and stands still before it is fetched.
+        while lines.ends_with("long") && !cluster.nodes.node(2).unwrap().admin().holds_long_replies() {
+            cluster.run_for(1);
+        }
+        cluster.flush_now(2);
+        cluster.pause(2, 300);
+        cluster.run_for(10);
+        cluster.begin(0, &words(&format!("SET {near} new")));
+        cluster.run_for(200);
+        assert!(cluster.read_bytes(socket).starts_with(EVERYTHING.as_bytes()), "{lines}");
+    }
+}
+
+#[test]
+fn no_push_overtakes_a_reply_in_resp2() {
+    let (mut cluster, [near, ..]) = with_keys(Cluster::healthy(ClusterSpec::THREE_NODES, 62));
+    cluster.ask(0, "FETCH row LEASE 10000");
+    let socket = cluster.send_lines(0, "FETCH row WAIT 1000\nHELLO 3\nCLIENT TRACKING ON BCAST");
+    cluster.run_for(200);
+    cluster.ask(0, &format!("SET {near} new"));
+    cluster.run_for(1500);
+    assert!(cluster.read_bytes(socket).starts_with(b"*"));
 }

@@ -76,7 +76,7 @@ impl Session {
         if let Err(error) = self.authorizer().check_transaction(batch, self.database, &queue) {
             return self.answer(error);
         }
-        if let Some(tracking) = self.pushes.tracking() {
+        if let Some(tracking) = self.pushes.tracking_mut() {
             tracking.track_transaction(&self.port, self.client.id, &queue, &mut self.outbox);
         }
         self.start(batch, Task::transaction(self.task_context(), queue, watched));

@@ -70,7 +70,7 @@ impl ClientTracking {
         let written = outbox.queue().written_requests();
         if let Some((_, behind)) = self.overdue.take_if(|(at, _)| now >= *at || self.behind <= written)
             && behind > written
-            && outbox.queue().is_between_replies()
+            && outbox.queue().allows_push_ahead()
             && !mutant!("invalidation_waits_for_slow_commands")
         {
             outbox.write_ahead(&invalidate(Reply::Nil));
@@ -113,15 +113,40 @@ impl ClientTracking {
         args: &Args<'_>,
         outbox: &mut Outbox,
     ) {
-        invalidate_writes(port, connection, command, args, outbox);
+        self.invalidate_writes(port, connection, command, args, outbox);
         self.track_reads(port, connection, command, args);
         self.end_exception();
     }
 
     /// Tracks a transaction's keys. Writes come first, or they would untrack a key whose read is not answered yet.
-    pub(super) fn track_transaction(&self, port: &Port, connection: u64, queue: &CommandQueue, outbox: &mut Outbox) {
-        queue.iter().for_each(|(command, args)| invalidate_writes(port, connection, command, &args, outbox));
+    pub(super) fn track_transaction(
+        &mut self,
+        port: &Port,
+        connection: u64,
+        queue: &CommandQueue,
+        outbox: &mut Outbox,
+    ) {
+        queue.iter().for_each(|(command, args)| self.invalidate_writes(port, connection, command, &args, outbox));
         queue.iter().for_each(|(command, args)| self.track_reads(port, connection, command, &args));
+    }
+
+    fn invalidate_writes(
+        &mut self,
+        port: &Port,
+        connection: u64,
+        command: &Command,
+        args: &Args<'_>,
+        outbox: &mut Outbox,
+    ) {
+        if command.access != Access::Write {
+            return;
+        }
+        let written = command.key_accesses(args).filter(|(_, access)| access.writes || command.is_script());
+        let keys = written.map(|(key, _)| Some(key)).chain(command.writes_all_keys().then_some(None));
+        if let Some(push) = port.pushes.trackers.own_write(connection, keys, &port.backend) {
+            outbox.write_push(&push);
+            self.wait_behind(outbox.queue().next_request());
+        }
     }
 
     fn track_reads(&self, port: &Port, connection: u64, command: &Command, args: &Args<'_>) {
@@ -175,17 +200,6 @@ pub(super) fn check_command(
         return Ok(());
     };
     Err(Reply::error(error))
-}
-
-fn invalidate_writes(port: &Port, connection: u64, command: &Command, args: &Args<'_>, outbox: &mut Outbox) {
-    if command.access != Access::Write {
-        return;
-    }
-    let written = command.key_accesses(args).filter(|(_, access)| access.writes || command.is_script());
-    let keys = written.map(|(key, _)| Some(key)).chain(command.writes_all_keys().then_some(None));
-    if let Some(push) = port.pushes.trackers.own_write(connection, keys, &port.backend) {
-        outbox.write_push(&push);
-    }
 }
 
 /// Writes an invalidation push. With `BCAST`, omits the keys that the user may not read.
