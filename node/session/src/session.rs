@@ -531,12 +531,11 @@ impl Session {
             self.outbox.close(CloseState::Broken);
         }
         self.take_pushes_up_to(PUSH_WINDOW);
-        let has_more = self.pushes.mailbox().is_some_and(|mailbox| mailbox.queued_bytes() > 0);
+        let waits_in_mailbox = self.pushes.tracking().is_some()
+            && !self.is_answered()
+            && self.pushes.mailbox().is_some_and(Mailbox::has_invalidation);
         if let Some(tracking) = self.pushes.tracking_mut() {
-            if has_more {
-                tracking.wait_behind(self.outbox.queue().next_request() + u64::from(self.waits.is_blocked()));
-            }
-            tracking.overtake_slow_commands(&mut self.outbox, self.port.backend.clock().now);
+            tracking.overtake_slow_commands(waits_in_mailbox, &mut self.outbox, self.port.backend.clock().now);
         }
     }
 

@@ -220,7 +220,14 @@ fn a_value_whose_only_invalidation_is_lost_with_a_stream_is_dropped() {
 fn an_invalidation_of_everything_overtakes_a_reply_that_has_not_begun() {
     const EVERYTHING: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
     let script = "EVAL \"return redis.call('GET', ARGV[1])\" 0 FAR";
-    for lines in ["GET FAR", script, "GET FAR\nSET NEAR mine", "GET FAR\nMULTI\nSET NEAR mine\nEXEC", "GET {FAR}long"] {
+    for lines in [
+        "GET FAR",
+        script,
+        "GET FAR\nSET NEAR mine",
+        "GET FAR\nMULTI\nSET NEAR mine\nEXEC",
+        "GET FAR\nSET NEAR mine\nCLIENT TRACKING ON",
+        "GET {FAR}long",
+    ] {
         let (mut cluster, [near, _, far]) =
             with_keys(Cluster::healthy(ClusterSpec { factor: 1, ..ClusterSpec::THREE_NODES }, 61));
         cluster.ask(0, &format!("SETRANGE {{{far}}}long 2000000 x"));
@@ -250,4 +257,32 @@ fn no_push_overtakes_a_reply_in_resp2() {
     cluster.ask(0, &format!("SET {near} new"));
     cluster.run_for(1500);
     assert!(cluster.read_bytes(socket).starts_with(b"*"));
+}
+
+#[test]
+fn a_message_that_waits_behind_a_slow_command_invalidates_nothing() {
+    let (mut cluster, [near, _, far]) = with_keys(Cluster::healthy(ClusterSpec::THREE_NODES, 63));
+    let socket = cluster.send_lines(0, &format!("HELLO 3\nCLIENT TRACKING ON\nSUBSCRIBE {near}"));
+    cluster.ask(0, &format!("FETCH {far} LEASE 10000"));
+    cluster.run_for(500);
+    cluster.read_bytes(socket);
+    // The script waits for the `FETCH`, and keeps the message in the mailbox.
+    cluster.send_bytes(socket, format!("FETCH {far} WAIT 500\nEVAL \"return 1\" 0\n").as_bytes());
+    cluster.run_for(50);
+    cluster.ask(0, &format!("PUBLISH {near} news"));
+    cluster.run_for(2000);
+    let received = String::from_utf8_lossy(&cluster.read_bytes(socket)).into_owned();
+    assert!(received.ends_with("news\r\n") && !received.contains("invalidate"), "{received}");
+}
+
+#[test]
+fn a_refused_watch_leaves_the_reads_of_its_transaction_tracked() {
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 64);
+    let socket =
+        cluster.send_lines(0, "HELLO 3\nCLIENT TRACKING ON OPTIN\nCLIENT CACHING YES\nMULTI\nWATCH a\nGET a\nEXEC");
+    cluster.run_for(500);
+    cluster.read_bytes(socket);
+    cluster.ask(1, "SET a new");
+    cluster.run_for(100);
+    assert_eq!(cluster.read_bytes(socket), ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n");
 }

@@ -140,6 +140,10 @@ impl Mailbox {
         }
     }
 
+    pub(crate) fn has_invalidation(&self) -> bool {
+        self.queue.lock().pushes.iter().any(|push| matches!(push.kind, PushKind::Invalidation { .. }))
+    }
+
     pub(crate) fn pop(&self) -> Option<Arc<Push>> {
         const KEPT_CAPACITY: usize = 16;
         let mut queue = self.queue.lock();

@@ -176,7 +176,7 @@ impl PushState {
         let ticket = node.subscriptions().add_interests(&options.interests(), clock, &mut batch.effects)?;
         let recipient = self.recipient(port, client);
         let tracking = ClientTracking::enable(port, recipient.mailbox.clone(), options, ticket);
-        if let Some(former) = recipient.tracking.replace(tracking) {
+        if let Some(former) = recipient.tracking.replace(tracking.after(recipient.tracking.as_ref())) {
             node.subscriptions().remove_interests(&former.options().interests(), clock, &mut batch.effects);
         }
         Ok(InterestReply::WhenConfirmed { reply: Reply::OK, ticket })

@@ -47,6 +47,12 @@ impl ClientTracking {
         Self { options, behind: 0, overdue: None }
     }
 
+    /// Takes over the invalidations that wait from before the options were changed.
+    pub(super) fn after(self, former: Option<&Self>) -> Self {
+        let Some(former) = former else { return self };
+        Self { behind: former.behind, overdue: former.overdue, ..self }
+    }
+
     /// Unregisters the connection, and removes its interests.
     pub(super) fn disable(self, port: &Port, connection: u64) {
         port.pushes.trackers.disable(connection);
@@ -66,18 +72,20 @@ impl ClientTracking {
 
     /// Invalidates everything at once, if an invalidation has waited too long behind a command, whose primary may be
     /// unreachable for seconds (rule I5, missed changes). The invalidation still follows that command's reply.
-    pub(super) fn overtake_slow_commands(&mut self, outbox: &mut Outbox, now: Millis) {
+    pub(super) fn overtake_slow_commands(&mut self, waits_in_mailbox: bool, outbox: &mut Outbox, now: Millis) {
         let written = outbox.queue().written_requests();
-        if let Some((_, behind)) = self.overdue.take_if(|(at, _)| now >= *at || self.behind <= written)
-            && behind > written
+        let behind = if waits_in_mailbox { outbox.queue().next_request() + 1 } else { self.behind };
+        if behind <= written {
+            self.overdue = None;
+            return;
+        }
+        if self.overdue.take_if(|(at, _)| now >= *at).is_some_and(|(_, behind)| behind > written)
             && outbox.queue().allows_push_ahead()
             && !mutant!("invalidation_waits_for_slow_commands")
         {
             outbox.write_ahead(&invalidate(Reply::Nil));
         }
-        if self.behind > written {
-            self.overdue.get_or_insert((now + MAX_WAIT, self.behind));
-        }
+        self.overdue.get_or_insert((now + MAX_WAIT, behind));
     }
 
     /// Returns when to call [`Self::overtake_slow_commands`] again.
@@ -177,7 +185,7 @@ pub(super) fn is_tracked(command: &Command, transaction: &TransactionState) -> b
     // `EXEC` is tracked with its commands. The others keep the effect of `CLIENT CACHING`, as in Redis.
     match command.id {
         CommandId::Client | CommandId::Multi => false,
-        CommandId::Exec => !transaction.is_open(),
+        CommandId::Exec | CommandId::Watch => !transaction.is_open(),
         _ => true,
     }
 }
