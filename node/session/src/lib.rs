@@ -10,8 +10,8 @@
 //!    writes have waited too long.
 //! 2. `session` processes the input. Its files are in the same order: `parsing` finds the commands and looks each up
 //!    once, `permissions` may deny a command and `transactions` may queue it, `plan` decides how it runs, and
-//!    `dispatch` passes its parts to the [`Backend`]. `tasks` drives multi-step commands, such as scripts and `SCAN`, and `outbox` collects the
-//!    replies.
+//!    `dispatch` passes its parts to the [`Backend`]. `tasks` drives multi-step commands, such as scripts and `SCAN`,
+//!    and `outbox` collects the replies.
 //! 3. `commands` answers the commands about the connection or the whole server.
 //! 4. `reply_queue` puts replies into request order. `long_reply` streams replies that other members buffer to the
 //!    client, piece by piece.

@@ -1,4 +1,4 @@
-//! Well-behaved clients: they send whole requests, read at once, and never time out. Most take a connection from a pool.
+//! Well-behaved clients: they send whole requests, read at once, and never time out. Most use pooled connections.
 //!
 //! A transaction is written as one request: `MULTI SET a 1 ; INCR b`.
 

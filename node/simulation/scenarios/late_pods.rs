@@ -664,7 +664,9 @@ fn a_full_cache_that_starts_without_one_volume_builds_no_spare_copies() {
 fn the_forwards_of_a_node_that_was_declared_down_overwrite_no_later_writes() {
     let mut cache = Cache::new(Layout::HALF_FULL, 0);
     // The node has read these, and stands still before it sends them on.
-    commands("SET key:# old").iter().for_each(|command| cache.cluster.begin(0, command));
+    for command in commands("SET key:# old") {
+        cache.cluster.begin(0, &command);
+    }
     cache.cluster.pause(0, 10_000);
     cache.run_for(5000);
     assert!(!cache.send_to(1, &commands("SET key:# new")).iter().any(Reply::is_error));

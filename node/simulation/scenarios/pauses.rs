@@ -19,8 +19,8 @@ fn suspicion_time() -> u64 {
     Environment::Local.timing().suspicion.as_millis() as u64
 }
 
-/// Pauses nodes, sometimes concurrently, each for a number of milliseconds in `lengths`. Returns the trace if a node was
-/// declared down.
+/// Pauses nodes, sometimes concurrently, each for a number of milliseconds in `lengths`. Returns the trace if a node
+/// was declared down.
 fn pause_nodes(seed: u64, pauses: usize, lengths: &Range<u64>, trace: Trace) -> Option<String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let members = rng.random_range(3..=5);

@@ -55,9 +55,12 @@ pub fn record_cluster_with(isolation: Isolation, read_from: ReadFrom, replica_co
         let faults = threads.spawn(|| {
             for (member, server) in (1..).zip(&servers) {
                 await_rounds();
+                // A paused node drops the writes of a client that has left (rule C10, late writes).
+                let paused = server.running.write().unwrap();
                 cluster.pause(member);
                 thread::sleep(pause);
                 cluster.resume(member);
+                drop(paused);
                 await_rounds();
                 let _restarting = server.running.write().unwrap();
                 cluster.restart(member);

@@ -25,7 +25,7 @@ const ABANDONED: u32 = 12;
 /// An address that clients connect to.
 pub struct Server {
     pub address: SocketAddr,
-    /// Write-locked during a restart. A client that closes its socket could not tell whether it has reached the server.
+    /// Write-locked during a pause or restart, when the server may drop the commands of a client that has left.
     pub running: RwLock<()>,
 }
 
