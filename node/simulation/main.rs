@@ -13,7 +13,7 @@
 //! | [`nodes`] | the node processes that run |
 //! | [`workload`] | clients, what they sent, and what they were answered |
 //! | [`invariants`] | what must never happen, one file each |
-//! | [`cluster`] | puts these together and runs them: `sockets` serves the real sessions, and `faults` injects the faults |
+//! | [`cluster`] | runs all these: `sockets` serves the real sessions, and `faults` injects the faults |
 //! | [`histories`] | `make sim`: thousands of random histories |
 //! | [`scenarios`] | stories that are told step by step |
 //! | [`mutants`] | `make sim-mutants`: wrong versions of the protocol, which the simulation must catch |

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use mizuya_cluster::protocol::origin::RequestId;
 use mizuya_store::{
-    commands::{borrow_args, command_table, transaction::only_partition},
+    commands::{borrow_args, command_table, only_partition},
     partition::Partition,
     resp::{Protocol, Reply},
 };

@@ -7,9 +7,9 @@ use mizuya_store::{
     commands::{
         Args, Database, MAX_VALUE_BYTES, ReplyMerge, borrow_args,
         command_table::{Command, CrossSlot},
+        only_partition,
         request::{Request, Step, Transaction, WatchedKey, size_of_args, unexpected_reply},
         script::{Arguments, declared_access},
-        transaction::only_partition,
     },
     partition::Partition,
     resp::{Declined, Reply},

@@ -5,9 +5,10 @@ use mizuya_store::{
     commands::{
         Args, Database, ReplyMerge, Route, borrow_args,
         command_table::{Command, CommandId},
+        only_partition,
         request::{Script, WatchedKey},
         route,
-        transaction::{CommandQueue, only_partition, selected_by},
+        transaction::{CommandQueue, selected_by},
     },
     partition::{Partition, partition_of},
     resp::Reply,

@@ -3,7 +3,7 @@
 //! | transaction | how it runs |
 //! |---|---|
 //! | all keys in one partition | in parts, of which there is one: a request that runs under that partition's lock |
-//! | `isolation: auto`, no `WATCH`, script or pinned key, and each command stays in one partition | in parts: one request per partition, concurrently and without locks |
+//! | with `isolation: auto`: commands of one partition each; no `WATCH`, script or pinned key | in concurrent parts |
 //! | any other | isolated |
 //!
 //! A transaction that is too large for its way runs command by command, or is refused.

@@ -13,9 +13,8 @@ use mizuya_store::{
     commands::{
         Access, Args, ReplyMerge, Route, Split, borrow_args,
         command_table::{self, Command, CommandId},
-        copy_args, http_keys,
+        copy_args, http_keys, only_partition,
         request::size_of_args,
-        transaction::only_partition,
     },
     entries::LookupHint,
     mutant,

@@ -61,7 +61,9 @@ pub use self::{
         keys::{CopyOptions, parse_database},
         strings::MultiSet,
     },
-    route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, Split, partition, partition_of_only_key, route, split},
+    route::{
+        MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, Split, only_partition, partition, partition_of_only_key, route, split,
+    },
 };
 pub use crate::entries::Database;
 use crate::{

@@ -6,13 +6,12 @@
 
 use super::{
     Args, MAX_VALUE_BYTES,
-    command_table::{Command, CommandId, CrossSlot, RequestPolicy},
+    command_table::{BY_COUNT, Command, CommandId, CrossSlot, RequestPolicy},
     errors,
     merge::ReplyMerge,
     olric,
     redis::{pubsub, scan::ClusterScan},
     request::size_of_args,
-    transaction::only_partition,
 };
 use crate::{
     partition::{Partition, partition_of},
@@ -111,6 +110,15 @@ fn is_long(args: &Args<'_>) -> bool {
 pub fn partition_of_only_key(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
     let RequestPolicy::SingleKey(_) = command.request_policy else { return None };
     partition(args[command.keys.first], partitions).ok()
+}
+
+/// The partition of a command's keys, if all are in one and the command needs no others.
+pub fn only_partition(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
+    let mut of_keys = command.keys_in(args).map(|key| partition(key, partitions).ok());
+    let first = of_keys.next()?;
+    let is_complete =
+        command.keys.last == BY_COUNT || (args.len() - command.keys.first).is_multiple_of(command.keys.step);
+    if is_complete && of_keys.all(|other| other == first) { first } else { None }
 }
 
 /// The partition of a key, or an error for the client if the key is too long.

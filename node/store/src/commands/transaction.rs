@@ -5,8 +5,8 @@ use smallvec::SmallVec;
 
 use super::{
     Access, Args, Database, borrow_args,
-    command_table::{self, BY_COUNT, Command, CommandId},
-    parse_database, partition,
+    command_table::{self, Command, CommandId},
+    only_partition, parse_database,
 };
 use crate::partition::Partition;
 
@@ -106,15 +106,6 @@ impl CommandQueue {
 /// The database of later commands, if this is a valid `SELECT`.
 pub fn selected_by(command: &Command, args: &Args<'_>) -> Option<Database> {
     if command.id == CommandId::Select { parse_database(args[1]).ok() } else { None }
-}
-
-/// The partition of a command's keys, if all are in one and the command needs no others.
-pub fn only_partition(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
-    let mut of_keys = command.keys_in(args).map(|key| partition(key, partitions).ok());
-    let first = of_keys.next()?;
-    let is_complete =
-        command.keys.last == BY_COUNT || (args.len() - command.keys.first).is_multiple_of(command.keys.step);
-    if is_complete && of_keys.all(|other| other == first) { first } else { None }
 }
 
 #[cfg(test)]

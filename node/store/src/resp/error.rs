@@ -5,8 +5,6 @@
 
 use std::{borrow::Cow, fmt};
 
-use super::Reply;
-
 /// The error with which a request has failed.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Error {
@@ -67,10 +65,6 @@ const LIMIT: &str = "LIMIT";
 const DECLINED: &str = "DECLINED";
 
 impl Declined {
-    pub const fn reply(self) -> Reply {
-        Reply::Error(Error::Declined(self))
-    }
-
     fn from_number(number: u8) -> Option<Self> {
         use Declined::{Aborted, Conflict, LeaseExpired, NeedsLoad, NeedsOtherPartitions, NotNow, TooLarge};
         let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted, NeedsLoad];
@@ -183,7 +177,7 @@ impl fmt::Debug for Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::Reply, *};
 
     #[test]
     fn an_outcome_survives_the_way_through_another_node_and_no_text_imitates_one() {

@@ -51,6 +51,12 @@ pub enum Reply {
     Listing(Box<Listing>),
 }
 
+impl Declined {
+    pub const fn reply(self) -> Reply {
+        Reply::Error(Error::Declined(self))
+    }
+}
+
 impl Reply {
     /// The reply of most writes.
     pub const OK: Self = Self::Simple("OK");

@@ -11,10 +11,9 @@ use std::time::Duration;
 use mizuya_script::{Call, Limits};
 use mizuya_store::{
     commands::{
-        borrow_args, partition_of_only_key,
+        borrow_args, only_partition, partition_of_only_key,
         request::{KeySet, Script, size_of_args},
         script::{Arguments, Calls, Rights, access_of, allows_oom},
-        transaction::only_partition,
     },
     entries::mix,
     resp::{Declined, Reply},
