@@ -97,7 +97,7 @@ impl Cluster {
             self.send_some(client);
         }
         if let Some((from, to, _)) = all.slow_link.take_if(|(_, _, until)| self.world.now >= *until) {
-            self.world.network.extra_delay[from][to] = 0;
+            self.world.network.extra_delay[from][to] -= SLOW_LINK;
         }
         if all.is_active {
             self.disturb_clients(&mut all);
@@ -127,7 +127,7 @@ impl Cluster {
                 let Some(to) = self.random_node().filter(|to| self.world.network.extra_delay[host][*to] == 0) else {
                     return;
                 };
-                self.world.network.extra_delay[host][to] = SLOW_LINK;
+                self.world.network.extra_delay[host][to] += SLOW_LINK;
                 all.slow_link = Some((host, to, now + 10 * SLOW_LINK));
             }
             _ => {}
