@@ -84,3 +84,10 @@ fn a_script_that_has_written_keeps_an_error_of_its_own() {
         }
     }
 }
+
+#[test]
+fn a_split_write_is_not_executed_only_if_no_part_has_written() {
+    let (mut cluster, present, missing) = cluster_without_a_primary();
+    assert!(cluster.ask(0, &format!("MSET {present} 1 {missing} 1")).is_outcome_unknown());
+    assert!(cluster.ask(0, &format!("MSET {missing} 1 {{{missing}}}2 1")).promises_no_effect());
+}
