@@ -1,4 +1,4 @@
-//! What a client's connection promises.
+//! The guarantees of a client's connection: order, isolation, outcomes and closing.
 
 use bytes::{Bytes, BytesMut};
 use mizuya_session::MAX_IN_FLIGHT;

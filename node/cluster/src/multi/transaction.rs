@@ -38,7 +38,7 @@ type Parts = BTreeMap<Partition, Transaction>;
 const TOO_LARGE: Reply = Declined::TooLarge.reply();
 const ANY_TRANSACTION: Body<'_> = Body::Transaction(&[], &[]);
 
-/// What the connection's later commands do while a transaction runs.
+/// Whether the connection's later commands wait for a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pipeline {
     Waits,

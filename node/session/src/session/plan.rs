@@ -40,7 +40,7 @@ pub(super) struct LongList {
     pub(super) length: Option<usize>,
 }
 
-/// What a plan depends on, besides the command.
+/// The state of the node and the connection that decides a command's plan.
 pub(super) struct Planner<'s> {
     pub(super) backend: &'s Backend,
     pub(super) database: Database,
