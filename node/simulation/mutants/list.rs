@@ -486,6 +486,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::losses::the_quorum_is_not_raised_without_a_voter_that_may_run",
     ),
     mutant(
+        "rejoined_voter_is_not_recognized",
+        "scenarios::voters::the_quorum_rises_although_a_rejoining_voter_misses_the_first_proposal",
+    ),
+    mutant(
         "quorum_waits_for_the_volume_of_a_split",
         "scenarios::volumes::a_third_node_joins_although_its_volume_has_the_other_side_of_a_split",
     ),

@@ -163,7 +163,21 @@ impl Proposer {
         // With a quorum of 1 each voter may have decided alone, so all of them must agree to a higher one (rule T3,
         // quorum changes).
         let raised = known.filter(|(known, _)| known.quorum == 1 && topology.quorum > 1);
-        let all_agree = raised.is_none_or(|(known, exited)| have_all_answered(known, &answers, exited));
+        let all_agree = raised.is_none_or(|(known, exited)| {
+            // By process, because a member that has rejoined since has another ID.
+            let has_accepted = |member: &&Member| {
+                let mut own =
+                    base.iter().chain([topology]).filter_map(|it| it.with_generation(&member.name, member.generation));
+                own.any(|own| {
+                    answers.contains(&own.id) && (own.id == member.id || !mutant!("rejoined_voter_is_not_recognized"))
+                })
+            };
+            have_all_answered(
+                known,
+                &known.members.iter().filter(has_accepted).map(|member| member.id).collect(),
+                exited,
+            )
+        });
         let all_agree = all_agree || mutant!("quorum_of_one_is_raised_without_all_voters");
         let both_accepted = both_accepted || mutant!("former_primary_is_not_waited_for");
         let is_committed = quorums && both_accepted && all_stopped && all_agree;
