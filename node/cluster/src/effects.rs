@@ -1,9 +1,13 @@
 //! The side effects that a call into the node asks the server to perform.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use mizuya_store::{entries::Discarded, resp::Reply};
+use mizuya_store::{
+    commands::Access,
+    entries::Discarded,
+    resp::{Obstacle, Reply},
+};
 
 use crate::{
     membership::member::MemberName,
@@ -68,11 +72,6 @@ impl Effects {
         }
     }
 
-    /// Returns the peers that have messages waiting in either lane.
-    pub fn woken_peers(&self) -> BTreeSet<MemberName> {
-        self.wake.iter().chain(&self.wake_control).cloned().collect()
-    }
-
     pub(crate) fn log(&mut self, level: Level, text: impl Into<String>) {
         self.notices.push(Notice { level, text: text.into() });
     }
@@ -96,6 +95,17 @@ pub enum LongReply {
     Piece { id: u64, bytes: Bytes },
     /// The rest of the reply is lost: the stream to the peer broke, or the peer was short of memory.
     Lost { id: u64 },
+}
+
+impl LongReply {
+    /// Returns the error for a request with this access whose reply is lost.
+    pub fn lost(access: Access) -> Reply {
+        const REASON: &str = "the node that held the reply is no longer reachable";
+        match access {
+            Access::Read => Reply::not_executed(Obstacle::Unavailable, format!("{REASON}; try again")),
+            Access::Write => Reply::outcome_unknown(REASON),
+        }
+    }
 }
 
 /// One log line.

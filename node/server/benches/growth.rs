@@ -256,7 +256,7 @@ impl Cluster {
         let mut effects = Effects::default();
         act(&self.nodes[member], clock, &mut effects);
         assert!(effects.must_restart.is_none(), "{}: {:?}", self.names[member], effects.must_restart);
-        for peer in &effects.woken_peers() {
+        for peer in effects.wake.iter().chain(&effects.wake_control).collect::<std::collections::BTreeSet<_>>() {
             self.flush(member, peer);
         }
     }

@@ -10,17 +10,19 @@ use std::{
     num::NonZeroUsize,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
         mpsc,
     },
     thread,
 };
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join_all};
 use mizuya_session::{
     dispatcher::Scheduler,
     pulse::{BEAT, Pulse},
 };
+use mizuya_store::clock::Millis;
+use parking_lot::Mutex;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     runtime::{Builder, Handle},
@@ -67,14 +69,8 @@ impl Drop for Arriving {
 
 /// Listens at the first of these addresses that works.
 pub(crate) fn listen_at(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
-    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
-    for address in addresses {
-        result = listen(*address);
-        if result.is_ok() {
-            break;
-        }
-    }
-    result
+    let none = Err(io::ErrorKind::AddrNotAvailable.into());
+    addresses.iter().fold(none, |result, address| result.or_else(|_| listen(*address)))
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
@@ -123,16 +119,14 @@ struct Thread {
     pulse: Arc<Pulse>,
     /// A task of [`Threads::run_on_each`] is pending on this thread.
     has_work: Arc<AtomicBool>,
-    /// A probe task of [`Threads::longest_stall`] is pending on this thread.
-    is_asked: Arc<AtomicBool>,
-    /// The number of consecutive calls that have found the probe still pending.
-    stalled: Arc<AtomicU32>,
+    /// The last beat that [`Threads::longest_stall`] has seen, and how many calls have seen it again.
+    stall: Mutex<(Millis, u32)>,
 }
 
 impl Thread {
     fn new(handle: Handle) -> Self {
         let pulse = start_pulse(&handle);
-        Self { handle, pulse, has_work: Arc::default(), is_asked: Arc::default(), stalled: Arc::default() }
+        Self { handle, pulse, has_work: Arc::default(), stall: Mutex::default() }
     }
 }
 
@@ -174,33 +168,17 @@ impl Threads {
                 })
             })
         };
-        let started: Vec<_> = self.all.iter().filter_map(start).collect();
-        for task in started {
-            let _ = task.await;
-        }
+        join_all(self.all.iter().filter_map(start)).await;
     }
 
-    /// Waits until each thread has run the tasks that the caller has woken so far.
-    pub(crate) async fn until_woken_tasks_ran(&self) {
-        let markers: Vec<_> = self.all.iter().map(|thread| thread.handle.spawn(async {})).collect();
-        for marker in markers {
-            // Fails only if the thread is ending.
-            let _ = marker.await;
-        }
-    }
-
-    /// Spawns an empty probe task on each thread that has finished its previous probe. Returns the highest number of
-    /// consecutive calls for which a thread has not run its probe, because a command doesn't end or waits for a lock.
-    /// Counting calls instead of time keeps a pause of the whole process from looking like a hang.
+    /// Returns the highest number of consecutive calls between which a thread's pulse has not beaten, because a command
+    /// doesn't end or waits for a lock. Counting calls instead of time keeps a pause of the whole process from looking
+    /// like a hang.
     pub(crate) fn longest_stall(&self) -> u32 {
-        let stall = |Thread { handle, is_asked, stalled, .. }: &Thread| {
-            if is_asked.swap(true, Ordering::AcqRel) {
-                return stalled.fetch_add(1, Ordering::Relaxed) + 1;
-            }
-            stalled.store(0, Ordering::Relaxed);
-            let is_asked = is_asked.clone();
-            handle.spawn(async move { is_asked.store(false, Ordering::Release) });
-            0
+        let stall = |Thread { pulse, stall, .. }: &Thread| {
+            let (beat, mut stall) = (pulse.last_beat(), stall.lock());
+            *stall = (beat, if stall.0 == beat { stall.1 + 1 } else { 0 });
+            stall.1
         };
         self.all.iter().map(stall).max().unwrap_or_default()
     }
@@ -273,7 +251,9 @@ impl Scheduler for Threads {
     }
 
     async fn until_woken_tasks_ran(&self) {
-        Self::until_woken_tasks_ran(self).await;
+        let markers: Vec<_> = self.all.iter().map(|thread| thread.handle.spawn(async {})).collect();
+        // A marker fails only if its thread is ending.
+        join_all(markers).await;
     }
 }
 
@@ -382,13 +362,18 @@ mod tests {
     async fn a_thread_that_hangs_is_noticed_and_one_that_goes_on_is_forgotten() {
         let threads = Threads::start(2).unwrap();
         let go = hang(&threads.all[1]).await;
-        let others_go_on = async || timeout(LIMIT, threads.all[0].handle.spawn(async {})).await.unwrap().unwrap();
+        let beats = async |thread: &Thread| {
+            let before = thread.pulse.last_beat();
+            while thread.pulse.last_beat() == before {
+                tokio::time::sleep(BEAT).await;
+            }
+        };
         for calls in 0..5 {
             assert_eq!(threads.longest_stall(), calls);
-            others_go_on().await;
+            timeout(LIMIT, beats(&threads.all[0])).await.unwrap();
         }
         go.send(()).unwrap();
-        timeout(LIMIT, threads.all[1].handle.spawn(async {})).await.unwrap().unwrap();
+        timeout(LIMIT, beats(&threads.all[1])).await.unwrap();
         assert_eq!(threads.longest_stall(), 0);
     }
 

@@ -57,7 +57,7 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
 /// Shared memory, such as the buffers between two nodes, grows with the largest burst so far, and a busy machine has
 /// larger bursts. So the check repeats until no shared memory has grown meanwhile.
 fn check(node: &Embedded, most: usize, what: &str, requests: &[(Vec<u8>, usize)]) {
-    let connection_count = || node.engine().replies().connection_count();
+    let connection_count = || node.connection_count();
     let measure = || {
         wait_until("the earlier ones are closed", connection_count, |count| *count == 0);
         // The connections' tasks end a little later, and the node frees discarded entries in its next ticks.

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use mizuya_cluster::{
     BatchContext, Node, RoutedCommand,
     config::Identity,
@@ -16,8 +15,6 @@ use mizuya_cluster::{
 use mizuya_settings::{Mode, Settings, Timing};
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::{self, scratch::Scratch},
-    entries::Store,
     resp::{Obstacle, Reply},
 };
 use smallvec::SmallVec;
@@ -217,6 +214,14 @@ impl Backend {
         self.call(|node, _, _, effects| node.requests().fetch_reply(id, bytes, effects));
     }
 
+    /// Lets other members discard the replies with these ids.
+    #[inline]
+    pub(crate) fn discard_replies(&self, ids: Vec<u64>) {
+        for id in ids {
+            self.fetch_reply(id, 0);
+        }
+    }
+
     /// Answers a request that a [`Job`](crate::Job) has executed.
     pub fn answer(&self, request_id: RequestId, reply: Reply) {
         self.apply(Effects { replies: vec![(request_id, reply)], ..Effects::default() });
@@ -224,16 +229,8 @@ impl Backend {
 
     /// Mode `disabled`: every command works as on an empty cache, and nothing is kept.
     fn execute_on_empty_store(&self, batch: &Batch, RoutedCommand { args, options, .. }: RoutedCommand<'_>) -> Reply {
-        let mut scratch = Scratch {
-            clock: batch.context.clock(),
-            random: 0,
-            database: options.database,
-            default_map: Bytes::from(self.settings.dmap_name.clone()),
-            max_value: commands::MAX_VALUE_BYTES,
-            rules: self.node.protection().shared_rules(),
-            store: Store::new(0),
-            misses: 0,
-        };
+        let rules = self.node.protection().shared_rules();
+        let mut scratch = self.node.task_resources().scratch(batch.context.clock(), 0, options.database, rules);
         let reply = scratch.answer_command(args);
         self.node.task_resources().count_misses_without_store(scratch.misses);
         reply

@@ -278,8 +278,6 @@ pub(crate) struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     accepted: AtomicU64,
     refused: AtomicU64,
-    bytes_read: AtomicU64,
-    bytes_written: AtomicU64,
 }
 
 impl Clients {
@@ -305,20 +303,13 @@ impl Clients {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_bytes(&self, read: usize, written: usize) {
-        self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
-        self.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
-    }
-
-    /// Returns the traffic counters, except for commands and errors.
+    /// Returns the counters of connections.
     pub(crate) fn traffic(&self) -> ClientTraffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         ClientTraffic {
             open_connections: self.open.lock().len() as u64,
             accepted_connections: load(&self.accepted),
             rejected_connections: load(&self.refused),
-            received_bytes: load(&self.bytes_read),
-            sent_bytes: load(&self.bytes_written),
             ..ClientTraffic::default()
         }
     }

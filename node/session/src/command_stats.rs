@@ -1,4 +1,4 @@
-//! Counts the commands and error replies of the client port, and times a sample of the commands.
+//! Counts the commands, bytes and error replies of the client port, and times a sample of the commands.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -82,6 +82,8 @@ pub(crate) struct CommandStats {
 struct ThreadStats {
     /// In the order of the command table.
     commands: Box<[CallCount]>,
+    /// Read from clients, and written to them.
+    bytes: [AtomicU64; 2],
     /// A call is timed if `phase` is at most `threshold`.
     phase: AtomicU32,
     threshold: AtomicU32,
@@ -114,6 +116,7 @@ impl ThreadStats {
         };
         Self {
             commands: command_table::all().iter().map(count).collect(),
+            bytes: Default::default(),
             phase: AtomicU32::new(0),
             threshold: AtomicU32::new(u32::MAX),
             samples: Mutex::new(Samples { durations: HashMap::new(), count: 0, since: None }),
@@ -131,6 +134,18 @@ impl CommandStats {
         let phase = thread.phase.load(Ordering::Relaxed);
         thread.phase.store(phase.wrapping_add(GOLDEN_STEP), Ordering::Relaxed);
         *is_always_timed || phase <= thread.threshold.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn count_bytes(&self, read: usize, written: usize) {
+        for (total, bytes) in self.threads.get_or(ThreadStats::new).bytes.iter().zip([read, written]) {
+            total.store(total.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the bytes that were read, and those that were written.
+    pub(crate) fn bytes(&self) -> [u64; 2] {
+        [0, 1].map(|kind| self.threads.iter().map(|thread| thread.bytes[kind].load(Ordering::Relaxed)).sum())
     }
 
     /// Starts a sample for a call that [`Self::count_call`] has chosen, and adapts the sampling period. Returns the

@@ -2,16 +2,15 @@
 
 use std::vec;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
+use mizuya_cluster::effects;
 use mizuya_store::{
-    commands::ReplyMerge,
+    commands::{Access, ReplyMerge, ResponsePolicy},
     mutant,
-    resp::{Obstacle, OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
+    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
 };
 
 use crate::reply_scope::ReplyScope;
-
-const LOST: &str = "the node that held the value is no longer reachable; try again";
 
 /// The reply to one part of a request.
 #[derive(Debug)]
@@ -36,7 +35,7 @@ impl PartReply {
 }
 
 /// A reply that another member buffers, and the pieces received so far.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RemoteReply {
     id: u64,
     /// Bytes that were not requested yet.
@@ -54,33 +53,20 @@ pub(crate) struct RemoteReply {
 
 impl RemoteReply {
     pub(crate) fn new(id: u64, bytes: u64) -> Self {
-        Self {
-            id,
-            to_fetch: bytes,
-            under_way: 0,
-            received: BytesMut::new(),
-            transcoder: Transcoder::default(),
-            has_list_header: false,
-            is_in_value: false,
-            is_lost: false,
-        }
+        Self { id, to_fetch: bytes, ..Self::default() }
     }
 
     /// Writes the received part of the next value. Returns whether the value is complete.
     fn write_value(&mut self, protocol: Protocol, out: &mut OutputBuffer) -> bool {
-        if self.has_list_header && self.take_line().is_none() {
-            return false;
+        if self.has_list_header {
+            let Some(end) = self.received.iter().position(|byte| *byte == b'\n') else { return false };
+            self.received.advance(end + 1);
+            self.has_list_header = false;
         }
-        self.has_list_header = false;
         let before = self.received.len();
         let is_complete = self.transcoder.pass_on(&mut self.received, protocol, out);
         self.is_in_value = !is_complete && (self.is_in_value || self.received.len() < before);
         is_complete
-    }
-
-    fn take_line(&mut self) -> Option<Bytes> {
-        let end = self.received.iter().position(|byte| *byte == b'\n')?;
-        Some(self.received.split_to(end + 1).freeze())
     }
 
     /// Returns the next fetch of up to `window` bytes and marks it as in flight, so that data arrives while the client
@@ -131,33 +117,38 @@ enum Source {
     Failed(Reply),
 }
 
+impl Source {
+    fn new(reply: PartReply, is_list: bool) -> Self {
+        match reply {
+            PartReply::Here(error) if error.is_error() => Self::Failed(error),
+            PartReply::Here(Reply::Array(values)) if is_list => Self::Here(values.into_iter()),
+            PartReply::Here(value) => Self::Here(vec![value].into_iter()),
+            PartReply::Remote(remote) => Self::Remote(RemoteReply { has_list_header: is_list, ..remote }),
+        }
+    }
+}
+
 impl LongReply {
     /// Builds the reply once all parts are answered. A failed part's error becomes the whole reply. If the client has
     /// already received some of a list, the error takes the place of each of the part's values instead.
-    pub(crate) fn new(parts: impl IntoIterator<Item = PartReply>, merge: Option<&ReplyMerge>) -> Result<Self, Reply> {
-        let mut order = vec![0];
-        if let Some(positions) = merge.and_then(ReplyMerge::positions) {
-            order = vec![0; positions.iter().map(Vec::len).sum()];
-            for (part, positions) in positions.iter().enumerate() {
-                for position in positions {
-                    order[*position] = part;
-                }
-            }
-        }
+    pub(crate) fn new(parts: impl IntoIterator<Item = PartReply>, merge: ReplyMerge) -> Result<Self, Reply> {
+        let is_list = !merge.order.is_empty();
+        let is_begun = merge.policy == ResponsePolicy::NextItems;
+        let mut order = if is_list { merge.order } else { vec![0] };
         if mutant!("long_reply_ignores_the_positions") {
             order.sort_unstable();
         }
-        let is_list = merge.is_some();
-        let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));
-        let source = |part| match part {
-            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Failed(error)),
-            PartReply::Here(error) if error.is_error() => Err(error),
-            PartReply::Here(Reply::Array(values)) => Ok(Source::Here(values.into_iter())),
-            PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
-            PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..remote })),
+        let source = |part| match Source::new(part, is_list) {
+            Source::Failed(error) if !is_begun => Err(error),
+            source => Ok(source),
         };
-        let parts = parts.into_iter().map(source).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { parts, order, is_list, written: 0, is_begun })
+        Ok(Self {
+            parts: parts.into_iter().map(source).collect::<Result<_, _>>()?,
+            order,
+            is_list,
+            written: 0,
+            is_begun,
+        })
     }
 
     pub(crate) fn remote_bytes(&self) -> u64 {
@@ -165,22 +156,20 @@ impl LongReply {
         self.parts.iter().map(remote).sum()
     }
 
-    /// Returns the ids of the parts that other members buffer.
+    /// Returns the ids of the parts that other members still buffer.
     pub(crate) fn remote_ids(&self) -> impl Iterator<Item = u64> {
-        self.parts.iter().filter_map(|part| if let Source::Remote(remote) = part { Some(remote.id) } else { None })
+        self.parts.iter().filter_map(|part| match part {
+            Source::Remote(remote) if remote.to_fetch + remote.under_way > 0 => Some(remote.id),
+            _ => None,
+        })
     }
 
-    /// Replaces a part's reply, because the member that buffered the first reply is gone.
-    pub(crate) fn replace(&mut self, part: usize, reply: PartReply) {
-        let is_list = self.is_list;
-        if let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) {
-            *source = match reply {
-                PartReply::Here(error) if error.is_error() => Source::Failed(error),
-                PartReply::Here(Reply::Array(values)) if is_list => Source::Here(values.into_iter()),
-                PartReply::Here(value) => Source::Here(vec![value].into_iter()),
-                PartReply::Remote(remote) => Source::Remote(RemoteReply { has_list_header: is_list, ..remote }),
-            };
-        }
+    /// Replaces a part's reply, because the member that buffered the first reply is gone. Returns `reply` if that part
+    /// is not buffered.
+    pub(crate) fn replace(&mut self, part: usize, reply: PartReply) -> Option<PartReply> {
+        let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) else { return Some(reply) };
+        *source = Source::new(reply, self.is_list);
+        None
     }
 
     pub(crate) fn receive(&mut self, id: u64, bytes: &[u8]) {
@@ -211,7 +200,6 @@ impl LongReply {
         out: &mut OutputBuffer,
         window: usize,
     ) -> WriteProgress {
-        use bytes::Buf;
         while let Some(part) = self.order.get(self.written) {
             if out.remaining() >= window {
                 return WriteProgress::Full;
@@ -241,8 +229,11 @@ impl LongReply {
                             return WriteProgress::Broken;
                         }
                         // Only reads have lists. Any other command may have written.
-                        let error = Reply::not_executed(Obstacle::Unavailable, LOST);
-                        *source = Source::Failed(if self.is_list { error } else { error.after_writes() });
+                        *source = Source::Failed(effects::LongReply::lost(if self.is_list {
+                            Access::Read
+                        } else {
+                            Access::Write
+                        }));
                         continue;
                     }
                 }
@@ -262,9 +253,13 @@ fn begin(is_begun: &mut bool, is_list: bool, length: usize, protocol: Protocol, 
 
 #[cfg(test)]
 mod tests {
-    use bytes::Buf;
+    use bytes::Bytes;
 
     use super::*;
+
+    fn list(order: &[usize]) -> ReplyMerge {
+        ReplyMerge { policy: ResponsePolicy::InOrder, order: order.to_vec() }
+    }
 
     /// Simulates the members that buffer replies, and a client that reads `step` bytes at a time.
     fn read(mut reply: LongReply, remote: &[(u64, Bytes)], protocol: Protocol, step: usize) -> (String, usize) {
@@ -299,7 +294,8 @@ mod tests {
         let value = Reply::Bulk(Bytes::from(vec![b'x'; 1000]));
         for step in [1, 7, 64, 5000] {
             let (part, there) = remote(1, &value);
-            let (read, most) = read(LongReply::new([part], None).unwrap(), &[there], Protocol::Resp2, step);
+            let (read, most) =
+                read(LongReply::new([part], ResponsePolicy::Whole.into()).unwrap(), &[there], Protocol::Resp2, step);
             assert_eq!(read, format!("$1000\r\n{}\r\n", "x".repeat(1000)));
             assert!(most <= 3 * 64, "{most} bytes waited");
         }
@@ -312,8 +308,8 @@ mod tests {
             let (first, one) = remote(1, &Reply::Array(vec![bulk("a"), Reply::Nil]));
             let (third, two) = remote(2, &Reply::Array(vec![bulk(&"d".repeat(100)), bulk("")]));
             let parts = [first, PartReply::Here(Reply::Array(vec![bulk("b")])), third];
-            let merge = ReplyMerge::InOrder(vec![vec![0, 2], vec![1], vec![3, 4]]);
-            let reply = LongReply::new(parts, Some(&merge)).unwrap();
+            let merge = list(&[0, 1, 0, 2, 2]);
+            let reply = LongReply::new(parts, merge).unwrap();
             let expected = format!("*5\r\n$1\r\na\r\n$1\r\nb\r\n{nil}$100\r\n{}\r\n$0\r\n\r\n", "d".repeat(100));
             assert_eq!(read(reply, &[one, two], protocol, 3).0, expected);
         }
@@ -322,7 +318,8 @@ mod tests {
     #[test]
     fn a_lost_reply_is_an_error_before_its_first_byte_and_a_closed_connection_after_it() {
         let begin = |received: &[u8]| {
-            let mut reply = LongReply::new([PartReply::Remote(RemoteReply::new(1, 100))], None).unwrap();
+            let mut reply =
+                LongReply::new([PartReply::Remote(RemoteReply::new(1, 100))], ResponsePolicy::Whole.into()).unwrap();
             let mut out = OutputBuffer::default();
             assert_eq!(
                 reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64),
@@ -340,12 +337,11 @@ mod tests {
 
     #[test]
     fn a_part_that_could_not_be_read_again_is_not_taken_for_missing_keys() {
-        let orders =
-            [(vec![vec![0], vec![1, 2]], "*3\r\n:1\r\n-NO\r\n-NO\r\n"), (vec![vec![2], vec![0, 1]], "-NO\r\n")];
+        let orders = [([0, 1, 1], "*3\r\n:1\r\n-NO\r\n-NO\r\n"), ([1, 1, 0], "-NO\r\n")];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
             let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];
-            let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(order))).unwrap();
+            let mut reply = LongReply::new(parts, list(&order)).unwrap();
             reply.replace(1, PartReply::Here(Reply::error("NO")));
             assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, expected);
         }
@@ -354,12 +350,12 @@ mod tests {
     #[test]
     fn values_that_are_lost_between_two_items_of_a_list_become_errors() {
         let parts = [PartReply::Remote(RemoteReply::new(1, 100))];
-        let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(vec![vec![0, 1]]))).unwrap();
+        let mut reply = LongReply::new(parts, list(&[0, 0])).unwrap();
         reply.receive(1, b"*2\r\n$1\r\na\r\n$9");
         reply.lose(1);
         assert_eq!(
             read(reply, &[], Protocol::Resp2, 64).0,
-            format!("*2\r\n$1\r\na\r\n-UNAVAILABLE not executed: {LOST}\r\n")
+            format!("*2\r\n$1\r\na\r\n-{}\r\n", effects::LongReply::lost(Access::Read).error_text().unwrap())
         );
     }
 
@@ -367,7 +363,7 @@ mod tests {
     fn an_error_of_one_part_is_the_whole_reply() {
         let error = Reply::error("ERR no");
         let parts = [PartReply::Here(error.clone()), PartReply::Remote(RemoteReply::new(1, 100))];
-        let merge = ReplyMerge::InOrder(vec![vec![0], vec![1]]);
-        assert_eq!(LongReply::new(parts, Some(&merge)).err(), Some(error));
+        let merge = list(&[0, 1]);
+        assert_eq!(LongReply::new(parts, merge).err(), Some(error));
     }
 }

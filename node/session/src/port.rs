@@ -31,9 +31,8 @@ pub struct Port {
     pub(crate) backend: Arc<Backend>,
     pub(crate) memory: Arc<ClientMemory>,
     pub(crate) access: Arc<Access>,
-    /// A separate allocation, so that its frequently written counters don't share cache lines with read-only fields.
-    pub(crate) clients: Arc<Clients>,
-    pub(crate) command_stats: Arc<CommandStats>,
+    pub(crate) clients: Clients,
+    pub(crate) command_stats: CommandStats,
     pub(crate) slow_log: SlowLog,
     pub(crate) pushes: Arc<Pushes>,
     pub(crate) control_pulse: Arc<Pulse>,
@@ -54,8 +53,8 @@ impl Port {
         Self {
             memory: Arc::new(ClientMemory::new(backend.node().memory().max_bytes())),
             access,
-            clients: Arc::new(Clients::new(first_id)),
-            command_stats: Arc::default(),
+            clients: Clients::new(first_id),
+            command_stats: CommandStats::default(),
             slow_log: SlowLog::new(backend.identity().name.to_string(), first_id),
             pushes: Arc::default(),
             control_pulse,
@@ -149,6 +148,11 @@ impl Port {
         }
     }
 
+    /// How many connections clients have open.
+    pub fn connection_count(&self) -> u64 {
+        self.clients.traffic().open_connections
+    }
+
     /// Counts a client that was turned away at the connection limit.
     pub fn count_refused(&self) {
         self.clients.count_refused();
@@ -156,7 +160,7 @@ impl Port {
 
     /// Samples the counters behind the rates and the peak memory of `INFO`. Call this twice a second.
     pub fn sample_usage(&self) {
-        let ClientTraffic { received_bytes, sent_bytes, .. } = self.clients.traffic();
+        let [received_bytes, sent_bytes] = self.command_stats.bytes();
         let totals = Throughput { commands: self.command_stats.calls(), received_bytes, sent_bytes };
         self.usage.lock().record(self.backend.clock().now, totals, self.backend.node().memory().bytes());
     }
@@ -169,7 +173,10 @@ impl Port {
     /// Returns the counters of connections, commands and errors since the start.
     pub fn traffic(&self) -> ClientTraffic {
         let report = &self.backend.node().task_resources().report;
+        let [received_bytes, sent_bytes] = self.command_stats.bytes();
         ClientTraffic {
+            received_bytes,
+            sent_bytes,
             commands: self.command_stats.commands(),
             errors: self.command_stats.errors().collect(),
             refused_commands: self.command_stats.refused_commands(report.caught_refusals()),

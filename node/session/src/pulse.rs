@@ -37,13 +37,18 @@ impl Pulse {
     /// Call this every [`BEAT`], on the thread that is watched.
     pub fn beat(&self, now: Millis) {
         let mut beats_left = self.beats_to_catch_up.load(Ordering::Relaxed).saturating_sub(1);
-        if now >= Millis(self.last_beat.load(Ordering::Relaxed)) + LATE_AFTER {
+        if now >= self.last_beat() + LATE_AFTER {
             let standstill = self.last_standstill(now);
             *self.last.lock() = standstill;
             beats_left = BEATS_TO_CATCH_UP;
         }
         self.beats_to_catch_up.store(beats_left, Ordering::Relaxed);
         self.last_beat.store(now.0, Ordering::Release);
+    }
+
+    #[inline]
+    pub fn last_beat(&self) -> Millis {
+        Millis(self.last_beat.load(Ordering::Acquire))
     }
 
     fn is_catching_up(&self) -> bool {
@@ -53,14 +58,14 @@ impl Pulse {
     /// Returns the standstill from which the thread has not caught up yet, if there is one.
     #[inline]
     pub fn recent_standstill(&self, now: Millis) -> Option<Standstill> {
-        let is_late = now >= Millis(self.last_beat.load(Ordering::Acquire)) + LATE_AFTER;
+        let is_late = now >= self.last_beat() + LATE_AFTER;
         if is_late || self.is_catching_up() { self.last_standstill(now) } else { None }
     }
 
     /// Returns the last standstill, which ends at `now` if no beat has followed it.
     #[cold]
     pub fn last_standstill(&self, now: Millis) -> Option<Standstill> {
-        let last_beat = Millis(self.last_beat.load(Ordering::Acquire));
+        let last_beat = self.last_beat();
         let last = *self.last.lock();
         if now < last_beat + LATE_AFTER {
             return last;

@@ -7,9 +7,10 @@
 //! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
 //! processed until it is sent.
 //!
-//! [`Session`] has its methods in three files: this one processes the input, [`dispatch`] executes a command, and
-//! [`tasks`] resumes blocked commands. Each of the other files has one part of a session's state and its logic. Those
-//! don't depend on `Session`: they take their dependencies as arguments, such as the `Outbox` for replies.
+//! [`Session`] has its methods in four files: this one processes the input, [`permissions`] checks a command,
+//! [`dispatch`] executes it, and [`tasks`] resumes blocked commands. Each of the other files has one part of a
+//! session's state and its logic. Those don't depend on `Session`: they take their dependencies as arguments, such as
+//! the `Outbox` for replies.
 
 mod confirmation;
 mod dispatch;
@@ -28,10 +29,10 @@ mod tracking_options;
 mod transactions;
 mod waits;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Buf;
-use mizuya_cluster::{multi::Task, protocol::origin::RequestId};
+use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -39,31 +40,30 @@ use mizuya_store::{
         command_table::{Command, CommandId},
     },
     mutant,
-    resp::{OutputBuffer, Reply, RequestParser},
+    resp::{Reply, RequestParser},
 };
 
+pub(crate) use self::outbox::CloseState;
 pub use self::outbox::MAX_IN_FLIGHT;
 use self::{
     loads::PendingLoads,
-    outbox::{CloseState, Outbox},
-    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
-    permissions::Authorizer,
+    outbox::Outbox,
+    parsing::{CommandGroup, ParsedKind, limits},
     pushes::PushState,
     timing::Timings,
     tracking::ClientTracking,
     transactions::TransactionState,
-    waits::Waits,
+    waits::{OF_TASK, Waits},
 };
 use crate::{
-    access::{CommandRate, Login},
+    access::Login,
+    backend::{Batch, LateReplies, LateReply, Lateness},
     clients::Client,
+    jobs::Job,
+    long_reply::PartReply,
+    memory::SMALL_COMMAND,
     port::Port,
     pushes::{Mailbox, trackers::invalidate},
-};
-use crate::{
-    backend::{Batch, LateReplies, LateReply, Lateness},
-    jobs::Job,
-    memory::SMALL_COMMAND,
 };
 
 /// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
@@ -87,14 +87,14 @@ pub(crate) enum Writes {
 }
 
 pub(crate) struct Session {
-    port: Arc<Port>,
-    client: Arc<Client>,
-    login: Login,
+    pub(crate) port: Arc<Port>,
+    pub(crate) client: Arc<Client>,
+    pub(crate) login: Login,
     database: Database,
-    parser: RequestParser,
-    outbox: Outbox,
-    transaction: TransactionState,
-    waits: Waits,
+    pub(crate) parser: RequestParser,
+    pub(crate) outbox: Outbox,
+    pub(crate) transaction: TransactionState,
+    pub(crate) waits: Waits,
     timings: Timings,
     loads: PendingLoads,
     pushes: PushState,
@@ -103,7 +103,7 @@ pub(crate) struct Session {
     /// Bytes of the client's names, which are behind a lock in `client`.
     label_bytes: u16,
     /// A limit stopped processing before the end of the input.
-    has_unprocessed_input: bool,
+    pub(crate) has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
 }
@@ -131,14 +131,6 @@ impl Session {
         }
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
-    }
-
-    pub(crate) fn port(&self) -> &Port {
-        &self.port
-    }
-
     pub(crate) fn now(&self) -> Millis {
         self.port.backend.clock().now
     }
@@ -152,34 +144,6 @@ impl Session {
         Some(job)
     }
 
-    pub(crate) fn is_closing(&self) -> bool {
-        !self.outbox.is_open()
-    }
-
-    /// Whether the socket must be closed immediately, which is the only way to tell the client that a reply is
-    /// incomplete or a push was lost.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.outbox.close_state() == CloseState::Broken
-    }
-
-    /// Starts no further command, and sends no further reply.
-    pub(crate) fn break_off(&mut self) {
-        self.outbox.close(CloseState::Broken);
-    }
-
-    /// Starts no further command, and closes the connection after the replies to the others.
-    pub(crate) fn refuse_further_commands(&mut self) {
-        if self.outbox.is_open() {
-            self.outbox.close(CloseState::AfterReplies);
-        }
-    }
-
-    /// Whether [`Session::discard_replies`] was called.
-    #[inline]
-    pub(crate) fn discards_replies(&self) -> bool {
-        self.outbox.discards()
-    }
-
     /// Drops the replies so far, because the socket is closed. Call it again after each [`Session::process`].
     pub(crate) fn discard_replies(&mut self) {
         self.outbox.discard();
@@ -188,39 +152,25 @@ impl Session {
 
     /// Whether a command continues only when the client has read more.
     pub(crate) fn is_held_up_by_client(&self) -> bool {
-        self.has_output() && (self.waits_for_reader() || !self.outbox.is_within_limits(&self.port.memory, &self.login))
-    }
-
-    /// Whether the connection is closing because of a protocol error, such as an oversized request.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.outbox.close_state() == CloseState::Refused
+        self.outbox.has_output()
+            && (self.outbox.waits_for_reader || !self.outbox.is_within_limits(&self.port.memory, &self.login))
     }
 
     /// Whether every command has its reply; replies may still wait to be written.
     pub(crate) fn is_answered(&self) -> bool {
-        self.outbox.queue().is_empty() && !self.waits.is_blocked()
-    }
-
-    /// Whether a command keeps the later ones from starting.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.waits.is_blocked()
-    }
-
-    /// Whether the last call of [`Session::process`] has left commands in the input.
-    pub(crate) fn has_unprocessed_input(&self) -> bool {
-        self.has_unprocessed_input
+        self.outbox.queue.is_empty() && !self.waits.is_blocked()
     }
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(crate) fn can_resume(&self) -> bool {
         self.has_unprocessed_input && self.accepts_commands()
-            || self.waits_for_reader() && !self.has_output()
+            || self.outbox.waits_for_reader && !self.outbox.has_output()
             || self.gets_pushes() && self.has_pushes_to_take()
     }
 
     /// Bytes of commands that were taken from the input and are not answered.
     pub(crate) fn pending_request_bytes(&self) -> usize {
-        self.transaction.queued_bytes() + self.waits.blocking_bytes() + self.outbox.queue().request_bytes()
+        self.transaction.queued_bytes() + self.waits.blocking_bytes() + self.outbox.queue.request_bytes()
     }
 
     /// Returns how many bytes of commands may be buffered until the client reads its replies. Commands of
@@ -229,53 +179,16 @@ impl Session {
         if self.login.is_authenticated() { limits(&self.login, &self.port).request } else { 0 }
     }
 
-    /// How many bytes the command that is being read needs at least.
-    pub(crate) fn missing_bytes(&self, buffered: usize) -> usize {
-        self.parser.missing_bytes(buffered)
-    }
-
-    pub(crate) fn output(&mut self) -> &mut OutputBuffer {
-        self.outbox.output_mut()
-    }
-
-    pub(crate) fn has_output(&self) -> bool {
-        self.outbox.output().has_remaining()
-    }
-
     /// Whether the only unwritten reply answers a `PING`, as when a pool tests the connection.
     pub(crate) fn has_only_pong(&self) -> bool {
         const PONG: &[u8] = b"+PONG\r\n";
-        let output = self.outbox.output();
+        let output = &self.outbox.queue.output;
         self.client.has_just_pinged() && output.remaining() == PONG.len() && PONG.starts_with(output.chunk())
     }
 
     /// Whether the connection closes with the pending reply, for rebalancing.
     pub(crate) fn ends_with_this_reply(&self) -> bool {
-        self.has_output() && self.client.should_move() && self.transaction.is_empty() && !self.gets_pushes()
-    }
-
-    /// Whether a long reply continues only when the client has read more.
-    pub(crate) fn waits_for_reader(&self) -> bool {
-        self.outbox.waits_for_reader()
-    }
-
-    /// Whether replies are held back, by a drill or for the rest of their pipeline.
-    #[inline]
-    pub(crate) fn is_delayed(&mut self) -> bool {
-        self.outbox.is_delayed(|| self.port.backend.clock().now)
-    }
-
-    pub(crate) fn delayed_until(&self) -> Option<Millis> {
-        self.outbox.delayed_until()
-    }
-
-    pub(crate) fn is_in_transaction(&self) -> bool {
-        self.transaction.is_open()
-    }
-
-    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
-    pub(crate) fn interruptible_task(&mut self) -> Option<&mut Task> {
-        self.waits.interruptible_task()
+        self.outbox.has_output() && self.client.should_move() && self.transaction.is_empty() && !self.gets_pushes()
     }
 
     /// Returns when [`Session::process`] has work even without a reply.
@@ -303,18 +216,12 @@ impl Session {
     /// connection while it serves hits, but it reads pushes (rule I5, missed changes).
     pub(crate) fn invalidate_before_close(&mut self) {
         if self.pushes.tracking().is_some() {
-            self.outbox.write_push(&invalidate(Reply::Nil));
+            self.outbox.queue.write_push(&invalidate(Reply::Nil));
         }
     }
 
-    /// Returns the user's rate limit, if any.
-    #[inline]
-    pub(crate) fn rate(&self) -> Option<&Arc<CommandRate>> {
-        self.login.rate()
-    }
-
-    pub(crate) fn count_read(&self, count: usize) {
-        self.port.clients.count_bytes(count, 0);
+    pub(crate) fn count_bytes(&self, read: usize, written: usize) {
+        self.port.command_stats.count_bytes(read, written);
         self.client.record_progress(|| self.port.backend.clock().now);
     }
 
@@ -322,20 +229,15 @@ impl Session {
     /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
-        let replies = self.outbox.output().held_bytes() + self.outbox.queue().held_bytes() + self.waits.reply_bytes();
+        let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes();
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
         self.client.set_held(bytes, || self.port.backend.clock().now);
     }
 
     /// Publishes the number of unwritten reply bytes, and updates this connection's share of the memory of all clients.
     pub(crate) fn report_unread_bytes(&mut self) {
-        self.client.set_unread(self.outbox.output().remaining());
+        self.client.set_unread(self.outbox.queue.output.remaining());
         self.outbox.charge_memory(&self.port.memory);
-    }
-
-    pub(crate) fn count_written(&self, count: usize) {
-        self.port.clients.count_bytes(0, count);
-        self.client.record_progress(|| self.port.backend.clock().now);
     }
 
     /// Whether the client's next command can be executed now.
@@ -357,14 +259,14 @@ impl Session {
         self.outbox.continue_long_reply(&self.port);
         self.finish_timing();
         self.yields = false;
-        self.loads.release_if_answered(self.outbox.queue());
+        self.loads.release_if_answered(&self.outbox.queue);
         self.outbox.charge_memory(&self.port.memory);
         self.refresh_login();
         if self.gets_pushes() {
             self.receive_pushes();
         }
         if input.is_empty() && self.waits.is_empty() {
-            self.client.set_buffered(0, self.outbox.output().remaining());
+            self.client.set_buffered(0, self.outbox.queue.output.remaining());
             self.has_unprocessed_input = false;
             return 0;
         }
@@ -374,26 +276,28 @@ impl Session {
             Writes::Hold => return 0,
             Writes::Refuse(lateness) => batch.lateness = Some(lateness),
         }
-        let was_answered = self.outbox.queue().is_empty() && !self.has_output();
+        let was_answered = self.outbox.queue.is_empty() && !self.outbox.has_output();
         let mut executed = 0;
         let mut last = None;
         let mut taken = 0;
         let node = self.port.backend.node();
         let is_observed = node.protection().delays_reads() || node.events().has_monitors();
-        let mut group = CommandGroup::new();
         loop {
             if !self.waits.is_empty() {
                 self.continue_waits(&mut batch);
             }
             if self.gets_pushes() && taken < input.len() {
-                self.take_pushes();
+                // Waiting pushes go before the replies to later commands.
+                self.take_pushes_up_to(usize::MAX);
             }
             self.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
-            if self.has_unprocessed_input {
+            if self.has_unprocessed_input || taken == input.len() {
                 break;
             }
             let max_commands = self.max_commands_to_parse();
-            group.parse(&mut self.parser, &input[taken..], max_commands, &self.port.backend, &batch.context);
+            let inline = OnceCell::new();
+            let mut group = CommandGroup::default();
+            group.parse(&mut self.parser, &input[taken..], &inline, max_commands, &self.port.backend, &batch.context);
             if group.commands.is_empty() {
                 break;
             }
@@ -404,24 +308,24 @@ impl Session {
                     self.parser.reset();
                     break;
                 }
-                if is_observed {
-                    self.observe(&mut batch, &group, parsed);
+                if is_observed && let Some((command, args)) = group.resolve(parsed) {
+                    self.observe(&mut batch, command, args);
                 }
                 let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
-                if is_timed {
-                    self.start_timing_parsed(&group, parsed);
+                if is_timed && let Some((command, args)) = group.resolve(parsed) {
+                    self.start_timing(command, args);
                 }
-                let command = self.execute_parsed(&mut batch, &group, parsed);
+                self.execute_parsed(&mut batch, &group, parsed);
                 if is_timed {
                     self.finish_timing();
                 }
                 taken += parsed.length;
                 let is_command = !matches!(parsed.kind, ParsedKind::Empty | ParsedKind::ProtocolError(_));
                 executed += u64::from(is_command);
-                last = command.or(last);
+                last = parsed.command().or(last);
             }
         }
-        if !self.outbox.queue().is_empty() && was_answered && executed > 1 && !self.has_unprocessed_input {
+        if !self.outbox.queue.is_empty() && was_answered && executed > 1 && !self.has_unprocessed_input {
             self.outbox.write_replies_together(batch.context.clock().now);
         }
         if let Some(command) = last {
@@ -431,7 +335,7 @@ impl Session {
                 self.port.access.count_limited_read();
             }
         }
-        self.client.set_buffered(input.len() - taken, self.outbox.output().remaining());
+        self.client.set_buffered(input.len() - taken, self.outbox.queue.output.remaining());
         if self.gets_pushes() {
             self.receive_pushes();
         }
@@ -446,77 +350,89 @@ impl Session {
     #[inline]
     fn refresh_login(&mut self) {
         if !self.login.refresh(&self.port.access) {
-            self.break_off();
+            self.outbox.close(CloseState::Broken);
         }
     }
 
     /// Returns how many commands to parse: no more than can be accepted, or the rest would have to be parsed again.
     fn max_commands_to_parse(&self) -> usize {
-        let max = MAX_IN_FLIGHT - self.outbox.queue().in_flight();
+        let max = MAX_IN_FLIGHT - self.outbox.queue.in_flight();
         // Before login, parse one command at a time: a login changes the parser's limits for the next command.
         if self.login.is_authenticated() { max } else { max.min(1) }
     }
 
     /// Applies a drill's read delay to a command, and reports the command to monitors.
     #[cold]
-    fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+    fn observe(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
         let node = self.port.backend.node();
-        if node.protection().delays_reads()
-            && let Some((command, args)) = group.resolve(parsed)
-        {
+        if node.protection().delays_reads() {
             self.outbox.delay_for_drill(node.protection().read_delay(command, args), batch.context.clock().now);
         }
         // Unauthenticated clients must not be able to trip a monitor's rate limit.
         if node.events().has_monitors() && self.login.is_authenticated() {
-            monitor::report(&self.port, &self.client, self.next_database(), batch, group, parsed);
+            monitor::report(&self.port, &self.client, self.next_database(), batch, command, args);
         }
     }
 
-    /// Starts timing a parsed command. Call this before the command is executed.
+    /// Call this before the command is executed.
     #[cold]
-    fn start_timing_parsed(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
-        if let Some((command, args)) = group.resolve(parsed) {
-            self.start_timing(command, args);
-        }
-    }
-
     fn start_timing(&mut self, command: &'static Command, args: &Args<'_>) {
         // A command in a transaction is only queued now. `EXEC` is timed.
-        if self.is_in_transaction() && command.id != CommandId::Exec {
+        if self.transaction.is_open() && command.id != CommandId::Exec {
             return;
         }
-        self.timings.start(&self.port, self.outbox.queue().next_request(), command, args);
+        self.timings.start(&self.port, self.outbox.queue.next_request(), command, args);
     }
 
     /// Records the latency of each timed command whose reply has reached the output. Unanswered commands stay timed.
     #[inline]
     fn finish_timing(&mut self) {
-        self.timings.finish(&self.port, &self.client, self.outbox.queue());
+        self.timings.finish(&self.port, &self.client, &self.outbox.queue);
     }
 
+    /// Handles replies that were not ready immediately, and signals.
     pub(crate) fn receive_replies(&mut self, replies: LateReplies) {
-        for (request_id, reply) in replies {
-            self.receive_reply(request_id, reply);
+        for (id, reply) in replies {
+            match reply {
+                reply if id.request & OF_TASK != 0 => match (self.waits.resume(id), reply) {
+                    (Some(task), LateReply::Whole(reply)) => task.receive(id.part, reply),
+                    (Some(task), LateReply::Long(event)) => task.receive_long(id.part, event),
+                    (None, LateReply::Long(LongReply::Remote { id, .. })) => self.port.backend.fetch_reply(id, 0),
+                    _ => {}
+                },
+                LateReply::Whole(reply) => self.receive_reply(id, reply),
+                LateReply::Long(event) => {
+                    self.loads.receive(id, false, &mut self.jobs);
+                    self.port.backend.discard_replies(self.outbox.queue.receive_long(
+                        id,
+                        event,
+                        &self.port.command_stats,
+                    ));
+                }
+                // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
+                LateReply::Close if self.client.held_bytes() > 0 => self.outbox.close(CloseState::Broken),
+                LateReply::Close | LateReply::Wake => {}
+            }
         }
     }
 
-    /// Handles a reply that was not ready immediately.
-    fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
-        // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
-        if matches!(reply, LateReply::Wake) || matches!(reply, LateReply::Close) && self.client.held_bytes() == 0 {
-            return;
+    /// Puts a reply into its reserved slot, unless the loader has to answer instead.
+    fn receive_reply(&mut self, id: RequestId, reply: Reply) {
+        if !self.loads.receive(id, reply.needs_load(), &mut self.jobs) {
+            self.port.backend.discard_replies(self.outbox.queue.receive(
+                id,
+                PartReply::Here(reply),
+                &self.port.command_stats,
+            ));
         }
-        let Some(reply) = self.waits.receive_for_task(request_id, reply) else { return };
-        let Some(reply) = self.loads.receive_miss(request_id, reply, &mut self.jobs) else { return };
-        self.outbox.receive(&self.port, request_id, reply);
     }
 
     /// Whether pushes may be added to the output now. They may not while a multi-step command could be in the middle of
     /// its reply (rule E7, order of pushes), or while `max_unread` bytes are unread.
     fn can_buffer_pushes(&self, max_unread: usize) -> bool {
         (self.accepts_commands() || mutant!("push_interrupts_a_reply"))
-            && self.outbox.unread_bytes() < max_unread
-            && !self.outbox.discards()
+            && self.outbox.queue.unread_bytes() < max_unread
+            && !self.outbox.discards
     }
 
     /// Whether [`Session::receive_pushes`] would move a push to the output.
@@ -539,12 +455,7 @@ impl Session {
         }
     }
 
-    /// Puts the waiting pushes before the replies to later commands.
     #[cold]
-    fn take_pushes(&mut self) {
-        self.take_pushes_up_to(usize::MAX);
-    }
-
     fn take_pushes_up_to(&mut self, max_unread: usize) {
         while self.can_buffer_pushes(max_unread)
             && let Some(push) = self.pushes.mailbox().and_then(Mailbox::pop)
@@ -555,22 +466,19 @@ impl Session {
 
     /// Answers the newest command.
     fn answer(&mut self, reply: Reply) {
-        self.outbox.push_ready(reply, &self.port.command_stats);
+        self.port.command_stats.count_reply(&reply);
+        self.outbox.queue.push_ready(reply);
     }
 
     /// Returns the id for the command that is being dispatched, so it must be called before that command enters the
     /// reply queue. `part` numbers the parts of a command that is split over partitions, and is 0 otherwise.
     fn request_id(&self, part: u32) -> RequestId {
-        RequestId { connection: self.client.id, request: self.outbox.queue().next_request(), part }
+        RequestId { connection: self.client.id, request: self.outbox.queue.next_request(), part }
     }
 
     /// The database of the client's next command, also within a transaction.
     fn next_database(&self) -> Database {
         self.transaction.selected_database().unwrap_or(self.database)
-    }
-
-    fn authorizer(&self) -> Authorizer<'_> {
-        Authorizer { port: &self.port, client: &self.client, login: &self.login }
     }
 }
 

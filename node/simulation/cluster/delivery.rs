@@ -1,5 +1,7 @@
 //! Delivers input to a node, and executes the effects that the node returns.
 
+use std::collections::BTreeSet;
+
 use mizuya_cluster::{
     effects::{Effects, LongReply},
     membership::member::Generation,
@@ -94,7 +96,7 @@ impl Cluster {
         for notice in &effects.notices {
             world.log(|| format!("node-{host}: {}", notice.text));
         }
-        for peer in &effects.woken_peers() {
+        for peer in effects.wake.iter().chain(&effects.wake_control).collect::<BTreeSet<_>>() {
             let to = host_of(peer);
             if !std::mem::replace(&mut world.network.flush_scheduled[host][to], true) {
                 let at = world.now + world.rng.random_range(0..3);

@@ -1,5 +1,5 @@
-//! Clients that are hard on a session. They cut their pipelines at any byte, read slowly, time out, leave without
-//! waiting, and go on at another node.
+//! Clients that are hard on a session. They cut their pipelines at any byte, read slowly, time out, stop sending,
+//! leave without waiting, and go on at another node.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -42,10 +42,12 @@ const COUNT_ALL: &str = "for _, key in ipairs(KEYS) do redis.call('INCR', key) e
 pub(crate) struct RoughClients {
     load: SessionLoad,
     clients: [Option<Client>; CLIENTS],
-    /// The counter of each client that has left without waiting.
-    left: Vec<String>,
+    /// The socket of each client that has left without waiting, by which its counter is named.
+    left: Vec<u64>,
     /// The hosts at both ends, and until when it is slow.
     slow_link: Option<(usize, usize, u64)>,
+    /// The number of processes at the last step.
+    running: usize,
     is_active: bool,
 }
 
@@ -64,6 +66,8 @@ struct Client {
     next_burst: u64,
     /// In milliseconds.
     timeout: Option<u64>,
+    /// At its timeout, the client closes only its sending side, and reads on.
+    reads_on: bool,
 }
 
 impl Cluster {
@@ -75,6 +79,7 @@ impl Cluster {
             clients: Default::default(),
             left: Vec::new(),
             slow_link: None,
+            running: 0,
             is_active: true,
         });
     }
@@ -91,6 +96,9 @@ impl Cluster {
                 *place = None;
                 continue;
             }
+            if self.sockets.get(client.socket).kernel.closed_by_client.is_some() {
+                continue;
+            }
             if all.is_active {
                 self.begin_burst(client, &mut all.load);
             }
@@ -100,11 +108,28 @@ impl Cluster {
             self.world.network.extra_delay[from][to] -= SLOW_LINK;
         }
         if all.is_active {
+            self.write_across_a_failure(&mut all);
             self.disturb_clients(&mut all);
         }
         self.rough_clients = Some(all);
         let at = self.world.now + self.world.rng.random_range(1..6);
         self.world.schedule(at, Event::RoughClients);
+    }
+
+    /// When a node has just ended, lets an idle client write all keys in one command and give up soon. So some parts
+    /// are executed, while others wait for a new primary (rule C8, not executed).
+    fn write_across_a_failure(&mut self, all: &mut RoughClients) {
+        let running = self.nodes.processes().count();
+        if std::mem::replace(&mut all.running, running) <= running {
+            return;
+        }
+        let is_open = |client: &Client| self.sockets.get(client.socket).is_usable();
+        let Some(client) = all.clients.iter_mut().flatten().find(|it| it.requests.is_empty() && is_open(it)) else {
+            return;
+        };
+        client.requests.push_back(Some(all.load.write_all(client.socket, self.world.now, &mut client.unsent)));
+        client.timeout = Some(SHORT_PAUSES.start + 40);
+        client.reads_on = true;
     }
 
     /// At times, brings about a case that the cluster's own faults rarely reach.
@@ -138,6 +163,7 @@ impl Cluster {
         let rng = &mut self.world.rng;
         let host = *self.nodes.running().choose(rng)?;
         let timeout = rng.random_bool(0.5).then(|| rng.random_range(TIMEOUTS));
+        let reads_on = rng.random_bool(0.5);
         let mut unsent = BytesMut::new();
         let mut requests = VecDeque::new();
         if rng.random_bool(0.6) {
@@ -159,6 +185,7 @@ impl Cluster {
             is_owed_a_reply: false,
             next_burst: self.world.now,
             timeout,
+            reads_on,
         })
     }
 
@@ -195,22 +222,29 @@ impl Cluster {
 
     /// Sends a pipeline and closes at once. The node must execute all of it (rule C9, closed sockets), which is checked
     /// where nothing else can refuse a command.
-    fn send_and_leave(&mut self, host: usize, left: &mut Vec<String>) {
+    fn send_and_leave(&mut self, host: usize, left: &mut Vec<u64>) {
         if !self.refuses_nothing(host) {
             return;
         }
-        let counter = format!("left:{}", left.len());
+        let socket = self.open_socket(host, 1 << 20);
+        let counter = format!("left:{socket}");
         let mut bytes = BytesMut::new();
         encode(&["PING"], &mut bytes);
         for _ in 0..LEFT_SCRIPTS {
             encode(&["EVAL", COUNT_ALL, "3", &counter, &format!("{counter}a"), &format!("{counter}b")], &mut bytes);
         }
-        let socket = self.open_socket(host, 1 << 20);
         self.world.log(|| format!("#{socket} counts {counter} at node-{host}, and leaves"));
         self.send_bytes(socket, &bytes);
         self.close_socket(socket);
         self.serve(socket);
-        left.push(counter);
+        left.push(socket);
+    }
+
+    /// A broken stream may fail a script that is under way, and nobody reads its error.
+    pub(super) fn excuse_unfinished_pipelines(&mut self) {
+        if let Some(all) = &mut self.rough_clients {
+            all.left.retain(|socket| !self.sockets.contains(*socket));
+        }
     }
 
     fn refuses_nothing(&self, host: usize) -> bool {
@@ -270,7 +304,7 @@ impl Cluster {
 
     /// Whether the client gives up. What it has sent to a node that has stood still ever since must not be executed
     /// (rule C10, late writes). The outcome of its other requests is unknown.
-    fn times_out(&mut self, client: &Client, load: &mut SessionLoad) -> bool {
+    fn times_out(&mut self, client: &mut Client, load: &mut SessionLoad) -> bool {
         let now = self.world.now;
         let requests = || client.requests.iter().flatten();
         let oldest = requests().next().map(|request| request.sent);
@@ -278,6 +312,12 @@ impl Cluster {
             return false;
         }
         self.world.log(|| format!("#{} times out", client.socket));
+        if client.reads_on {
+            client.timeout = None;
+            client.is_owed_a_reply = false;
+            self.end_input(client.socket);
+            return false;
+        }
         let pause = self.nodes.process(self.sockets.get(client.socket).host).and_then(|process| process.pause.clone());
         if let Some(pause) = pause.filter(|pause| pause.end - pause.start >= SHORT_PAUSES.start) {
             requests().filter(|request| request.sent > pause.start).for_each(|request| load.refuse(request));
@@ -301,17 +341,20 @@ impl Cluster {
             let violation = linearizable::check(&load.into_registers(), &mut self.world.statistics);
             self.world.report(violation);
         }
-        self.check_left_pipelines(left);
+        self.check_left_pipelines(&left);
     }
 
-    fn check_left_pipelines(&mut self, counters: Vec<String>) {
-        let Some(host) = self.random_node().filter(|_| !counters.is_empty()) else { return };
+    fn check_left_pipelines(&mut self, sockets: &[u64]) {
+        let Some(host) = self.random_node().filter(|_| !sockets.is_empty()) else { return };
         self.run_for(1000);
+        let counters = sockets.iter().map(|socket| format!("left:{socket}"));
         let read: Vec<Bytes> = ["MGET".to_owned()].into_iter().chain(counters).map(Bytes::from).collect();
         self.call(host, Caller::Scenario, &[&read]);
         self.run_until(ANSWER_TIMEOUT, |cluster| !cluster.answers.is_empty());
         if self.answers != [Reply::Array(vec![Reply::text(&LEFT_SCRIPTS.to_string()); read.len() - 1])] {
-            let text = format!("clients that have left lose commands: {:?}", self.answers);
+            let errors = self.nodes.processes().flat_map(|process| process.port.traffic().errors);
+            let errors: Vec<_> = errors.filter(|(_, count)| *count > 0).collect();
+            let text = format!("clients that have left lose commands: {:?}; all errors: {errors:?}", self.answers);
             self.world.report(Some(Violation::new(planned_changes_lose_nothing::NAME, text)));
         }
     }

@@ -48,6 +48,10 @@ impl Sockets {
         self.open.get(&id).expect("a socket that its client has not closed")
     }
 
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.open.contains_key(&id)
+    }
+
     fn get_mut(&mut self, id: u64) -> &mut Socket {
         self.open.get_mut(&id).expect("a socket that its client has not closed")
     }
@@ -98,7 +102,13 @@ impl Cluster {
     }
 
     pub(crate) fn close_socket(&mut self, id: u64) {
-        self.sockets.get_mut(id).kernel.closed_by_client = Some(self.world.now);
+        self.sockets.get_mut(id).kernel.is_abandoned = true;
+        self.end_input(id);
+    }
+
+    /// Closes only the sending side, so that the client still gets its replies.
+    pub(super) fn end_input(&mut self, id: u64) {
+        self.sockets.get_mut(id).kernel.closed_by_client.get_or_insert(self.world.now);
         self.serve_at(id, self.world.now);
     }
 }
@@ -210,7 +220,7 @@ impl Cluster {
             }
         }
         let timeout = socket.wait.as_ref().and_then(|(_, until)| *until);
-        if matches!(socket.state, State::Ended) && socket.kernel.closed_by_client.is_some() {
+        if matches!(socket.state, State::Ended) && socket.kernel.is_abandoned {
             self.sockets.open.remove(&id);
         }
         if let Some(at) = timeout {
@@ -299,7 +309,7 @@ impl Socket {
     }
 
     fn write(&mut self, connection: &mut Connection) {
-        if self.kernel.closed_by_client.is_some() {
+        if self.kernel.is_abandoned {
             return self.fail(connection);
         }
         let (_, output) = connection.buffers();

@@ -62,6 +62,7 @@ impl Cluster {
             return;
         }
         self.world.log(|| format!("stream node-{from} to node-{to} broke"));
+        self.excuse_unfinished_pipelines();
         if let Some(generation) = self.nodes.generation_of(from) {
             self.deliver(from, generation, Arrival::StreamDown(to));
         }

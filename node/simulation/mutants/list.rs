@@ -22,13 +22,14 @@ const SESSION_HISTORIES: &str = "scenarios::sessions::no_history_breaks_a_promis
 pub(crate) const MUTANTS: &[Mutant] = &[
     // C3, C8 to C10, E7, F2, L3, M1, P2 and X11: the session
     mutant("transaction_is_never_isolated", SESSION_HISTORIES),
-    mutant(
-        "split_write_says_not_executed",
-        "scenarios::not_executed::a_split_write_is_not_executed_only_if_no_part_has_written",
-    ),
+    mutant("split_write_says_not_executed", SESSION_HISTORIES),
     mutant(
         "task_that_has_written_says_not_executed",
         "scenarios::not_executed::a_script_without_isolation_is_not_executed_only_if_it_has_not_written",
+    ),
+    mutant(
+        "failed_list_stays_on_other_members",
+        "scenarios::sessions::no_member_keeps_its_part_of_a_list_that_has_failed",
     ),
     mutant("failed_socket_ends_its_pipeline", SESSION_HISTORIES),
     mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),

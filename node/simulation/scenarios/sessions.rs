@@ -1,11 +1,21 @@
 //! The guarantees of a client's connection: order, isolation, outcomes and closing.
 
 use bytes::{Bytes, BytesMut};
+use mizuya_cluster::{
+    LocalScript, RoutedCommand,
+    effects::Effects,
+    protocol::origin::{RequestId, RequestOptions},
+};
 use mizuya_session::MAX_IN_FLIGHT;
 use mizuya_settings::{Isolation, ReadFrom};
-use mizuya_store::{commands::MAX_KEYS_AT_ONCE, resp::Reply};
+use mizuya_store::{
+    commands::{MAX_KEYS_AT_ONCE, command_table::CommandId},
+    partition::partition_of,
+    resp::Reply,
+};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
+use super::isolation::with_keys;
 use crate::{
     cluster::Cluster,
     histories::{check_with, play_suite},
@@ -66,6 +76,24 @@ fn no_history_shows_whether_a_command_took_a_fast_way() {
             assert_eq!(*fast, general, "{command:?}");
         }
     });
+}
+
+/// Otherwise the suite above would compare the general way with itself.
+#[test]
+fn a_script_that_has_stayed_in_its_partition_needs_no_task() {
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 1, factor: 1, ..ClusterSpec::THREE_NODES }, 7);
+    let try_fast_way = |cluster: &Cluster| {
+        let args: [&[u8]; 4] = [b"EVAL", b"return(7)", b"1", b"key"];
+        let partition = partition_of(args[3], cluster.spec.partitions);
+        let routed = RoutedCommand::new(CommandId::Eval.row(), partition, RequestOptions::default(), &args);
+        let requests = cluster.nodes.node(0).unwrap().requests();
+        let id = RequestId { connection: 0, request: 0, part: 0 };
+        let batch = &mut requests.begin_batch(cluster.clock(0), 0);
+        requests.try_local_script(batch, id, routed, None, &mut Effects::default())
+    };
+    assert_eq!(try_fast_way(&cluster), LocalScript::NeedsTask);
+    cluster.ask(0, "EVAL return(7) 1 key");
+    assert_eq!(try_fast_way(&cluster), LocalScript::Answered(Reply::Integer(7)));
 }
 
 fn random_command(rng: &mut StdRng) -> Vec<String> {
@@ -178,4 +206,19 @@ fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once
     let reply = cluster.ask(0, "MULTI MSET a 1 b 2 c 3 ; EXPIRE a 60 ; EXPIRE b 60 ; MGET c b key-7");
     let values = Reply::Array(["3", "2", "7"].map(Reply::text).to_vec());
     assert_eq!(reply, Reply::Array(vec![Reply::OK, Reply::Integer(1), Reply::Integer(1), values]));
+}
+
+/// Rule M1, long replies. The list waits behind a long value, and the later write keeps its lost part from a retry.
+#[test]
+fn no_member_keeps_its_part_of_a_list_that_has_failed() {
+    let spec = ClusterSpec { total_reply_credit: 8, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [own, lost, kept]) = with_keys(Cluster::seeded(spec, 6));
+    cluster.pipeline(0, &format!("SETRANGE {own} 500000 x\nMSET {lost} a-long-value {kept} a-long-value"));
+    let socket = cluster.open_socket(0, 10_000);
+    cluster.send_bytes(socket, format!("GET {own}\nMGET {lost} {kept}\nSET {lost} new\n").as_bytes());
+    cluster.run_for(200);
+    cluster.break_stream(0, 1);
+    let read: String = (0..100).map(|_| cluster.read_after(socket, 10).0).collect();
+    assert!(read.contains("x\r\n-") && read.ends_with("+OK\r\n"), "{:?}", &read[read.len() - 100..]);
+    assert_eq!(cluster.check_at_rest().map(|violation| violation.text), None);
 }

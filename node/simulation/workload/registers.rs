@@ -191,8 +191,11 @@ impl Registers {
         for (at, id) in ids.iter().enumerate() {
             let operation = self.operation(*id);
             let answer = match (operation.command, reply) {
-                // A value that was lost after the first ones were sent (rule M1, long replies).
-                (Command::Get, Reply::Array(values)) if values.get(at).is_some_and(Reply::promises_no_effect) => {
+                // A value that was lost after the first ones were sent (rule M1, long replies), with either error
+                // of rule F1.
+                (Command::Get, Reply::Array(values))
+                    if values.get(at).is_some_and(|it| it.promises_no_effect() || it.is_outcome_unknown()) =>
+                {
                     continue;
                 }
                 (Command::Get, Reply::Array(values)) => {

@@ -119,6 +119,12 @@ impl SessionLoad {
         self.send(form, &operations, connection, now, out)
     }
 
+    /// Returns an `MSET` of all keys but the pair, and appends its bytes to `out`.
+    pub(crate) fn write_all(&mut self, connection: u64, now: u64, out: &mut BytesMut) -> Request {
+        let operations: Vec<_> = (0..KEYS).map(|key| (key, Command::Set(self.next_value()))).collect();
+        self.send(Form::List, &operations, connection, now, out)
+    }
+
     /// Records a push. A subscriber answers a message with a read of its key, whose bytes are appended to `out`.
     pub(crate) fn hear(&mut self, push: &[Reply], connection: u64, now: u64, out: &mut BytesMut) -> Option<Request> {
         let [_, _, Reply::Bulk(message)] = push else { return None };

@@ -18,14 +18,17 @@ pub(crate) struct Kernel {
     /// When the client, and when the node last sent data.
     pub(crate) last_data: u64,
     pub(crate) last_sent: u64,
+    /// When the client has closed its sending side.
     pub(crate) closed_by_client: Option<u64>,
+    /// The client has closed both sides, so a write fails.
+    pub(crate) is_abandoned: bool,
     pub(crate) is_closed_by_node: bool,
 }
 
 impl Kernel {
     /// Whether a write would make progress or fail.
     pub(crate) fn is_writable(&self) -> bool {
-        self.to_client.len() < self.window || self.closed_by_client.is_some()
+        self.to_client.len() < self.window || self.is_abandoned
     }
 
     /// Whether a read would return bytes or the end of the stream.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Args, Database, MAX_VALUE_BYTES, ReplyMerge, borrow_args,
+        Args, Database, MAX_VALUE_BYTES, ReplyMerge, ResponsePolicy, borrow_args,
         command_table::{Command, CrossSlot},
         only_partition,
         request::{Request, Step, Transaction, WatchedKey, size_of_args, unexpected_reply},
@@ -131,7 +131,7 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
             task_resources.known_scripts.forget_all();
             let flush =
                 |partition| Part { partition, database: Database::SCRIPTS, args: vec![Bytes::from_static(b"flushdb")] };
-            Ok(ReplyMerge::AllOk.merge(router.scatter(all.map(flush).collect()).await))
+            Ok(ReplyMerge::from(ResponsePolicy::AllOk).merge(router.scatter(all.map(flush).collect()).await))
         }
         (b"kill", _) => {
             // The script's client may be connected to any node.

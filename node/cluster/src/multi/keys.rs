@@ -3,11 +3,9 @@
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        Args, Database, ReplyMerge, Route, Split, borrow_args,
+        Args, Database, ReplyMerge, ResponsePolicy, Route, Split, borrow_args,
         command_table::{Command, CommandId},
-        copy_args,
-        request::unexpected_reply,
-        route,
+        copy_args, route,
     },
     partition::Partition,
     resp::Reply,
@@ -22,17 +20,17 @@ use super::{
 /// A single-round command: its parts, and how to merge their replies.
 pub(super) struct Scatter {
     pub(super) parts: Vec<Part>,
-    /// `None` if there is only one part, whose reply is the command's reply.
-    pub(super) merge: Option<ReplyMerge>,
+    pub(super) merge: ReplyMerge,
 }
 
 impl Scatter {
     /// Returns `None` if the command isn't routed by its keys.
     pub(super) fn of(route: Route<'_>, database: Database, args: &[Bytes]) -> Option<Self> {
         match route {
-            Route::Partition(partition) => {
-                Some(Self { parts: vec![Part { partition, database, args: args.to_vec() }], merge: None })
-            }
+            Route::Partition(partition) => Some(Self {
+                parts: vec![Part { partition, database, args: args.to_vec() }],
+                merge: ResponsePolicy::Whole.into(),
+            }),
             Route::Split(split) => Some(Self::split(split, database)),
             _ => None,
         }
@@ -41,19 +39,11 @@ impl Scatter {
     /// Copies the arguments of each part of a [`Route::Split`].
     pub(super) fn split(Split { parts, merge }: Split<'_>, database: Database) -> Self {
         let parts = parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
-        Self { parts: parts.collect(), merge: Some(merge) }
+        Self { parts: parts.collect(), merge }
     }
 
     pub(super) async fn execute(self, router: &mut Router) -> Reply {
-        merge(self.merge, router.scatter(self.parts).await)
-    }
-}
-
-/// Merges the replies to the parts of a [`Scatter`].
-pub(super) fn merge(merge: Option<ReplyMerge>, mut replies: Vec<Reply>) -> Reply {
-    match merge {
-        Some(merge) => merge.merge(replies),
-        None => replies.pop().unwrap_or_else(unexpected_reply),
+        self.merge.merge(router.scatter(self.parts).await)
     }
 }
 

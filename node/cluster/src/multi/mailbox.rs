@@ -170,7 +170,7 @@ impl Mailbox {
                 self.pending -= usize::from(received.len() == *bytes);
             }
             (LongReply::Lost { id }, Some(Slot::Fetching { id: own, .. })) if id == *own => {
-                self.receive(part, Reply::outcome_unknown("the node that held the reply is no longer reachable"));
+                self.receive(part, LongReply::lost(Access::Write));
             }
             _ => {}
         }

@@ -20,7 +20,7 @@ use mizuya_store::{
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
         scratch::Scratch,
     },
-    entries::{Store, mix},
+    entries::mix,
     partition::Partition,
     resp::{Declined, Obstacle, Reply, count_replies},
     rules::Rules,
@@ -134,16 +134,8 @@ impl Router {
 
     /// An empty store on which commands run as they would in a partition.
     pub(super) fn scratch(&mut self, database: Database) -> Scratch {
-        Scratch {
-            clock: self.clock(),
-            random: self.random(),
-            database,
-            default_map: self.task_resources.default_map.clone(),
-            max_value: self.task_resources.max_value(),
-            rules: self.rules.clone(),
-            store: Store::new(self.random()),
-            misses: 0,
-        }
+        let random = self.random();
+        self.task_resources.scratch(self.clock(), random, database, self.rules.clone())
     }
 
     // ---- commands

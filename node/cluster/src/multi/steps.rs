@@ -89,7 +89,7 @@ pub(super) async fn plan(
 struct Round {
     parts: Vec<Part>,
     /// For each command, its number of parts and how to merge their replies.
-    merges: Vec<(usize, Option<ReplyMerge>)>,
+    merges: Vec<(usize, ReplyMerge)>,
     watched: Vec<(Partition, WatchedKey)>,
 }
 
@@ -97,9 +97,7 @@ impl Round {
     async fn send(&mut self, router: &mut Router, replies: &mut Vec<Reply>) {
         let Self { parts, merges, watched } = std::mem::take(self);
         let mut of_parts = router.scatter_in_attempt(parts, watched).await.into_iter();
-        replies.extend(
-            merges.into_iter().map(|(count, merge)| keys::merge(merge, of_parts.by_ref().take(count).collect())),
-        );
+        replies.extend(merges.into_iter().map(|(count, merge)| merge.merge(of_parts.by_ref().take(count).collect())));
     }
 }
 

@@ -63,7 +63,7 @@ use self::{
     },
     forward::{
         Forwarder,
-        batch::{AddResult, UnsentBatch, UnsentBatches},
+        batch::{UnsentBatch, UnsentBatches},
         fences::Fences,
         outcomes::OutcomeHandler,
         table::Forwards,
@@ -374,7 +374,7 @@ impl Requests {
             NearCacheLookup::Hot => true,
             NearCacheLookup::Cold => false,
         };
-        if hot || fetch_deadline.waits() || !self.add_to_forward_batch(batch, request_id, routed, shared, effects) {
+        if hot || fetch_deadline.waits() || batch.unsent.add(&batch.routing, request_id, routed, shared).is_none() {
             self.send_forwards(batch, shared, effects);
             self.serve_in_order(to_envelope(hot), &mut CallContext { shared, clock, random, effects });
         }
@@ -412,26 +412,6 @@ impl Requests {
             return LocalScript::NeedsTask;
         }
         run_local_script(&Origin::Client(request_id), batch, routed, permissions, shared, effects)
-    }
-
-    /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded
-    /// individually.
-    fn add_to_forward_batch(
-        &self,
-        batch: &mut BatchContext,
-        request_id: RequestId,
-        routed: RoutedCommand<'_>,
-        shared: &Shared,
-        effects: &mut Effects,
-    ) -> bool {
-        match batch.unsent.add(&batch.routing, request_id, routed, shared) {
-            AddResult::Added => true,
-            AddResult::Displaced(earlier) => {
-                self.send_batch(earlier, batch, shared, effects);
-                true
-            }
-            AddResult::NotBatchable => false,
-        }
     }
 
     /// Sends all collected commands.

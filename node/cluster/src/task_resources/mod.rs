@@ -10,7 +10,7 @@ pub(crate) mod stepwise;
 
 use std::{
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU8, AtomicU64, Ordering},
     },
     time::Duration,
@@ -22,7 +22,9 @@ use mizuya_settings::Isolation;
 use mizuya_settings::memory::{Limit, VALUE};
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, command_table::Command, request::AttemptId, script::Authorize},
+    commands::{Args, Database, command_table::Command, request::AttemptId, scratch::Scratch, script::Authorize},
+    entries::{Store, mix},
+    rules::Rules,
 };
 use parking_lot::Mutex;
 
@@ -127,6 +129,12 @@ impl TaskResources {
     pub fn may_publish(&self, command: &Command, args: &Args<'_>) -> bool {
         let is_name = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"publish") || arg.eq_ignore_ascii_case(b"spublish");
         args.iter().any(is_name) || self.known_scripts.called_by(command, args).is_none_or(|known| known.names_publish)
+    }
+
+    /// Returns an empty store on which commands run as they would in a partition.
+    pub fn scratch(&self, clock: Clock, random: u64, database: Database, rules: Arc<Rules>) -> Scratch {
+        let (default_map, max_value) = (self.default_map.clone(), self.max_value());
+        Scratch { clock, random, database, default_map, max_value, rules, store: Store::new(mix(random)), misses: 0 }
     }
 
     /// Counts the misses of a command that ran in mode `disabled`.

@@ -2,33 +2,31 @@
 
 use std::{
     future::poll_fn,
-    io::{self, IoSlice},
-    net::SocketAddr,
-    pin::{Pin, pin},
+    io,
+    net::{Shutdown, SocketAddr},
     sync::Arc,
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use bytes::{Buf, BufMut};
-use futures::{channel::mpsc, future::OptionFuture};
-use mizuya_session::{Ages, Connection, Ends, Input, Job, LateInput, LateReplies, READ_BYTES, Socket, Step, Wait};
+use futures::{FutureExt, StreamExt, channel::mpsc};
+use mizuya_session::{Connection, Ends, Job, LateInput, LateReplies, Step, Transport, Wait};
 use mizuya_store::resp::Reply;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::AsyncWriteExt,
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_blocking, yield_now},
-    time::{self, Sleep, sleep},
+    time::{self, sleep},
 };
 
 use super::{
     port::PortContext,
-    stream::{Reader, Stream, Writer},
+    stream::{ClientSocket, Stream},
 };
 
-/// Maximum number of buffers in one vectored write.
-const MAX_SLICES: usize = 64;
 /// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
 /// against the container's limit.
 #[cfg(target_os = "linux")]
@@ -84,46 +82,20 @@ struct Driver {
     /// The connection's loads and queries, which are aborted when it closes.
     jobs: Option<Box<JoinSet<()>>>,
     socket: ClientSocket,
+    /// The socket's sending side is shut down, so what TLS has buffered is never sent.
+    has_failed: bool,
+    registration: Registration,
 }
 
-struct ClientSocket {
-    /// The connection's number in the engine, which forgets it when this is dropped.
+/// The connection's number in the engine, which forgets it when this is dropped.
+struct Registration {
     id: u64,
     context: Arc<PortContext>,
-    reader: Reader,
-    writer: Writer,
-    /// Bytes of the last read for which the connection has not waited at the read throttle.
-    unthrottled_bytes: usize,
 }
 
-impl Drop for ClientSocket {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.context.engine.close_connection(self.id);
-    }
-}
-
-impl Socket for ClientSocket {
-    fn is_closed_by_client(&self) -> bool {
-        self.writer.is_closed_by_client()
-    }
-
-    fn ages(&self) -> Option<Ages> {
-        self.writer.ages()
-    }
-
-    fn unread_bytes(&self) -> usize {
-        self.writer.unread_bytes()
-    }
-
-    fn unacknowledged_bytes(&self) -> usize {
-        self.writer.unacknowledged_bytes()
-    }
-
-    /// The throttle applies to large reads after a read that returned data.
-    #[inline]
-    fn is_throttled(&self, wanted: usize) -> bool {
-        let is_large = wanted.max(self.unthrottled_bytes) >= *READ_BYTES.end();
-        self.unthrottled_bytes > 0 && is_large && self.context.throttle.is_on()
     }
 }
 
@@ -142,12 +114,13 @@ impl Driver {
         let ends = Ends { peer, local, transport: stream.transport() };
         let (sender, late_replies) = mpsc::unbounded();
         let id = context.engine.replies().open(sender);
-        let (reader, writer) = stream.into_split();
         Ok(Self {
             connection: Connection::new(context.port.clone(), id, ends, late),
             late_replies,
             jobs: None,
-            socket: ClientSocket { id, context, reader, writer, unthrottled_bytes: 0 },
+            socket: ClientSocket { stream, throttle: context.throttle.clone(), unthrottled_bytes: 0 },
+            has_failed: false,
+            registration: Registration { id, context },
         })
     }
 
@@ -167,14 +140,18 @@ impl Driver {
                     // Let all ready connections read before any writes. A client that waits for the first reply is then
                     // still awake when the others arrive, and waking it costs more than writing.
                     yield_now().await;
-                    self.write_now()
+                    poll_fn(|cx| Poll::Ready(self.write_now(cx))).await
                 }
                 Step::Wait(wait) => self.wait(&wait).await,
-                Step::Cork => self.socket.writer.cork(),
+                Step::Cork => self.socket.stream.cork(),
                 // Closing does the same, and waits for its turn.
-                Step::ShutDown { .. } if self.connection.is_closed() && self.socket.writer.is_plain() => return,
+                Step::ShutDown { .. }
+                    if self.connection.is_closed() && self.socket.stream.transport() == Transport::Plain =>
+                {
+                    return;
+                }
                 Step::ShutDown { timeout } => {
-                    let done = Box::pin(time::timeout(timeout, self.socket.writer.shutdown())).await;
+                    let done = Box::pin(time::timeout(timeout, self.socket.stream.writer().shutdown())).await;
                     done.map_err(io::Error::from).flatten()
                 }
                 Step::Fail(reason) => Err(io::Error::other(reason)),
@@ -182,78 +159,83 @@ impl Driver {
             };
             if let Err(error) = result {
                 tracing::debug!(peer = %self.connection.peer(), %error, "a client connection failed");
-                self.socket.writer.abort();
+                // Fails if the connection is already reset.
+                let _ = SockRef::from(self.socket.stream.socket()).shutdown(Shutdown::Write);
+                self.has_failed = true;
                 self.connection.fail();
             }
         }
     }
 
+    /// Reports the first event that the connection waits for.
     async fn wait(&mut self, wait: &Wait) -> io::Result<()> {
-        let Self { connection, late_replies, socket, .. } = self;
-        let ClientSocket { context, reader, writer, unthrottled_bytes, .. } = socket;
-        let (input, output) = connection.buffers();
-        let read = async {
-            if wait.is_throttled {
-                Box::pin(context.throttle.wait(*unthrottled_bytes)).await;
-                // These bytes count as throttled, even if this future is dropped before it has read anything.
-                *unthrottled_bytes = 0;
+        let mut throttle = wait.is_throttled.then(|| {
+            let (throttle, bytes) = (self.socket.throttle.clone(), self.socket.unthrottled_bytes);
+            async move { throttle.wait(bytes).await }.boxed()
+        });
+        let mut timer = None;
+        poll_fn(|cx| {
+            if wait.write && self.poll_write(cx)?.is_ready() {
+                return Poll::Ready(Ok(()));
             }
-            read_once(reader, input, wait.read).await
+            self.flush(cx)?;
+            let mut has_replies = false;
+            while let Poll::Ready(Some(replies)) = self.late_replies.poll_next_unpin(cx) {
+                self.connection.receive_replies(replies);
+                has_replies = true;
+            }
+            if throttle.take_if(|throttle| throttle.poll_unpin(cx).is_ready()).is_some() {
+                self.socket.unthrottled_bytes = 0;
+            }
+            if has_replies || wait.read > 0 && throttle.is_none() && self.poll_read(cx, wait.read)?.is_ready() {
+                return Poll::Ready(Ok(()));
+            }
+            let Some(timeout) = wait.timeout else { return Poll::Pending };
+            ready!(timer.get_or_insert_with(|| Box::pin(sleep(timeout))).poll_unpin(cx));
+            self.connection.timed_out();
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+
+    /// Takes the buffer for each attempt and releases it when there is nothing to read, so that an idle connection
+    /// holds none.
+    fn poll_read(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<io::Result<()>> {
+        let (input, _) = self.connection.buffers();
+        let Poll::Ready(count) = self.socket.stream.poll_read(cx, &mut input.reserve(wanted).limit(wanted))? else {
+            input.compact();
+            return Poll::Pending;
         };
-        tokio::select! {
-            biased;
-            written = writer.send(wait.write.then_some(output)), if wait.write || writer.is_unflushed() => {
-                if let Some(count) = written? {
-                    connection.wrote(not_zero(count)?);
-                }
-            }
-            Ok(replies) = late_replies.recv() => {
-                connection.receive_replies(replies);
-                while let Ok(replies) = late_replies.try_recv() {
-                    connection.receive_replies(replies);
-                }
-            }
-            count = read, if wait.read > 0 => {
-                *unthrottled_bytes = count?;
-                if !connection.is_closing() {
-                    context.throttle.charge(*unthrottled_bytes);
-                }
-                connection.received(*unthrottled_bytes);
-            }
-            Some(()) = passed(wait.timeout), if wait.timeout.is_some() => connection.timed_out(),
+        self.socket.unthrottled_bytes = count;
+        if !self.connection.is_closing() {
+            self.socket.throttle.charge(count);
+        }
+        self.connection.received(count);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let written = ready!(self.socket.stream.poll_write(cx, self.connection.buffers().1))?;
+        self.connection.wrote(written);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes replies to the socket as far as its buffer has space.
+    fn write_now(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.connection.buffers().1.has_remaining() && self.poll_write(cx)?.is_ready() {}
+        self.flush(cx)
+    }
+
+    /// Sends what TLS has buffered, as far as the socket has space. The task is woken when it has more.
+    fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.socket.stream.is_unflushed() && !self.has_failed {
+            _ = self.socket.stream.writer().poll_flush(cx)?;
         }
         Ok(())
     }
 
-    /// Writes replies to the socket as far as its buffer has space.
-    fn write_now(&mut self) -> io::Result<()> {
-        let writer = &mut self.socket.writer;
-        loop {
-            let (_, output) = self.connection.buffers();
-            let written = if !output.has_remaining() {
-                break;
-            } else if output.is_one_chunk() {
-                // The usual case.
-                writer.try_write(&[IoSlice::new(output.chunk())])
-            } else {
-                let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-                let count = output.chunks_vectored(&mut slices);
-                writer.try_write(&slices[..count])
-            };
-            match written {
-                Ok(written) => {
-                    output.advance(written);
-                    self.connection.wrote(not_zero(written)?);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
-        }
-        writer.try_flush()
-    }
-
     fn start(&mut self, job: Job) {
-        let context = self.socket.context.clone();
+        let context = self.registration.context.clone();
         match job {
             Job::AskNodes(id, query) => self.spawn(async move {
                 let activity = context.clone().cache_activity(query.request).await;
@@ -277,32 +259,4 @@ impl Driver {
         while jobs.try_join_next().is_some() {}
         jobs.spawn(job);
     }
-}
-
-/// Fails if the socket has accepted no byte.
-fn not_zero(written: usize) -> io::Result<usize> {
-    if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(written) }
-}
-
-/// Takes the buffer for each attempt and releases it when there is nothing to read, so that an idle connection holds
-/// none.
-fn read_once<'a>(
-    reader: &'a mut Reader,
-    input: &'a mut Input,
-    wanted: usize,
-) -> impl Future<Output = io::Result<usize>> + 'a {
-    poll_fn(move |context| {
-        let mut buffer = input.reserve(wanted).limit(wanted);
-        let read = pin!(reader.read_buf(&mut buffer)).poll(context);
-        if read.is_pending() {
-            input.compact();
-        }
-        read
-    })
-}
-
-/// Returns a future for the timeout, which yields `None` immediately if there is none. An `async fn` would enlarge
-/// each connection.
-fn passed(timeout: Option<Duration>) -> OptionFuture<Pin<Box<Sleep>>> {
-    timeout.map(|timeout| Box::pin(sleep(timeout))).into()
 }

@@ -105,7 +105,7 @@ impl ClientPort {
     }
 
     /// Returns the state that the connections share.
-    pub(crate) fn shared(&self) -> &Port {
+    pub fn shared(&self) -> &Port {
         &self.context.port
     }
 

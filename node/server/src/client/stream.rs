@@ -2,51 +2,34 @@
 
 use std::{
     io::{self, IoSlice},
-    net::Shutdown,
     os::fd::{AsFd, AsRawFd},
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
-use mizuya_session::{Ages, Transport};
+use bytes::{Buf, BufMut};
+use mizuya_session::{Ages, READ_BYTES, Socket, Transport};
 use mizuya_store::resp::OutputBuffer;
 use nix::{
     libc,
     poll::{PollFd, PollFlags, PollTimeout, poll},
 };
-use parking_lot::Mutex;
-use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
-    net::{
-        TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
+    io::{AsyncReadExt, AsyncWrite},
+    net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
+
+use crate::memory::read_throttle::ReadThrottle;
+
+/// Maximum number of buffers in one vectored write.
+const MAX_SLICES: usize = 64;
 
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-}
-
-/// Shared by reader and writer. The halves of `tokio::io::split` would hide the socket from [`Writer::cork`].
-type SharedTls = Arc<Mutex<Box<TlsStream<TcpStream>>>>;
-
-pub(super) enum Reader {
-    Plain(OwnedReadHalf),
-    Tls(SharedTls),
-}
-
-pub(super) enum Writer {
-    Plain(OwnedWriteHalf),
-    Tls {
-        writer: SharedTls,
-        /// TLS may hold bytes that the socket has not taken.
-        is_unflushed: bool,
-    },
 }
 
 impl Stream {
@@ -64,131 +47,90 @@ impl Stream {
         }
     }
 
-    pub(super) fn into_split(self) -> (Reader, Writer) {
+    #[inline]
+    pub(super) fn writer(&mut self) -> Pin<&mut (dyn AsyncWrite + Send + Unpin)> {
         match self {
-            Self::Plain(socket) => {
-                let (reader, writer) = socket.into_split();
-                (Reader::Plain(reader), Writer::Plain(writer))
-            }
-            Self::Tls(stream) => {
-                let writer = Arc::new(Mutex::new(stream));
-                (Reader::Tls(writer.clone()), Writer::Tls { writer, is_unflushed: false })
-            }
+            Self::Plain(socket) => Pin::new(socket),
+            Self::Tls(stream) => Pin::new(stream),
         }
     }
-}
 
-impl AsyncRead for Reader {
     #[inline]
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(reader) => Pin::new(reader).poll_read(context, buffer),
-            Self::Tls(reader) => Pin::new(&mut *reader.lock()).poll_read(context, buffer),
-        }
-    }
-}
-
-impl Writer {
-    /// Writes as much as possible without blocking, or fails with `WouldBlock`.
-    #[inline]
-    pub(super) fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut impl BufMut) -> Poll<io::Result<usize>> {
         match self {
-            // A plain write is faster than a vectored write of one slice.
-            Self::Plain(writer) => match slices {
-                [one] => writer.try_write(one),
-                _ => writer.try_write_vectored(slices),
-            },
-            Self::Tls { .. } => {
-                now(Pin::new(self).poll_write_vectored(&mut Context::from_waker(Waker::noop()), slices))
-            }
+            Self::Plain(socket) => pin!(socket.read_buf(buffer)).poll(cx),
+            Self::Tls(stream) => pin!(stream.read_buf(buffer)).poll(cx),
         }
     }
 
-    /// Flushes buffered TLS data to the socket without blocking.
+    /// Takes bytes from the front of `output`, which must have some, and returns their number.
     #[inline]
-    pub(super) fn try_flush(&mut self) -> io::Result<()> {
-        if !self.is_unflushed() {
-            return Ok(());
-        }
-        match now(Pin::new(self).poll_flush(&mut Context::from_waker(Waker::noop()))) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-            result => result,
-        }
+    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, output: &mut OutputBuffer) -> Poll<io::Result<usize>> {
+        // A plain write is faster than a vectored write of one slice.
+        let written = ready!(if output.is_one_chunk() {
+            self.writer().poll_write(cx, output.chunk())
+        } else {
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let count = output.chunks_vectored(&mut slices);
+            self.writer().poll_write_vectored(cx, &slices[..count])
+        })?;
+        output.advance(written);
+        Poll::Ready(if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(written) })
     }
 
-    /// Writes part of the output, or flushes buffered TLS data if there is no output. Returns the bytes consumed from
-    /// the output.
-    pub(super) async fn send(&mut self, output: Option<&mut OutputBuffer>) -> io::Result<Option<usize>> {
-        match output {
-            Some(output) => self.write_buf(output).await.map(Some),
-            None => self.flush().await.map(|()| None),
-        }
-    }
-
-    /// Whether [`Writer::send`] has something to do without output.
+    /// Whether TLS holds bytes that the socket has not taken.
     #[inline]
     pub(super) fn is_unflushed(&self) -> bool {
-        matches!(self, Self::Tls { is_unflushed: true, .. })
-    }
-
-    /// Ends the stream without sending what TLS has buffered. Nothing may be written afterwards.
-    pub(super) fn abort(&mut self) {
-        // Fails if the connection is already reset.
-        let _ = match self {
-            Self::Plain(writer) => SockRef::from(writer.as_ref()).shutdown(Shutdown::Write),
-            Self::Tls { writer, is_unflushed } => {
-                *is_unflushed = false;
-                SockRef::from(writer.lock().get_ref().0).shutdown(Shutdown::Write)
-            }
-        };
-    }
-
-    /// Whether the connection is plaintext. TLS must send `close_notify` before closing.
-    pub(super) fn is_plain(&self) -> bool {
-        matches!(self, Self::Plain(_))
-    }
-
-    fn with_socket<T>(&self, ask: impl FnOnce(&TcpStream) -> T) -> T {
-        match self {
-            Self::Plain(writer) => ask(writer.as_ref()),
-            Self::Tls { writer, .. } => ask(writer.lock().get_ref().0),
-        }
-    }
-
-    pub(super) fn is_closed_by_client(&self) -> bool {
-        #[cfg(target_os = "linux")]
-        const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
-        #[cfg(not(target_os = "linux"))]
-        const CLOSED: PollFlags = PollFlags::POLLHUP;
-        self.with_socket(|socket| poll(&mut [PollFd::new(socket.as_fd(), CLOSED)], PollTimeout::ZERO) == Ok(1))
-    }
-
-    pub(super) fn ages(&self) -> Option<Ages> {
-        let ages = self.with_socket(ages)?;
-        // With TLS, the last data may be the `close_notify` of a client that has waited.
-        Some(Ages { close: ages.close.filter(|_| self.is_plain()), ..ages })
-    }
-
-    pub(super) fn unread_bytes(&self) -> usize {
-        const TLS_RECORD: usize = 16 << 10;
-        let is_decrypted = matches!(self, Self::Tls { writer, .. } if !writer.lock().get_ref().1.wants_read());
-        self.with_socket(|socket| queued_bytes(socket, Queue::Unread)) + if is_decrypted { TLS_RECORD } else { 0 }
-    }
-
-    pub(super) fn unacknowledged_bytes(&self) -> usize {
-        self.with_socket(|socket| queued_bytes(socket, Queue::Unacknowledged))
+        matches!(self, Self::Tls(stream) if stream.get_ref().1.wants_write())
     }
 
     /// Sets `TCP_CORK`, so that the kernel sends the last writes, including TLS's `close_notify`, together with the
     /// FIN.
-    #[cfg(target_os = "linux")]
     pub(super) fn cork(&self) -> io::Result<()> {
-        self.with_socket(|socket| SockRef::from(socket).set_tcp_cork(true))
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(self.socket()).set_tcp_cork(true)?;
+        Ok(())
+    }
+}
+
+/// A client's stream, as its connection sees it.
+pub(super) struct ClientSocket {
+    pub(super) stream: Stream,
+    pub(super) throttle: Arc<ReadThrottle>,
+    /// Bytes of the last read for which the connection has not waited at the throttle.
+    pub(super) unthrottled_bytes: usize,
+}
+
+impl Socket for ClientSocket {
+    fn is_closed_by_client(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        const CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
+        #[cfg(not(target_os = "linux"))]
+        const CLOSED: PollFlags = PollFlags::POLLHUP;
+        poll(&mut [PollFd::new(self.stream.socket().as_fd(), CLOSED)], PollTimeout::ZERO) == Ok(1)
     }
 
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn cork(&self) -> io::Result<()> {
-        Ok(())
+    fn ages(&self) -> Option<Ages> {
+        let ages = ages(self.stream.socket())?;
+        // With TLS, the last data may be the `close_notify` of a client that has waited.
+        Some(Ages { close: ages.close.filter(|_| self.stream.transport() == Transport::Plain), ..ages })
+    }
+
+    fn unread_bytes(&self) -> usize {
+        const TLS_RECORD: usize = 16 << 10;
+        let is_decrypted = matches!(&self.stream, Stream::Tls(stream) if !stream.get_ref().1.wants_read());
+        queued_bytes(self.stream.socket(), Queue::Unread) + if is_decrypted { TLS_RECORD } else { 0 }
+    }
+
+    fn unacknowledged_bytes(&self) -> usize {
+        queued_bytes(self.stream.socket(), Queue::Unacknowledged)
+    }
+
+    /// The throttle applies to large reads after a read that returned data.
+    #[inline]
+    fn is_throttled(&self, wanted: usize) -> bool {
+        let is_large = wanted.max(self.unthrottled_bytes) >= *READ_BYTES.end();
+        self.unthrottled_bytes > 0 && is_large && self.throttle.is_on()
     }
 }
 
@@ -231,56 +173,6 @@ pub(super) fn ages(socket: &impl AsRawFd) -> Option<Ages> {
 #[cfg(not(target_os = "linux"))]
 pub(super) fn ages(_: &impl AsRawFd) -> Option<Ages> {
     None
-}
-
-/// Converts `Poll::Pending` into a `WouldBlock` error.
-fn now<T>(result: Poll<io::Result<T>>) -> io::Result<T> {
-    match result {
-        Poll::Ready(result) => result,
-        Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
-    }
-}
-
-impl AsyncWrite for Writer {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(writer) => Pin::new(writer).poll_write_vectored(context, slices),
-            Self::Tls { writer, is_unflushed } => {
-                *is_unflushed = true;
-                Pin::new(&mut *writer.lock()).poll_write_vectored(context, slices)
-            }
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(writer) => Pin::new(writer).poll_flush(context),
-            Self::Tls { writer, is_unflushed } => {
-                let flushed = Pin::new(&mut *writer.lock()).poll_flush(context);
-                *is_unflushed = flushed.is_pending();
-                flushed
-            }
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(writer) => Pin::new(writer).poll_shutdown(context),
-            Self::Tls { writer, .. } => Pin::new(&mut *writer.lock()).poll_shutdown(context),
-        }
-    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -66,7 +66,7 @@ impl Host for ServerHost {
             self.links.wake(&effects.wake_control, Lane::Control);
         }
         for link in effects.close_streams.iter().filter_map(|peer| self.links.get(peer)) {
-            link.close();
+            link.must_close.notify_waiters();
         }
         if effects.has_events {
             self.has_events.notify_one();
@@ -75,7 +75,7 @@ impl Host for ServerHost {
             log(&notice);
         }
         if effects.topology_changed {
-            self.links.peers_changed();
+            self.links.peers_changed.notify_one();
         }
         if let Some(volume) = &self.volume {
             if let Some(topology) = effects.persist {

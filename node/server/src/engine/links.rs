@@ -58,10 +58,13 @@ pub enum LinkError {
 /// The streams to one peer: one for data, and one for heartbeats, leases and votes.
 #[derive(Default)]
 pub struct Link {
-    has_messages: Notify,
-    has_control_messages: Notify,
-    peer_is_alive: Notify,
-    must_close: Notify,
+    /// Messages are queued for the data stream.
+    pub(crate) has_messages: Notify,
+    pub(crate) has_control_messages: Notify,
+    /// A sign of life from the peer, by gossip or an incoming stream, which ends the reconnect backoff.
+    pub(crate) peer_is_alive: Notify,
+    /// Ends the streams that are open now.
+    pub(crate) must_close: Notify,
     up: AtomicBool,
     datagrams: Mutex<VecDeque<Bytes>>,
     state: Mutex<LinkState>,
@@ -97,32 +100,6 @@ impl Link {
         self.datagrams.lock().drain(..).collect()
     }
 
-    /// Waits until messages are queued for the data stream. Returns immediately if there was a wakeup since the last
-    /// call.
-    pub(crate) async fn has_messages(&self) {
-        self.has_messages.notified().await;
-    }
-
-    /// Waits like [`Link::has_messages`], but for the control stream.
-    pub(crate) async fn has_control_messages(&self) {
-        self.has_control_messages.notified().await;
-    }
-
-    /// Waits for a sign of life from the peer, by gossip or an incoming stream, which ends the reconnect backoff.
-    pub(crate) async fn peer_is_alive(&self) {
-        self.peer_is_alive.notified().await;
-    }
-
-    /// Ends the streams that are open now.
-    pub(super) fn close(&self) {
-        self.must_close.notify_waiters();
-    }
-
-    /// Waits for the next call of [`Link::close`].
-    pub(crate) async fn must_close(&self) {
-        self.must_close.notified().await;
-    }
-
     pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>) {
         *self.state.lock() = LinkState { address: Some(address), calls_itself, ..LinkState::default() };
         self.up.store(true, Ordering::Release);
@@ -150,7 +127,8 @@ pub struct Links {
     /// The addresses at which each peer was reached or seen, newest last. A fallback for when DNS fails, for example
     /// after the machine with the only DNS server was lost.
     addresses: RwLock<BTreeMap<MemberName, Vec<IpAddr>>>,
-    peers_changed: Notify,
+    /// The list of peers to connect to may have changed.
+    pub(crate) peers_changed: Notify,
     started: Millis,
 }
 
@@ -186,16 +164,6 @@ impl Links {
         if let Some(link) = self.get(peer).filter(|link| !link.is_up()) {
             link.peer_is_alive.notify_one();
         }
-    }
-
-    /// Signals that the list of peers to connect to may have changed.
-    pub(crate) fn peers_changed(&self) {
-        self.peers_changed.notify_one();
-    }
-
-    /// Waits for [`Links::peers_changed`].
-    pub(crate) async fn until_peers_changed(&self) {
-        self.peers_changed.notified().await;
     }
 
     pub(crate) fn set_heard_over_udp(&self, peer: &MemberName, now: Millis) {

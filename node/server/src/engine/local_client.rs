@@ -10,15 +10,17 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, channel::mpsc, future::join_all};
 use mizuya_cluster::{
     ReadSource, RoutedCommand,
+    effects::LongReply,
     protocol::origin::{RequestId, RequestOptions},
 };
+use mizuya_session::{LateReplies, LateReply};
 use mizuya_store::{
     commands::{
-        borrow_args,
+        Access, borrow_args,
         command_table::{self, CommandId},
     },
     partition::{Partition, partition_of},
@@ -28,13 +30,41 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{Engine, reply_router::ReplyAssembler};
+use super::Engine;
 
 /// How long a call waits for its reply. Only a safety net: the node's own timeouts are much shorter.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Calls that wait for their reply, by request number.
-type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Reply>>>>;
+type Waiting = Arc<Mutex<HashMap<u64, Call>>>;
+
+struct Call {
+    sender: oneshot::Sender<Reply>,
+    access: Access,
+    /// The pieces so far of a reply that another member buffers, and its whole length.
+    long_reply: (BytesMut, usize),
+}
+
+impl Call {
+    /// Returns the reply once it is complete.
+    fn receive(&mut self, reply: LateReply) -> Option<Reply> {
+        let (received, length) = &mut self.long_reply;
+        match reply {
+            LateReply::Whole(reply) => return Some(reply),
+            LateReply::Long(LongReply::Remote { bytes, .. }) => {
+                self.long_reply = (BytesMut::with_capacity(bytes as usize), bytes as usize)
+            }
+            LateReply::Long(LongReply::Piece { bytes, .. }) => {
+                received.extend_from_slice(&bytes);
+                let reply = (received.len() >= *length).then(|| Reply::from_resp3(&received.split().freeze()))?;
+                return Some(reply.unwrap_or_else(|error| Reply::error(format!("ERR {error}"))));
+            }
+            LateReply::Long(LongReply::Lost { .. }) => return Some(LongReply::lost(self.access)),
+            LateReply::Close | LateReply::Wake => {}
+        }
+        None
+    }
+}
 
 /// A connection without a socket.
 pub struct LocalClient {
@@ -47,22 +77,27 @@ pub struct LocalClient {
 impl LocalClient {
     /// Must be called in a Tokio runtime.
     pub fn new(engine: Arc<Engine>) -> Self {
-        let (sender, replies) = mpsc::unbounded();
+        let (sender, replies) = mpsc::unbounded::<LateReplies>();
         let mut replies = replies.flat_map(futures::stream::iter);
         let waiting = Waiting::default();
         let calls = waiting.clone();
         let answering = engine.clone();
         // Ends when the connection is closed, which drops the sender.
         tokio::spawn(async move {
-            let mut assembler = ReplyAssembler::default();
-            while let Some((request_id, reply)) = replies.next().await {
-                let Some(reply) = assembler.receive(&answering, request_id, reply) else { continue };
-                if let Some(call) = calls.lock().remove(&request_id.request) {
-                    let _ = call.send(reply);
+            while let Some((id, reply)) = replies.next().await {
+                // Also for a call that has timed out, or the other member would keep the reply.
+                if let LateReply::Long(LongReply::Remote { id, bytes }) = reply {
+                    answering.fetch_reply(id, bytes);
+                }
+                let mut calls = calls.lock();
+                if let Some(reply) = calls.get_mut(&id.request).and_then(|call| call.receive(reply))
+                    && let Some(call) = calls.remove(&id.request)
+                {
+                    let _ = call.sender.send(reply);
                 }
             }
         });
-        let connection = engine.replies().open_internal(sender);
+        let connection = engine.replies().open(sender);
         Self { engine, connection, requests: AtomicU64::new(0), waiting }
     }
 
@@ -77,7 +112,7 @@ impl LocalClient {
         let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.waiting.lock().insert(request, sender);
+        self.waiting.lock().insert(request, Call { sender, access: command.access, long_reply: Default::default() });
         let options = RequestOptions::default();
         let routed =
             RoutedCommand { command, partition, options, args: &with_name, hint: None, source: ReadSource::NearCache };

@@ -106,7 +106,7 @@ impl Values {
         let known = |(name, expiry): (&str, Option<i64>)| Some((name.to_owned(), expiry?.try_into().ok()?));
         Self {
             status: gate.complete(engine.status()),
-            connections: engine.replies().connection_count(),
+            connections: clients.shared().connection_count(),
             traffic: clients.shared().traffic(),
             evicted_ages: engine.node().reports().evicted_ages(),
             cpu_cores: usable_cores(clients.thread_count()),

@@ -127,7 +127,7 @@ async fn receive(port: &PeerPort, name: &MemberName, generation: Generation, mut
         let has_entries = apply_messages(engine, name, generation, messages).await;
         // The first frame contains a hello, after which this member opens a stream to the peer.
         if std::mem::take(&mut is_first) {
-            engine.links().peers_changed();
+            engine.links().peers_changed.notify_one();
         }
         for datagram in datagrams {
             port.report(StreamEvent::Datagram(datagram));

@@ -86,7 +86,7 @@ pub(crate) async fn run(port: PeerPort, stop: CancellationToken) {
         }
         tokio::select! {
             () = stop.cancelled() => break,
-            () = port.engine.links().until_peers_changed() => {}
+            () = port.engine.links().peers_changed.notified() => {}
             () = time::sleep(REFRESH_PEERS) => {}
         }
         while tasks.try_join_next().is_some() {}
@@ -117,7 +117,7 @@ impl PeerStreams {
             backoff = MAX_BACKOFF.min(backoff * 2);
             tokio::select! {
                 () = time::sleep(pause) => {}
-                () = self.link.peer_is_alive(), if !is_own_address => backoff = MIN_BACKOFF,
+                () = self.link.peer_is_alive.notified(), if !is_own_address => backoff = MIN_BACKOFF,
                 () = stop.cancelled() => {}
             }
         }
@@ -137,7 +137,7 @@ impl PeerStreams {
             error = self.send_messages(sender) => error,
             error = until_closed(receiver) => error,
             error = control.ended() => error,
-            () = self.link.must_close() => StreamError::Ended("only other members hear the peer".to_owned()),
+            () = self.link.must_close.notified() => StreamError::Ended("only other members hear the peer".to_owned()),
         }
     }
 
@@ -280,7 +280,7 @@ impl PeerStreams {
             let messages = messages.into_iter().map(|message| codec::to_wire(message, now)).collect();
             let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
-                self.link.has_control_messages().await;
+                self.link.has_control_messages.notified().await;
             } else if let Err(error) = frames.send(frame).await {
                 return StreamError::Ended(describe(&error));
             }
@@ -292,7 +292,7 @@ impl PeerStreams {
     async fn until_woken(&self) {
         let node = self.port.engine.node();
         tokio::select! {
-            () = self.link.has_messages() => self.until_quiet().await,
+            () = self.link.has_messages.notified() => self.until_quiet().await,
             () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {}
         }
     }
@@ -303,7 +303,7 @@ impl PeerStreams {
         let mut quiet = 0;
         for _ in 0..MAX_ROUNDS {
             yield_now().await;
-            let is_woken = self.link.has_messages().now_or_never().is_some();
+            let is_woken = self.link.has_messages.notified().now_or_never().is_some();
             quiet = if is_woken { 0 } else { quiet + 1 };
             if quiet == QUIET_ROUNDS {
                 break;

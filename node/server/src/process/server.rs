@@ -375,7 +375,7 @@ async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
         ticks.tick().await;
         if count % TICKS_PER_USAGE_UPDATE == 0 {
             engine.node().reports().set_usage(ProcessUsage {
-                connections: engine.replies().connection_count(),
+                connections: clients.shared().connection_count(),
                 rejected_callers: refusals.callers(),
                 cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
                 oversized_values: clients.shared().oversized_values(),

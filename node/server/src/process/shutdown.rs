@@ -92,7 +92,7 @@ pub async fn until_signal(server: Server, signals: &mut Signals) -> ExitReason {
 pub async fn leave(server: Server, settle: Duration) -> u64 {
     let began = Instant::now();
     let engine = server.engine().clone();
-    tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
+    tracing::info!(connections = server.client_port().shared().connection_count(), "leaving the cluster");
     let Settings { leave_timeout, grace_period, .. } = *engine.settings();
     let limits =
         LeaveLimits { began: engine.clock().now, leave_timeout, grace_period, has_volume: engine.volume().is_some() };
@@ -107,7 +107,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
         server.client_port().shared().has_finished_commands()
     })
     .await;
-    until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
+    until(Instant::now() + DRAIN_TIMEOUT, || server.client_port().shared().connection_count() == 0).await;
     // The long replies that this node holds are read by the clients of other nodes.
     let are_replies_read =
         || !server.client_port().shared().has_readers() && !engine.node().admin().holds_long_replies();

@@ -97,6 +97,11 @@ impl Embedded {
         self.server.engine()
     }
 
+    #[allow(dead_code)] // for `idle_connection_memory`
+    pub fn connection_count(&self) -> u64 {
+        self.server.client_port().shared().connection_count()
+    }
+
     pub fn client(&self) -> Client {
         Client::connect(self.address)
     }

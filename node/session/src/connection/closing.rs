@@ -13,7 +13,7 @@ impl Connection {
     /// Leaves the states in which commands are executed.
     #[cold]
     pub(super) fn close(&mut self) -> Step {
-        self.session.client().set_finished();
+        self.session.client.set_finished();
         self.input.discard();
         self.reservation = None;
         let is_expired = matches!(self.state, State::Expired);
@@ -26,7 +26,7 @@ impl Connection {
         if matches!(self.state, State::Orphaned { .. }) {
             self.state = State::Closed;
             Step::Close
-        } else if self.session.has_output() && !withholds_pong {
+        } else if self.session.outbox.has_output() && !withholds_pong {
             self.state = State::Flushing { until: self.now() + LAST_REPLIES, discarded: 0 };
             Step::Cork
         } else {
@@ -36,7 +36,7 @@ impl Connection {
 
     fn shut_down(&mut self, discarded: u64) -> Step {
         // After `QUIT`, the socket's buffer may still hold megabytes of a pipeline.
-        let keeps_sending = self.session.is_refused() || self.session.is_closing() && discarded > 0;
+        let keeps_sending = self.session.outbox.is_refused() || !self.session.outbox.is_open() && discarded > 0;
         let linger = if keeps_sending { Linger::LONG } else { Linger::SHORT };
         self.state = if self.has_input_ended { State::Closed } else { State::delivering(linger, self.now()) };
         Step::ShutDown { timeout: LAST_REPLIES }
@@ -49,22 +49,22 @@ impl Connection {
         let read = self.input.discard() as u64;
         match &mut self.state {
             State::Closed => return Step::Close,
-            _ if self.session.client().is_killed() => return Step::Fail("the connection was killed"),
+            _ if self.session.client.is_killed() => return Step::Fail("the connection was killed"),
             State::Flushing { until, discarded } => {
                 *discarded += read;
                 let discarded = *discarded;
                 self.has_input_ended |= discarded >= Linger::LONG.1;
-                if !self.session.has_output() {
+                if !self.session.outbox.has_output() {
                     return self.shut_down(discarded);
                 }
-                if now >= *until || self.session.is_broken() {
+                if now >= *until || self.session.outbox.is_broken() {
                     return Step::Fail("the client doesn't read its last replies");
                 }
             }
             _ if self.has_input_ended => return Step::Close,
             State::Delivering(delivery) => {
                 if delivery.observe(socket.unacknowledged_bytes(), now) {
-                    self.session.client().set_last_progress(now);
+                    self.session.client.set_last_progress(now);
                 }
                 if let Some(next) = delivery.next(now) {
                     self.state = next;

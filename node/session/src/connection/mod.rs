@@ -38,7 +38,7 @@ use crate::{
     jobs::Job,
     memory::{InputReservation, SMALL_COMMAND},
     port::Port,
-    session::{Session, Writes},
+    session::{CloseState, Session, Writes},
     socket::{Ends, Socket},
 };
 
@@ -143,7 +143,7 @@ impl Connection {
             return Step::Continue;
         }
         self.next_wait(socket).unwrap_or_else(|reason| {
-            self.session.break_off();
+            self.session.outbox.close(CloseState::Broken);
             Step::Fail(reason)
         })
     }
@@ -157,12 +157,12 @@ impl Connection {
     /// Returns the buffer to read into, and the bytes to write.
     #[inline]
     pub fn buffers(&mut self) -> (&mut Input, &mut OutputBuffer) {
-        (&mut self.input, self.session.output())
+        (&mut self.input, &mut self.session.outbox.queue.output)
     }
 
     /// The client's address.
     pub fn peer(&self) -> SocketAddr {
-        self.session.client().peer()
+        self.session.client.peer()
     }
 
     /// Whether the connection has executed its last command, and discards further input.
@@ -181,7 +181,7 @@ impl Connection {
         if self.state.is_closing() {
             return;
         }
-        self.session.count_read(count);
+        self.session.count_bytes(count, 0);
         self.input.adapt_read_size(count);
         self.count_progress(count);
         if let State::Draining(draining) = &mut self.state {
@@ -195,7 +195,7 @@ impl Connection {
     /// Records that `count` bytes were taken from the output and written.
     #[inline]
     pub fn wrote(&mut self, count: usize) {
-        self.session.count_written(count);
+        self.session.count_bytes(0, count);
         self.count_progress(count);
         self.state.keeps_up(|| self.session.now());
     }
@@ -244,27 +244,27 @@ impl Connection {
     #[inline]
     fn execute(&mut self, socket: &impl Socket) -> Option<Step> {
         let is_given_up = matches!(self.state, State::Orphaned { until } if self.now() >= until);
-        if is_given_up || self.session.client().is_killed() {
-            self.session.break_off();
-        } else if self.session.port().is_overdue() {
+        if is_given_up || self.session.client.is_killed() {
+            self.session.outbox.close(CloseState::Broken);
+        } else if self.session.port.is_overdue() {
             // A pipeline must not delay the shutdown (rule L2, shutdown).
-            self.session.refuse_further_commands();
+            self.session.outbox.close(CloseState::AfterReplies);
         }
         if !self.process(socket) {
             return Some(Step::Wait(self.hold(socket)));
         }
         let mut yields = self.session.should_yield();
-        if self.session.discards_replies() {
+        if self.session.outbox.discards {
             // Without a socket, nothing else would interrupt a pipeline of long replies.
-            yields |= self.session.has_output();
+            yields |= self.session.outbox.has_output();
             self.session.discard_replies();
-        } else if self.session.is_broken() {
+        } else if self.session.outbox.is_broken() {
             return Some(Step::Fail("a push message or part of a reply was lost, or the connection was killed"));
         }
         if let Some(reservation) = &mut self.reservation {
             let input_bytes = self.input.len() + self.session.pending_request_bytes();
             reservation.shrink(input_bytes);
-            if input_bytes < SMALL_COMMAND && !self.session.has_output() {
+            if input_bytes < SMALL_COMMAND && !self.session.outbox.has_output() {
                 self.reservation = None;
             }
         }
@@ -277,7 +277,8 @@ impl Connection {
         {
             self.begin_draining();
         }
-        let writes = !self.session.is_delayed() && self.session.has_output();
+        let writes = !self.session.outbox.is_delayed(|| self.session.port.backend.clock().now)
+            && self.session.outbox.has_output();
         (writes && matches!(self.state, State::Open { .. })).then(|| {
             self.last_step = LastStep::Write;
             Step::Write
@@ -288,18 +289,18 @@ impl Connection {
     #[inline]
     fn process(&mut self, socket: &impl Socket) -> bool {
         let Self { session, input, late, .. } = self;
-        let received = Received { socket, buffered: input.len(), is_blocked: session.has_unprocessed_input() };
+        let received = Received { socket, buffered: input.len(), is_blocked: session.has_unprocessed_input };
         let mut judged = None;
         input.process(|bytes| {
             let judge = |now, port: &Port| judged.insert((now, late.judge(now, received, port))).1;
             let taken = session.process(bytes, judge);
             // A closing connection discards the rest of its input.
-            if session.is_closing() { bytes.len() } else { taken }
+            if session.outbox.is_open() { taken } else { bytes.len() }
         });
         match judged {
             Some((_, Writes::Hold)) => return false,
             Some((now, _)) => {
-                let rest = Received { buffered: input.len(), is_blocked: session.has_unprocessed_input(), ..received };
+                let rest = Received { buffered: input.len(), is_blocked: session.has_unprocessed_input, ..received };
                 late.record(received.buffered - rest.buffered, now, rest);
             }
             None => {}
@@ -319,7 +320,7 @@ impl Connection {
     fn begin_draining(&mut self) {
         let now = self.now();
         let mut draining = Draining::new(now);
-        if !self.is_answered() || self.session.has_output() {
+        if !self.is_answered() || self.session.outbox.has_output() {
             draining.received(now);
         }
         self.state = State::Draining(Box::new(draining));
@@ -331,33 +332,33 @@ impl Connection {
         let is_late = self.check_draining()?;
         self.session.report_held_bytes(self.input.held_bytes());
         let is_answered = self.is_answered();
-        if is_answered && (self.session.is_closing() || !self.is_reading()) {
+        if is_answered && (!self.session.outbox.is_open() || !self.is_reading()) {
             return Ok(self.close());
         }
         let is_open = matches!(self.state, State::Open { .. });
         if (!is_open || self.has_input_ended)
-            && let Some(task) = self.session.interruptible_task()
+            && let Some(task) = self.session.waits.interruptible_task()
         {
             task.interrupt();
         }
-        let has_replied = is_answered && !self.session.has_output();
+        let has_replied = is_answered && !self.session.outbox.has_output();
         let reads = self.is_reading() && !is_late && (has_replied || self.has_room_for_input());
         let wanted = if reads { self.wanted_bytes() } else { 0 };
         let mut wait = self.next_read(wanted, socket);
         let is_held_back = wait.is_throttled || wait.read < wanted;
-        let delayed_until = self.session.delayed_until().filter(|_| is_open);
+        let delayed_until = self.session.outbox.delayed_until().filter(|_| is_open);
         if is_held_back || delayed_until.is_some() {
             self.reset_stall_timer();
         } else if !is_late {
             self.check_reservation(reads)?;
         }
         // Once a drain reads no more, only the commands' own ends remain to wait for.
-        let is_finishing = is_late && !is_answered || self.session.is_broken();
+        let is_finishing = is_late && !is_answered || self.session.outbox.is_broken();
         let ends = if is_open || is_finishing { None } else { self.state.deadline(self.expects_more(), self.now()) };
         // A draining connection holds its last replies back, so that they are sent together with the FIN.
         let holds_back = delayed_until.is_some() || ends.is_some() && !mutant!("last_replies_leave_before_the_close");
-        wait.write = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
-        let polls = self.reservation.is_some() || self.session.has_unprocessed_input() || is_finishing;
+        wait.write = self.session.outbox.has_output() && (!holds_back || self.needs_replies_to_continue());
+        let polls = self.reservation.is_some() || self.session.has_unprocessed_input || is_finishing;
         if polls && !wait.is_throttled {
             wait.shorten(POLL);
         }
@@ -381,7 +382,7 @@ impl Connection {
         let now = self.session.now();
         if !self.session.is_held_up_by_client() || self.session.is_answered() {
             draining.keeps_up(now);
-        } else if self.session.port().is_overdue() && draining.gives_up_on_reader(now) {
+        } else if self.session.port.is_overdue() && draining.gives_up_on_reader(now) {
             return Err("the client doesn't read while the node shuts down");
         }
         draining.allow_for_pause(draining.deadline(), now);
@@ -394,11 +395,11 @@ impl Connection {
 
     /// Whether every command is answered, including those that are still in the input buffer.
     fn is_answered(&self) -> bool {
-        self.session.is_answered() && !(self.session.has_unprocessed_input() && self.input.len() > 0)
+        self.session.is_answered() && !(self.session.has_unprocessed_input && self.input.len() > 0)
     }
 
     fn expects_more(&self) -> bool {
-        !self.is_answered() || self.input.len() > 0 || self.session.is_in_transaction()
+        !self.is_answered() || self.input.len() > 0 || self.session.transaction.is_open()
     }
 
     /// Whether the node reads from a client that is waiting for replies. It keeps reading from a client with unread
@@ -406,20 +407,20 @@ impl Connection {
     fn has_room_for_input(&mut self) -> bool {
         self.session.accepts_commands()
             // Only reading shows that the client has closed the connection.
-            || self.input.len() < SMALL_COMMAND && self.session.interruptible_task().is_some()
-            || self.session.has_output() && self.input.len() < self.session.max_queued_bytes()
+            || self.input.len() < SMALL_COMMAND && self.session.waits.interruptible_task().is_some()
+            || self.session.outbox.has_output() && self.input.len() < self.session.max_queued_bytes()
     }
 
     /// Fails if the client is stalled while it holds memory that others wait for, or while its input buffer is full.
     #[inline]
     fn check_reservation(&mut self, reads: bool) -> Result<(), &'static str> {
-        let is_full = !reads && self.is_reading() && self.session.has_output();
+        let is_full = !reads && self.is_reading() && self.session.outbox.has_output();
         if self.reservation.is_none() && !is_full {
             return Ok(());
         }
         let now = self.now();
-        let waits_for_exec = self.session.is_in_transaction() && self.session.is_answered();
-        let waits_for_node = !self.session.has_output() && self.input.len() == 0 && !waits_for_exec;
+        let waits_for_exec = self.session.transaction.is_open() && self.session.is_answered();
+        let waits_for_node = !self.session.outbox.has_output() && self.input.len() == 0 && !waits_for_exec;
         let reservation = self.reservation();
         if waits_for_node {
             reservation.reset_stall_timer(now);
@@ -440,7 +441,7 @@ impl Connection {
     #[inline]
     fn next_read(&mut self, wanted: usize, socket: &impl Socket) -> Wait {
         let may_throttle = !matches!(self.state, State::Draining(_));
-        let rate = self.session.rate().filter(|_| may_throttle && wanted > 0);
+        let rate = self.session.login.rate().filter(|_| may_throttle && wanted > 0);
         let pause = rate.map(|rate| rate.pause(self.now())).filter(|pause| !pause.is_zero());
         if wanted == 0 || pause.is_some() {
             self.input.compact();
@@ -458,14 +459,14 @@ impl Connection {
 
     fn reservation(&mut self) -> &mut InputReservation {
         let session = &self.session;
-        self.reservation.get_or_insert_with(|| Box::new(InputReservation::new(&session.port().memory, session.now())))
+        self.reservation.get_or_insert_with(|| Box::new(InputReservation::new(&session.port.memory, session.now())))
     }
 
     /// Grows the reservation to `bytes` in total. If that fails, the connection is woken when it may overdraw the pool.
     #[cold]
     fn reserve(&mut self, bytes: usize) -> bool {
         let now = self.now();
-        let waker = self.session.port().backend.waker(self.session.client().id);
+        let waker = self.session.port.backend.waker(self.session.client.id);
         self.reservation().grow(bytes, &waker, now)
     }
 
@@ -491,11 +492,11 @@ impl Connection {
 
     /// Ends the requests that wait on behalf of a client that has left.
     fn release_requests(&self) {
-        let id = self.session.client().id;
-        self.session.port().backend.call(|node, clock, _, effects| {
+        let id = self.session.client.id;
+        self.session.port.backend.call(|node, clock, _, effects| {
             node.requests().unblock_fetches_of(id, clock, effects);
             // The writes of a running task are part of a command that has begun.
-            if !self.session.is_blocked() {
+            if !self.session.waits.is_blocked() {
                 node.requests().cancel_writes_of(id, clock, effects);
             }
         });
@@ -503,22 +504,22 @@ impl Connection {
 
     /// Whether replies must be sent now, because no further command would arrive or be accepted without them.
     fn needs_replies_to_continue(&self) -> bool {
-        let is_full = self.session.waits_for_reader() || !self.session.accepts_commands();
+        let is_full = self.session.outbox.waits_for_reader || !self.session.accepts_commands();
         // A client may wait for `QUEUED` before it sends `EXEC`.
-        is_full || self.session.is_in_transaction()
+        is_full || self.session.transaction.is_open()
     }
 
     /// Returns the number of bytes to request in the next read.
     fn wanted_bytes(&self) -> usize {
         // Small reads share a user's rate limit fairly between its connections.
-        let largest = if self.session.rate().is_some() { *READ_BYTES.start() } else { self.input.read_size() };
+        let largest = if self.session.login.rate().is_some() { *READ_BYTES.start() } else { self.input.read_size() };
         largest.max(self.missing_bytes())
     }
 
     /// Returns the bytes that the current command still needs, but not much more than has arrived, because its client
     /// may never send the rest.
     fn missing_bytes(&self) -> usize {
-        let missing = self.session.missing_bytes(self.input.len());
+        let missing = self.session.parser.missing_bytes(self.input.len());
         missing.min(self.input.len().clamp(*READ_BYTES.end(), MAX_READ))
     }
 

@@ -13,15 +13,9 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// only then does a relay replace it.
 const SUSPICION_TIMES: u32 = 3;
 
-/// The reply to a command that may change the events that members send to this node.
-pub(super) enum InterestReply {
-    Immediate(Reply),
-    /// The reply and all later commands wait until every member has confirmed the ticket.
-    WhenConfirmed {
-        reply: Reply,
-        ticket: InterestTicket,
-    },
-}
+/// The reply to a command that may change the events that members send to this node. With a ticket, the reply and all
+/// later commands wait until every member has confirmed it.
+pub(super) type InterestReply = Result<(Reply, Option<InterestTicket>), Reply>;
 
 /// The wait for an [`InterestTicket`].
 pub(super) struct Confirmation {

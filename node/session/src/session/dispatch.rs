@@ -11,8 +11,8 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        Access, Args, ReplyMerge, Route, Split, borrow_args,
-        command_table::{self, Command, CommandId},
+        Access, Args, ResponsePolicy, Route, Split,
+        command_table::{Command, CommandId},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
@@ -21,7 +21,6 @@ use mizuya_store::{
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
-use smallvec::{SmallVec, smallvec};
 
 use super::{
     Dispatch, Session,
@@ -37,26 +36,18 @@ use super::{
     waits::Wait,
 };
 use crate::{
-    backend::{Batch, LateReply},
+    backend::Batch,
     commands::{self as connection_commands, Answer, CommandContext, may_ask_all_nodes},
     jobs::{Job, Query},
     long_reply::PartReply,
     reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
 };
 
-/// First words of the lines of an HTTP request. A web page could make a browser send commands in a request's body.
-const HTTP: [&[u8]; 2] = [b"post", b"host:"];
-
 impl Session {
-    /// Executes a command of a group, or defers it if it must wait. Returns its entry in the command table, if any.
-    pub(super) fn execute_parsed(
-        &mut self,
-        batch: &mut Batch,
-        group: &CommandGroup<'_>,
-        parsed: &ParsedCommand,
-    ) -> Option<&'static Command> {
+    /// Executes a command of a group, or defers it if it must wait.
+    pub(super) fn execute_parsed(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         let is_special = !self.login.is_unrestricted()
-            || self.is_in_transaction()
+            || self.transaction.is_open()
             || batch.has_loads
             || batch.has_origins
             || batch.lateness.is_some()
@@ -65,7 +56,7 @@ impl Session {
             && let Some((command, args)) = group.resolve(parsed)
             && self.reject_or_queue(batch, command, args)
         {
-            return Some(command);
+            return;
         }
         match &parsed.kind {
             ParsedKind::Valid { command, args, partition, hint } => {
@@ -77,49 +68,18 @@ impl Session {
                 if dispatch == Dispatch::MustWait {
                     self.waits.defer(Output::Command(copy_args(args)));
                 }
-                Some(command)
             }
-            ParsedKind::Inline => self.execute_inline(batch, &group.inline),
-            ParsedKind::Invalid(error, command) => {
+            ParsedKind::Invalid(error, _) => {
                 self.refuse_transaction();
                 self.answer(connection_commands::rejection((**error).clone(), &self.port.access));
-                *command
             }
-            ParsedKind::Empty => None,
+            ParsedKind::Empty => {}
             ParsedKind::ProtocolError(error) => {
                 if matches!(error, ProtocolError::LongArg { .. }) && self.login.is_authenticated() {
                     self.port.command_stats.count_oversized_value();
                 }
                 self.answer(Reply::error(format!("ERR Protocol error: {error}")));
                 self.outbox.close(CloseState::Refused);
-                None
-            }
-        }
-    }
-
-    fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
-        if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
-            self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
-            self.outbox.close(CloseState::Refused);
-            return None;
-        }
-        let args = borrow_args(line);
-        match command_table::lookup(&args) {
-            Ok(command) => {
-                if self.port.command_stats.count_call(command) {
-                    self.start_timing(command, &args);
-                }
-                if !self.reject_or_queue(batch, command, &args)
-                    && self.execute(batch, command, &args) == Dispatch::MustWait
-                {
-                    self.waits.defer(Output::Command(line.to_vec()));
-                }
-                Some(command)
-            }
-            Err(error) => {
-                self.refuse_transaction();
-                self.answer(connection_commands::rejection(error, &self.port.access));
-                args.first().and_then(|name| command_table::find(name))
             }
         }
     }
@@ -158,12 +118,12 @@ impl Session {
     /// Checks that the connection's user and mode allow a command. `Err` has the reply that the command gets instead.
     fn admit(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> Result<(), Reply> {
         let database = self.next_database();
-        self.authorizer().check(batch, database, command, args)?;
+        self.authorize(batch, database, command, args)?;
         http_keys::check_client_command(command, args, &self.port.backend.node().protection().rules())?;
         loads::check_command(&self.port.backend, database, command, args, &mut self.jobs)?;
         let subscriptions = self.pushes.subscriptions();
         if let Some(reply) =
-            reply_for_subscriber(subscriptions, self.outbox.protocol(), &self.transaction, command, args)
+            reply_for_subscriber(subscriptions, self.outbox.queue.protocol, &self.transaction, command, args)
         {
             return Err(reply);
         }
@@ -209,7 +169,7 @@ impl Session {
 
     /// Whether a command must wait until earlier commands of the connection are answered.
     fn awaits_earlier_commands(&self, command: &Command, args: &Args<'_>, plan: &Plan<'_>) -> bool {
-        let queue = self.outbox.queue();
+        let queue = &self.outbox.queue;
         match plan {
             // `WAIT` covers earlier writes, and earlier commands must still see the old subscriptions. Statistics of
             // all nodes must reflect every earlier command.
@@ -228,26 +188,28 @@ impl Session {
 
     /// Executes a command that needs no partition.
     fn execute_in_session(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
-        match command.id {
-            CommandId::Multi | CommandId::Exec | CommandId::Discard => self.control_transaction(batch, command, args),
+        let Self { port, client, pushes, .. } = self;
+        let reply = match command.id {
+            CommandId::Multi | CommandId::Exec | CommandId::Discard => {
+                return self.control_transaction(batch, command, args);
+            }
             CommandId::Client if is_tracking_command(command, args) => {
-                let protocol = self.outbox.protocol();
-                let reply = self.pushes.execute_tracking_command(&self.port, &self.client, protocol, batch, args);
-                self.answer_interest_change(reply);
+                pushes.execute_tracking_command(port, client, self.outbox.queue.protocol, batch, args)
             }
-            CommandId::Monitor => {
-                let reply = self.pushes.begin_monitor(&self.port, &self.client, batch);
-                self.answer_interest_change(reply);
-            }
+            CommandId::Monitor => pushes.begin_monitor(port, client, batch),
             CommandId::Config if args[1].eq_ignore_ascii_case(b"set") => self.set_config(batch, &args[2..]),
-            _ if command.changes_subscriptions() => {
-                let reply = self.pushes.change_subscriptions(&self.port, &self.client, batch, command, args);
-                self.answer_interest_change(reply);
-            }
+            _ if command.changes_subscriptions() => pushes.change_subscriptions(port, client, batch, command, args),
             _ => match self.execute_on_connection(command, &copy_args(args)) {
-                Answer::Ready(reply) => self.answer(reply),
-                Answer::OfNodes(query) => self.ask_all_nodes(batch, query),
+                Answer::Ready(reply) => Ok((reply, None)),
+                Answer::OfNodes(query) => return self.ask_all_nodes(batch, query),
             },
+        };
+        match reply {
+            Ok((reply, None)) | Err(reply) => self.answer(reply),
+            Ok((reply, Some(ticket))) => {
+                self.waits.defer(Output::Reply(reply));
+                self.waits.push(Wait::Interests(Confirmation::new(self.port.clone(), self.client.id, ticket)));
+            }
         }
     }
 
@@ -259,7 +221,7 @@ impl Session {
     /// Whether a script of one partition has to wait for the connection's earlier commands in other partitions (rule
     /// F2, order of commands). Other scripts run as tasks, which wait anyway.
     fn would_script_overtake(&self, command: &Command, args: &Args<'_>) -> bool {
-        let queue = self.outbox.queue();
+        let queue = &self.outbox.queue;
         !queue.awaited().is_empty()
             && only_partition(command, args, self.port.backend.partitions()).is_some_and(|partition| {
                 !queue.awaited().has_only(partition)
@@ -274,41 +236,31 @@ impl Session {
             TransactionAction::Answer(reply) => self.answer(reply),
             TransactionAction::Execute { queue, watched } => self.start_transaction(batch, queue, watched),
         }
-        if !self.is_in_transaction() {
+        if !self.transaction.is_open() {
             self.pushes.end_caching_exception();
         }
     }
 
     /// `CONFIG SET`. Answers when all members have the value (rule Y2, keyspace flags).
-    fn set_config(&mut self, batch: &mut Batch, pairs: &Args<'_>) {
+    fn set_config(&self, batch: &mut Batch, pairs: &Args<'_>) -> InterestReply {
         let node = self.port.backend.node();
-        match connection_commands::parse_config_set(pairs, node.events()) {
-            Ok(flags) => {
-                let ticket =
-                    node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
-                self.answer_interest_change(InterestReply::WhenConfirmed { reply: Reply::OK, ticket });
-            }
-            Err(error) => self.answer(error),
-        }
-    }
-
-    /// Answers the newest command, and blocks later ones while the reply waits for a confirmation.
-    fn answer_interest_change(&mut self, reply: InterestReply) {
-        match reply {
-            InterestReply::Immediate(reply) => self.answer(reply),
-            InterestReply::WhenConfirmed { reply, ticket } => {
-                self.waits.defer(Output::Reply(reply));
-                self.waits.push(Wait::Interests(Confirmation::new(self.port.clone(), self.client.id, ticket)));
-            }
-        }
+        let flags = connection_commands::parse_config_set(pairs, node.events())?;
+        Ok((
+            Reply::OK,
+            Some(node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects)),
+        ))
     }
 
     /// Answers the newest command when the nodes have replied or timed out.
     fn ask_all_nodes(&mut self, batch: &Batch, query: Box<Query>) {
         let request_id = self.request_id(0);
-        let parts =
-            Parts { partitions: smallvec![], replies: smallvec![None], merge: None, values: 1, request_bytes: 0 };
-        self.outbox.push_pending(parts, batch.context.epoch());
+        let parts = Parts {
+            partitions: Vec::new(),
+            replies: vec![None],
+            merge: ResponsePolicy::Whole.into(),
+            request_bytes: 0,
+        };
+        self.outbox.queue.push_parts(parts, batch.context.epoch(), &self.port.command_stats);
         self.jobs.push_back(Job::AskNodes(request_id, query));
         self.waits.push(Wait::Nodes);
     }
@@ -320,12 +272,12 @@ impl Session {
             client: &self.client,
             access: &self.port.access,
             login: &mut self.login,
-            protocol: self.outbox.protocol(),
+            protocol: self.outbox.queue.protocol,
             database: self.database,
             is_closing: false,
         };
         let reply = connection_commands::answer(command, args, &mut context);
-        self.outbox.set_protocol(context.protocol);
+        self.outbox.queue.protocol = context.protocol;
         self.database = context.database;
         if matches!(command.id, CommandId::Reset | CommandId::Unwatch) {
             self.transaction = TransactionState::default();
@@ -353,7 +305,10 @@ impl Session {
     pub(super) fn try_local_mget(&mut self, batch: &Batch, args: &Args<'_>, part: ListPart) -> bool {
         let requests = self.port.backend.node().requests();
         self.request_options() == RequestOptions::default()
-            && self.outbox.write_directly(|writer| requests.try_local_mget(&batch.context, &args[1..], part, writer))
+            && self
+                .outbox
+                .queue
+                .write_directly(|writer| requests.try_local_mget(&batch.context, &args[1..], part, writer))
     }
 
     /// Executes `EVAL` or one of its variants on this node, if it is the primary of the keys (rule C6, scripts).
@@ -374,7 +329,7 @@ impl Session {
         ) {
             LocalScript::Answered(reply) => self.answer(reply),
             LocalScript::AwaitsReplicas => {
-                self.outbox.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
+                self.outbox.queue.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
             }
             LocalScript::NeedsTask => return false,
         }
@@ -384,7 +339,7 @@ impl Session {
     /// Whether a command for these partitions may be sent now (rule F2, order of commands; rule X11, levels).
     #[inline]
     pub(super) fn may_send(&self, partitions: &[Partition]) -> bool {
-        let awaited = self.outbox.queue().awaited();
+        let awaited = self.outbox.queue.awaited();
         if awaited.is_empty() {
             return true;
         }
@@ -417,11 +372,11 @@ impl Session {
         let source = if may_use_near_cache { ReadSource::NearCache } else { ReadSource::Replica };
         let request = RoutedCommand {
             hint: hint.filter(|_| self.database.is_default()),
-            source: self.outbox.queue().awaited().read_source(partition, source),
+            source: self.outbox.queue.awaited().read_source(partition, source),
             ..RoutedCommand::new(command, partition, self.request_options(), args)
         };
         let requests = self.port.backend.node().requests();
-        if self.outbox.write_directly(|writer| requests.try_local_read(&batch.context, &request, writer)) {
+        if self.outbox.queue.write_directly(|writer| requests.try_local_read(&batch.context, &request, writer)) {
             return Dispatch::Accepted;
         }
         let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
@@ -433,7 +388,7 @@ impl Session {
             }
             self.reserve_reply_slot(command, partition, args, batch.context.epoch());
             if let Some(miss) = reply {
-                self.receive_reply(request_id, LateReply::Whole(miss));
+                self.receive_reply(request_id, miss);
             }
         }
         Dispatch::Accepted
@@ -441,27 +396,17 @@ impl Session {
 
     /// Reserves the newest command's slot in the reply queue.
     fn reserve_reply_slot(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
-        let values = command.values_in_reply(args.len());
         let weight = if command.is_publish() {
             publish_weight(&self.port.backend, command, args)
         } else if command.may_take_long() {
             SLOW_COMMAND_WEIGHT
         } else {
-            values.unwrap_or(1) as u32
+            1
         };
-        let bytes = size_of_args(args) as u32;
-        let Some(values) = values else {
-            return self.outbox.push_single(SingleRequest { partition, weight, bytes, is_script: false }, epoch);
-        };
-        // Another member may buffer the reply, so the queue must know that it is a list.
-        let parts = Parts {
-            partitions: smallvec![partition],
-            replies: smallvec![None],
-            merge: Some(ReplyMerge::InOrder(vec![(0..values).collect()])),
-            values: weight,
-            request_bytes: bytes,
-        };
-        self.outbox.push_pending(parts, epoch);
+        self.outbox.queue.push_single(
+            SingleRequest { partition, weight, bytes: size_of_args(args) as u32, is_script: false },
+            epoch,
+        );
     }
 
     /// Sends each part of a command to its partition.
@@ -472,16 +417,16 @@ impl Session {
         split: Split<'_>,
     ) -> Dispatch {
         let Split { parts, merge } = split;
-        let partitions: SmallVec<_> = parts.iter().map(|(partition, _)| *partition).collect();
+        let partitions: Vec<_> = parts.iter().map(|(partition, _)| *partition).collect();
         if !self.may_send(&partitions) {
             return Dispatch::MustWait;
         }
-        let mut replies = SmallVec::with_capacity(parts.len());
+        let mut replies = Vec::with_capacity(parts.len());
         let mut misses = Vec::new();
         for (part, (partition, args)) in parts.iter().enumerate() {
             let request_id = self.request_id(part as u32);
             let request = RoutedCommand {
-                source: self.outbox.queue().awaited().read_source(*partition, ReadSource::Replica),
+                source: self.outbox.queue.awaited().read_source(*partition, ReadSource::Replica),
                 ..RoutedCommand::new(command, *partition, self.request_options(), args)
             };
             let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
@@ -491,17 +436,14 @@ impl Session {
             }
             replies.push(reply.map(PartReply::Here));
         }
-        let is_answered = replies.iter().all(Option::is_some);
-        let values = merge.positions().map_or(1, |positions| positions.iter().map(|part| part.len() as u32).sum());
         let request_bytes = parts.iter().map(|(_, args)| size_of_args(args) as u32).fold(0, u32::saturating_add);
-        let parts = Parts { partitions, replies, merge: Some(merge), values, request_bytes };
-        if is_answered {
-            self.outbox.push_answered(parts, &self.port.command_stats);
-        } else {
-            self.outbox.push_pending(parts, batch.context.epoch());
-        }
+        self.outbox.queue.push_parts(
+            Parts { partitions, replies, merge, request_bytes },
+            batch.context.epoch(),
+            &self.port.command_stats,
+        );
         for (request_id, miss) in misses {
-            self.receive_reply(request_id, LateReply::Whole(miss));
+            self.receive_reply(request_id, miss);
         }
         Dispatch::Accepted
     }

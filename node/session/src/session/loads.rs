@@ -19,7 +19,7 @@ use mizuya_store::{
 };
 
 use crate::{
-    backend::{Backend, LateReply},
+    backend::Backend,
     jobs::{Job, Load},
     reply_queue::ReplyQueue,
 };
@@ -64,19 +64,12 @@ impl PendingLoads {
         reads.entry(id.request).or_insert_with(new).unanswered.insert(id.part, copy_request(command, args));
     }
 
-    /// Holds back the reply of a part that missed. Returns any other reply unchanged.
+    /// Records that a part is answered. Returns whether its reply is held back, because it is a miss.
     #[inline]
-    pub(super) fn receive_miss(
-        &mut self,
-        id: RequestId,
-        reply: LateReply,
-        jobs: &mut VecDeque<Job>,
-    ) -> Option<LateReply> {
-        let Some(Reads(reads)) = self.0.as_deref_mut() else { return Some(reply) };
-        let read = reads.get_mut(&id.request).filter(|_| !matches!(reply, LateReply::Close));
-        let Some(read) = read else { return Some(reply) };
-        let Some(args) = read.unanswered.remove(&id.part) else { return Some(reply) };
-        let is_miss = matches!(&reply, LateReply::Whole(reply) if reply.needs_load());
+    pub(super) fn receive(&mut self, id: RequestId, is_miss: bool, jobs: &mut VecDeque<Job>) -> bool {
+        let Some(Reads(reads)) = self.0.as_deref_mut() else { return false };
+        let Some(read) = reads.get_mut(&id.request) else { return false };
+        let Some(args) = read.unanswered.remove(&id.part) else { return false };
         if is_miss {
             read.missed.push((id, args));
         }
@@ -85,7 +78,7 @@ impl PendingLoads {
         {
             jobs.push_back(Job::Load(Load { command: read.command, missed: read.missed }));
         }
-        (!is_miss).then_some(reply)
+        is_miss
     }
 
     /// Frees the state once every request has its reply.

@@ -3,16 +3,13 @@
 use mizuya_cluster::protocol::event::{Event, Interest, InterestKind};
 use mizuya_store::{
     commands::{
-        Database, borrow_args,
-        command_table::{self, CommandId},
+        Args, Database,
+        command_table::{Command, CommandId},
     },
     resp::Reply,
 };
 
-use super::{
-    outbox::{CloseState, Outbox},
-    parsing::{CommandGroup, ParsedCommand, ParsedKind},
-};
+use super::outbox::{CloseState, Outbox};
 use crate::{access::Login, backend::Batch, clients::Client, port::Port, pushes::monitors::MonitoredCommand};
 
 /// Returns the interest that makes all members report their commands to this node.
@@ -27,7 +24,7 @@ pub(super) fn write_line(line: &Reply, login: &Login, database: Database, outbox
     let refusal = login.check_acl(command, &[b"monitor"], database, b"");
     let refusal = refusal.map(|refusal| refusal.reply_to(command.name));
     let line = refusal.as_ref().unwrap_or(line);
-    outbox.write_push(line);
+    outbox.queue.write_push(line);
     if line.is_error() {
         outbox.close(CloseState::AfterReplies);
     }
@@ -40,16 +37,9 @@ pub(super) fn report(
     client: &Client,
     database: Database,
     batch: &mut Batch,
-    group: &CommandGroup<'_>,
-    parsed: &ParsedCommand,
+    command: &'static Command,
+    args: &Args<'_>,
 ) {
-    let inline = borrow_args(&group.inline);
-    let (command, args) = match &parsed.kind {
-        ParsedKind::Valid { command, args, .. } => (Some(*command), &group.args[args.clone()]),
-        ParsedKind::Inline => (command_table::lookup(&inline).ok(), &inline[..]),
-        ParsedKind::Invalid(..) | ParsedKind::Empty | ParsedKind::ProtocolError(_) => return,
-    };
-    let Some(command) = command else { return };
     let monitored = MonitoredCommand { command, args, database, peer: client.peer() };
     if let Some(line) = port.pushes.monitors.line(&monitored, &port.backend, batch.context.clock()) {
         port.backend.node().subscriptions().emit(Event::Monitored(line), &mut batch.effects);

@@ -1,6 +1,6 @@
 //! Parses a client's next commands, looks each up once, and prefetches their entries.
 
-use std::ops::Range;
+use std::{cell::OnceCell, ops::Range};
 
 use bytes::Bytes;
 use mizuya_cluster::{BatchContext, MIN_PREFETCH_BATCH};
@@ -38,12 +38,11 @@ pub(super) fn limits(login: &Login, port: &Port) -> Limits {
 }
 
 /// A group of commands that were parsed and are not executed yet.
+#[derive(Default)]
 pub(super) struct CommandGroup<'a> {
     pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
     /// The arguments of all commands, one after the other.
     pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
-    /// Arguments of the last command, if it is an inline command.
-    pub(super) inline: Vec<Bytes>,
 }
 
 pub(super) struct ParsedCommand {
@@ -53,13 +52,13 @@ pub(super) struct ParsedCommand {
 }
 
 impl ParsedCommand {
-    /// Returns the command's table entry, or `None` if its name is unknown or was not looked up yet.
+    /// Returns the command's table entry, or `None` if its name is unknown.
     #[inline]
     pub(super) fn command(&self) -> Option<&'static Command> {
         match self.kind {
             ParsedKind::Valid { command, .. } => Some(command),
             ParsedKind::Invalid(_, command) => command,
-            ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
+            ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
         }
     }
 }
@@ -76,54 +75,43 @@ pub(super) enum ParsedKind {
     },
     /// An unknown command or a wrong number of arguments. Holds the error, and the command if its name is known.
     Invalid(Box<Reply>, Option<&'static Command>),
-    /// An inline command, as typed into telnet. It is looked up when it is executed.
-    Inline,
     Empty,
     /// The rest of the input cannot be parsed.
     ProtocolError(ProtocolError),
 }
 
 impl<'a> CommandGroup<'a> {
-    #[inline]
-    pub(super) fn new() -> Self {
-        Self { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() }
-    }
-
-    /// Replaces the group with the first commands in `buffer`, at most `max_commands` of them.
+    /// Adds the first commands in `buffer`, at most `max_commands` of them. An inline command ends the group, and
+    /// `inline` keeps its arguments.
     #[inline]
     pub(super) fn parse(
         &mut self,
         parser: &mut RequestParser,
         buffer: &'a [u8],
+        inline: &'a OnceCell<Vec<Bytes>>,
         max_commands: usize,
         backend: &Backend,
         batch: &BatchContext,
     ) {
-        self.commands.clear();
-        self.args.clear();
         let mut at = 0;
         let max = GROUP.min(max_commands);
-        while self.commands.len() < max && at < GROUP_BYTES {
+        while self.commands.len() < max && at < GROUP_BYTES.min(buffer.len()) && inline.get().is_none() {
             let first = self.args.len();
             let (kind, length) = match parser.next(&buffer[at..], |arg| self.args.push(arg)) {
                 Ok(None) => break,
                 Ok(Some((Request::Empty, length))) => (ParsedKind::Empty, length),
-                Ok(Some((Request::Inline(args), length))) => {
-                    self.inline = args;
-                    (ParsedKind::Inline, length)
+                Ok(Some((request, length))) => {
+                    if let Request::Inline(words) = request {
+                        self.args.extend(inline.get_or_init(|| words).iter().map(|word| &word[..]));
+                    }
+                    (look_up(&self.args[first..], first..self.args.len(), backend, batch), length)
                 }
-                Ok(Some((Request::Multibulk, length))) => {
-                    let range = first..self.args.len();
-                    (look_up(&self.args[first..], range, backend, batch), length)
+                Err(error) => {
+                    return self.commands.push(ParsedCommand { kind: ParsedKind::ProtocolError(error), length: 0 });
                 }
-                Err(error) => (ParsedKind::ProtocolError(error), 0),
             };
-            let is_last = matches!(kind, ParsedKind::Inline | ParsedKind::ProtocolError(_));
             self.commands.push(ParsedCommand { kind, length });
             at += length;
-            if is_last {
-                break;
-            }
         }
     }
 
@@ -138,7 +126,7 @@ impl<'a> CommandGroup<'a> {
         });
     }
 
-    /// Returns a command's table entry and arguments, unless the command is invalid or inline.
+    /// Returns a command's table entry and arguments, unless the command is invalid.
     #[inline]
     pub(super) fn resolve(&self, parsed: &ParsedCommand) -> Option<(&'static Command, &Args<'a>)> {
         let ParsedKind::Valid { command, args, .. } = &parsed.kind else { return None };

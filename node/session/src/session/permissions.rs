@@ -9,23 +9,12 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::{
-    access::{Login, Refusal},
-    backend::Batch,
-    clients::Client,
-    port::Port,
-};
+use super::Session;
+use crate::{access::Refusal, backend::Batch};
 
-/// Checks the commands of one client against its user's ACL, and records the denials.
-pub(super) struct Authorizer<'a> {
-    pub(super) port: &'a Port,
-    pub(super) client: &'a Client,
-    pub(super) login: &'a Login,
-}
-
-impl Authorizer<'_> {
-    /// Returns the error reply if the ACL denies the command in `database`.
-    pub(super) fn check(
+impl Session {
+    /// Returns the error reply if the ACL denies the command in `database`, and records the denial.
+    pub(super) fn authorize(
         &self,
         batch: &Batch,
         database: Database,
@@ -55,18 +44,14 @@ impl Authorizer<'_> {
         Err(refusal.reply_to(command.name))
     }
 
-    /// Returns the error reply for the first denied command of a transaction that starts in `database`.
-    pub(super) fn check_transaction(
-        &self,
-        batch: &Batch,
-        mut database: Database,
-        queue: &CommandQueue,
-    ) -> Result<(), Reply> {
+    /// Returns the error reply for the first denied command of a transaction.
+    pub(super) fn authorize_transaction(&self, batch: &Batch, queue: &CommandQueue) -> Result<(), Reply> {
         if self.login.is_unrestricted() {
             return Ok(());
         }
+        let mut database = self.database;
         for (command, args) in queue.iter() {
-            self.check(batch, database, command, &args)?;
+            self.authorize(batch, database, command, &args)?;
             database = selected_by(command, &args).unwrap_or(database);
         }
         Ok(())

@@ -99,10 +99,7 @@ impl PushState {
         command: &'static Command,
         args: &Args<'_>,
     ) -> InterestReply {
-        let interests = match parse_interests(command, args) {
-            Ok(interests) => interests,
-            Err(error) => return InterestReply::Immediate(error),
-        };
+        let interests = parse_interests(command, args)?;
         let Recipient { mailbox, subscriptions, .. } = self.recipient(port, client);
         let reply = subscriptions.change(port, mailbox, batch, command, interests);
         client.labels.lock().subscriptions = subscriptions.counts();
@@ -112,18 +109,15 @@ impl PushState {
     /// Executes `MONITOR`. The reply waits until all members report their commands.
     pub(super) fn begin_monitor(&mut self, port: &Port, client: &Client, batch: &mut Batch) -> InterestReply {
         if self.is_monitor() {
-            return InterestReply::Immediate(Reply::OK);
+            return Ok((Reply::OK, None));
         }
         let clock = batch.context.clock();
-        match port.backend.node().subscriptions().add_interests(&monitor::interest(), clock, &mut batch.effects) {
-            Ok(ticket) => {
-                let recipient = self.recipient(port, client);
-                port.pushes.monitors.add(recipient.mailbox.clone());
-                recipient.is_monitor = true;
-                InterestReply::WhenConfirmed { reply: Reply::OK, ticket }
-            }
-            Err(error) => InterestReply::Immediate(error),
-        }
+        let ticket =
+            port.backend.node().subscriptions().add_interests(&monitor::interest(), clock, &mut batch.effects)?;
+        let recipient = self.recipient(port, client);
+        port.pushes.monitors.add(recipient.mailbox.clone());
+        recipient.is_monitor = true;
+        Ok((Reply::OK, Some(ticket)))
     }
 
     /// Executes `CLIENT TRACKING` or one of its relatives.
@@ -145,13 +139,10 @@ impl PushState {
                 self.end_tracking(port, client);
                 Reply::OK
             }
-            b"tracking" if is(2, "on") => match self.begin_tracking(port, client, protocol, batch, &args[3..]) {
-                Ok(reply) => return reply,
-                Err(error) => error,
-            },
+            b"tracking" if is(2, "on") => return self.begin_tracking(port, client, protocol, batch, &args[3..]),
             _ => Reply::error("ERR syntax error"),
         };
-        InterestReply::Immediate(reply)
+        Ok((reply, None))
     }
 
     fn tracking_options(&self) -> Option<&TrackingOptions> {
@@ -166,7 +157,7 @@ impl PushState {
         protocol: Protocol,
         batch: &mut Batch,
         words: &Args<'_>,
-    ) -> Result<InterestReply, Reply> {
+    ) -> InterestReply {
         let options = TrackingOptions::parse(words, self.tracking_options())?;
         if protocol != Protocol::Resp3 {
             return Err(Reply::error("ERR CLIENT TRACKING needs RESP3; send HELLO 3 first"));
@@ -179,7 +170,7 @@ impl PushState {
         if let Some(former) = recipient.tracking.replace(tracking.after(recipient.tracking.as_ref())) {
             node.subscriptions().remove_interests(&former.options().interests(), clock, &mut batch.effects);
         }
-        Ok(InterestReply::WhenConfirmed { reply: Reply::OK, ticket })
+        Ok((Reply::OK, Some(ticket)))
     }
 
     fn end_tracking(&mut self, port: &Port, client: &Client) {
@@ -203,7 +194,7 @@ impl PushState {
             PushKind::Invalidation { broadcast_in } => {
                 let Some(tracking) = self.tracking_mut() else { return };
                 write_invalidation(&push.reply, broadcast_in, login, outbox);
-                tracking.wait_behind(outbox.queue().next_request());
+                tracking.wait_behind(outbox.queue.next_request());
             }
             PushKind::MonitorLine => monitor::write_line(&push.reply, login, database, outbox),
         }

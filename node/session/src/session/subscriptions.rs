@@ -79,10 +79,7 @@ impl Subscriptions {
             (true, false) => _ = port.pushes.subscribers.fetch_sub(1, Ordering::Relaxed),
             _ => {}
         }
-        match changed {
-            Ok((replies, ticket)) => InterestReply::WhenConfirmed { reply: Reply::NextItems(replies), ticket },
-            Err(error) => InterestReply::Immediate(error),
-        }
+        changed.map(|(replies, ticket)| (Reply::NextItems(replies), Some(ticket)))
     }
 
     fn subscribe(

@@ -12,8 +12,7 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     commands::{
-        Access, Args, ReplyMerge, Split, borrow_args, command_table, request::unexpected_reply,
-        transaction::CommandQueue,
+        Access, Args, ResponsePolicy, borrow_args, command_table, request::unexpected_reply, transaction::CommandQueue,
     },
     partition::Partition,
     resp::Reply,
@@ -26,7 +25,7 @@ use super::{
     waits::{OF_TASK, Wait, advance},
 };
 use crate::{
-    backend::{Batch, LateReply},
+    backend::Batch,
     reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
     reply_scope::ReplyScope,
 };
@@ -42,8 +41,7 @@ pub(super) fn script_request(partition: Partition, bytes: usize) -> SingleReques
 impl Session {
     /// Builds the context for the newest command's task.
     pub(super) fn task_context(&self) -> TaskContext {
-        let id =
-            RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue().next_request(), part: 0 };
+        let id = RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue.next_request(), part: 0 };
         self.port.backend.node().requests().task_context(
             id,
             self.request_options(),
@@ -61,7 +59,7 @@ impl Session {
         match advance(&self.port.backend, batch, &mut self.jobs, task) {
             Ok(reply) => self.answer(reply.unwrap_or_else(unexpected_reply)),
             Err((wait, _)) => {
-                self.outbox.push_single(request, batch.context.epoch());
+                self.outbox.queue.push_single(request, batch.context.epoch());
                 self.waits.push_pipelined(wait);
             }
         }
@@ -73,7 +71,7 @@ impl Session {
             return self.answer(lateness.error());
         }
         // Permissions may have changed meanwhile.
-        if let Err(error) = self.authorizer().check_transaction(batch, self.database, &queue) {
+        if let Err(error) = self.authorize_transaction(batch, &queue) {
             return self.answer(error);
         }
         if let Some(tracking) = self.pushes.tracking_mut() {
@@ -86,7 +84,7 @@ impl Session {
     pub(super) fn end_after_reply(&mut self) {
         if self.waits.is_blocked() {
             self.waits.end_connection_afterwards();
-        } else if self.outbox.is_open() {
+        } else {
             self.outbox.close(CloseState::AfterReplies);
         }
     }
@@ -95,13 +93,13 @@ impl Session {
     pub(super) fn continue_waits(&mut self, batch: &mut Batch) {
         let now = batch.context.clock().now;
         for wait in self.waits.take_pipelined() {
-            match wait.into_ready_task(self.outbox.queue(), now) {
+            match wait.into_ready_task(&self.outbox.queue, now) {
                 Ok(task) => {
                     let request_id =
                         RequestId { connection: self.client.id, request: task.number() & !OF_TASK, part: 0 };
                     match advance(&self.port.backend, batch, &mut self.jobs, task) {
                         Ok(reply) => {
-                            self.receive_reply(request_id, LateReply::Whole(reply.unwrap_or_else(unexpected_reply)));
+                            self.receive_reply(request_id, reply.unwrap_or_else(unexpected_reply));
                             // A long reply may be the next one now, and nothing else would start it.
                             self.outbox.continue_long_reply(&self.port);
                         }
@@ -125,7 +123,7 @@ impl Session {
     /// Resumes `wait`, which was popped from the stack. Returns whether the next wait can be resumed immediately.
     fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
         // Without a task below it, this is a client's command that has not begun.
-        if self.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
+        if self.outbox.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
             return true;
         }
         if let Some(lateness) = batch.lateness
@@ -135,11 +133,11 @@ impl Session {
             self.answer(lateness.error());
             return true;
         }
-        let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {
+        let (wait, output) = match wait.into_ready_task(&self.outbox.queue, batch.context.clock().now) {
             Ok(task) => match advance(&self.port.backend, batch, &mut self.jobs, task) {
                 Ok(reply) => {
                     if !self.waits.is_blocked() {
-                        self.outbox.set_scope(ReplyScope::Request);
+                        self.outbox.queue.scope = ReplyScope::Request;
                     }
                     if let Some(reply) = reply {
                         self.answer(reply);
@@ -152,13 +150,13 @@ impl Session {
                 Ok(()) => return true,
                 Err(output) => (Wait::Output(output), None),
             },
-            Err(Wait::List(_)) if self.outbox.discards() => return true,
-            Err(Wait::List(list)) if self.may_emit(batch) && self.outbox.queue().is_empty() => {
+            Err(Wait::List(_)) if self.outbox.discards => return true,
+            Err(Wait::List(list)) if self.may_emit(batch) && self.outbox.queue.is_empty() => {
                 self.read_step(batch, list);
                 return true;
             }
-            Err(Wait::Nodes) if self.outbox.queue().is_empty() => return true,
-            Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards() => return true,
+            Err(Wait::Nodes) if self.outbox.queue.is_empty() => return true,
+            Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards => return true,
             Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {
                 self.outbox.close(CloseState::Broken);
                 (Wait::Interests(confirmation), None)
@@ -175,9 +173,7 @@ impl Session {
     fn may_emit(&mut self, batch: &mut Batch) -> bool {
         batch.effects.work += OUTPUT_WORK;
         let is_within_limits = self.outbox.is_within_limits(&self.port.memory, &self.login);
-        if !is_within_limits {
-            self.outbox.wait_for_reader();
-        }
+        self.outbox.waits_for_reader |= !is_within_limits && self.outbox.has_output();
         is_within_limits
     }
 
@@ -191,7 +187,8 @@ impl Session {
             Output::Watched(keys) => self.transaction.add_watched(keys),
             Output::Transaction { count, access } => {
                 self.answer(Reply::ArrayHeader(count));
-                self.outbox.set_scope(if access == Access::Write { ReplyScope::Transaction } else { ReplyScope::Item });
+                self.outbox.queue.scope =
+                    if access == Access::Write { ReplyScope::Transaction } else { ReplyScope::Item };
             }
             Output::Command(args) => {
                 if self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
@@ -204,7 +201,7 @@ impl Session {
 
     fn execute_deferred(&mut self, batch: &mut Batch, args: &Args<'_>) -> Dispatch {
         // Permissions may have changed while the command waited.
-        let authorize = |command| self.authorizer().check(batch, self.database, command, args).map(|()| command);
+        let authorize = |command| self.authorize(batch, self.database, command, args).map(|()| command);
         match command_table::lookup(args).and_then(authorize) {
             Ok(command) => self.execute(batch, command, args),
             Err(error) => {
@@ -220,25 +217,26 @@ impl Session {
         let args = &borrow_args(&args);
         if let Some(length) = list.length.take() {
             // Permissions may have changed while the command waited.
-            if let Err(error) = self.authorizer().check(batch, self.database, command, args) {
+            if let Err(error) = self.authorize(batch, self.database, command, args) {
                 return self.answer(error);
             }
-            self.outbox.writer().array(length);
+            self.outbox.queue.writer().array(length);
             if !self.waits.is_blocked() {
-                self.outbox.set_scope(ReplyScope::Item);
+                self.outbox.queue.scope = ReplyScope::Item;
             }
         }
         if !self.try_local_mget(batch, args, ListPart::Items)
-            && let Ok(Split { parts, merge: ReplyMerge::InOrder(positions) }) = self.planner().split_list(args)
+            && let Ok(mut split) = self.planner().split_list(args)
         {
-            self.execute_in_parts(batch, command, Split { parts, merge: ReplyMerge::NextItems(positions) });
+            split.merge.policy = ResponsePolicy::NextItems;
+            self.execute_in_parts(batch, command, split);
             // If a part has already failed, no late reply will arrive, so continue here.
             self.outbox.continue_long_reply(&self.port);
         }
         if !list.steps.is_empty() {
             self.waits.push(Wait::List(list));
         } else if !self.waits.is_blocked() {
-            self.outbox.set_scope(ReplyScope::Request);
+            self.outbox.queue.scope = ReplyScope::Request;
         }
     }
 }

@@ -73,14 +73,14 @@ impl ClientTracking {
     /// Invalidates everything at once, if an invalidation has waited too long behind a command, whose primary may be
     /// unreachable for seconds (rule I5, missed changes). The invalidation still follows that command's reply.
     pub(super) fn overtake_slow_commands(&mut self, waits_in_mailbox: bool, outbox: &mut Outbox, now: Millis) {
-        let written = outbox.queue().written_requests();
-        let behind = if waits_in_mailbox { outbox.queue().next_request() + 1 } else { self.behind };
+        let written = outbox.queue.written_requests();
+        let behind = if waits_in_mailbox { outbox.queue.next_request() + 1 } else { self.behind };
         if behind <= written {
             self.overdue = None;
             return;
         }
         if self.overdue.take_if(|(at, _)| now >= *at).is_some_and(|(_, behind)| behind > written)
-            && outbox.queue().allows_push_ahead()
+            && outbox.queue.allows_push_ahead()
             && !mutant!("invalidation_waits_for_slow_commands")
         {
             outbox.write_ahead(&invalidate(Reply::Nil));
@@ -152,8 +152,8 @@ impl ClientTracking {
         let written = command.key_accesses(args).filter(|(_, access)| access.writes || command.is_script());
         let keys = written.map(|(key, _)| Some(key)).chain(command.writes_all_keys().then_some(None));
         if let Some(push) = port.pushes.trackers.own_write(connection, keys, &port.backend) {
-            outbox.write_push(&push);
-            self.wait_behind(outbox.queue().next_request());
+            outbox.queue.write_push(&push);
+            self.wait_behind(outbox.queue.next_request());
         }
     }
 
@@ -219,9 +219,9 @@ pub(super) fn write_invalidation(push: &Reply, broadcast_in: Option<Database>, l
         let may_read = |key: &&Reply| matches!(key, Reply::Bulk(key) if login.may_read(database, key));
         let readable: Vec<_> = keys.iter().filter(may_read).cloned().collect();
         if !readable.is_empty() {
-            outbox.write_push(&invalidate(Reply::Array(readable)));
+            outbox.queue.write_push(&invalidate(Reply::Array(readable)));
         }
     } else {
-        outbox.write_push(push);
+        outbox.queue.write_push(push);
     }
 }

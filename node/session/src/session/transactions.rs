@@ -25,7 +25,7 @@ const WATCHED_KEY_OVERHEAD: usize = 100;
 
 /// A connection's queued commands and watched keys. Both are boxed, because most connections have neither.
 #[derive(Default)]
-pub(super) struct TransactionState {
+pub(crate) struct TransactionState {
     open: Option<Box<Transaction>>,
     watched: Option<Box<Watch>>,
 }
@@ -61,7 +61,7 @@ impl TransactionState {
         self.open.as_ref().map_or(0, |transaction| transaction.queue.bytes())
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.open.is_some()
     }
 

@@ -10,7 +10,7 @@ use mizuya_store::{clock::Millis, commands::request::size_of_args, mutant, resp:
 
 use super::{confirmation::Confirmation, plan::LongList};
 use crate::{
-    backend::{Backend, Batch, LateReply},
+    backend::{Backend, Batch},
     jobs::Job,
     reply_queue::ReplyQueue,
 };
@@ -67,7 +67,7 @@ impl Wait {
 
 /// Everything that waits on one connection. Boxed, because an idle connection should take little memory.
 #[derive(Default)]
-pub(super) struct Waits(Option<Box<WaitLists>>);
+pub(crate) struct Waits(Option<Box<WaitLists>>);
 
 #[derive(Default)]
 struct WaitLists {
@@ -88,13 +88,13 @@ impl Waits {
 
     /// Whether later commands have to wait.
     #[inline]
-    pub(super) fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.0.as_ref().is_some_and(|waits| !waits.stack.is_empty())
     }
 
     /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
     #[inline]
-    pub(super) fn interruptible_task(&mut self) -> Option<&mut Task> {
+    pub(crate) fn interruptible_task(&mut self) -> Option<&mut Task> {
         self.0.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
     }
 
@@ -179,27 +179,16 @@ impl Waits {
         self.0.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
     }
 
-    /// Passes a reply to the task that requested it. Returns the reply if it is not addressed to a task.
-    #[inline]
-    pub(super) fn receive_for_task(&mut self, request_id: RequestId, reply: LateReply) -> Option<LateReply> {
-        if request_id.request & OF_TASK == 0 {
-            return Some(reply);
-        }
-        let lists = self.0.iter_mut().flat_map(|waits| [&mut waits.stack, &mut waits.pipelined]);
-        for list in lists {
-            let is_its = |wait: &mut Wait| wait.task().is_some_and(|task| task.number() == request_id.request);
-            let Some(wait) = list.iter_mut().position(is_its).map(|at| &mut list[at]) else { continue };
-            match (wait.task(), reply) {
-                (Some(task), LateReply::Whole(reply)) => task.receive(request_id.part, reply),
-                (Some(task), LateReply::Long(reply)) => task.receive_long(request_id.part, reply),
-                _ => {}
-            }
+    /// Makes the task that has sent a request ready, and returns it, unless it has ended.
+    pub(super) fn resume(&mut self, id: RequestId) -> Option<&mut Task> {
+        let WaitLists { stack, pipelined, .. } = self.0.as_deref_mut()?;
+        stack.iter_mut().chain(pipelined).find_map(|wait| {
+            wait.task().filter(|task| task.number() == id.request)?;
             if let Wait::Replies { until, .. } = wait {
                 *until = Some(Millis(0));
             }
-            break;
-        }
-        None
+            wait.task()
+        })
     }
 
     /// Releases the locks of all tasks.

@@ -55,7 +55,7 @@ pub use self::{
         samples::Samples,
         wait_reply, was_lease_valid,
     },
-    merge::ReplyMerge,
+    merge::{ReplyMerge, ResponsePolicy},
     redis::{
         dump::dumped_elements,
         keys::{CopyOptions, parse_database},

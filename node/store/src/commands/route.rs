@@ -8,7 +8,7 @@ use super::{
     Args, MAX_VALUE_BYTES,
     command_table::{BY_COUNT, Command, CommandId, CrossSlot, RequestPolicy},
     errors,
-    merge::ReplyMerge,
+    merge::{ReplyMerge, ResponsePolicy},
     olric,
     redis::{pubsub, scan::ClusterScan},
     request::size_of_args,
@@ -74,7 +74,7 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
         }
         // Each partition gets a copy.
         RequestPolicy::AllPartitions(..) if is_long(args) => Err(errors::syntax()),
-        RequestPolicy::AllPartitions(_, policy) => Ok(Route::AllPartitions(policy.merge(Vec::new()))),
+        RequestPolicy::AllPartitions(_, policy) => Ok(Route::AllPartitions(policy.into())),
         RequestPolicy::Scan(_) if command.id == CommandId::Scan => {
             ClusterScan::begin(args, partitions).map(Route::Scan)
         }
@@ -152,28 +152,27 @@ pub fn split<'a>(
         placed.push((partition(group[0], partitions)?, is_apart(group[0]), position));
     }
     placed.sort_unstable();
-    let most = placed.len().min(partitions.into());
-    let mut parts: Vec<(Partition, Vec<&[u8]>)> = Vec::with_capacity(most);
-    let mut positions: Vec<Vec<usize>> = Vec::with_capacity(most);
-    for together in placed.chunk_by(|one, other| (one.0, one.1) == (other.0, other.1)) {
-        // The bytes of the last part, once these keys have one.
-        let mut bytes = None;
-        for (partition, _, position) in together {
-            let group = &keyed[position * command.keys.step..][..command.keys.step];
-            if let Some((((_, request), of_part), bytes)) =
-                parts.last_mut().zip(positions.last_mut()).zip(bytes.as_mut())
-                && of_part.len() < MAX_KEYS_AT_ONCE
-                && *bytes + size_of_args(group) <= MAX_BYTES_AT_ONCE
-            {
-                *bytes += size_of_args(group);
-                request.extend(group);
-                of_part.push(*position);
-            } else {
-                bytes = Some(size_of_args(group));
-                parts.push((*partition, [common, group].concat()));
-                positions.push(vec![*position]);
+    let group = |(_, _, position): &(_, _, usize)| &keyed[position * command.keys.step..][..command.keys.step];
+    let mut parts = Vec::with_capacity(placed.len().min(partitions.into()));
+    let mut order = vec![0; if policy == ResponsePolicy::InOrder { placed.len() } else { 0 }];
+    for mut together in placed.chunk_by(|one, other| (one.0, one.1) == (other.0, other.1)) {
+        while let Some((partition, ..)) = together.first() {
+            let mut bytes = 0;
+            let fits = |key: &&_| {
+                bytes += size_of_args(group(key));
+                bytes <= MAX_BYTES_AT_ONCE
+            };
+            let (part, rest) =
+                together.split_at(together.iter().take(MAX_KEYS_AT_ONCE).take_while(fits).count().max(1));
+            let mut request = Vec::with_capacity(common.len() + part.len() * command.keys.step);
+            request.extend(common);
+            for key in part {
+                request.extend(group(key));
+                order.get_mut(key.2).into_iter().for_each(|owner| *owner = parts.len());
             }
+            parts.push((*partition, request));
+            together = rest;
         }
     }
-    Ok(Split { parts, merge: policy.merge(positions) })
+    Ok(Split { parts, merge: ReplyMerge { policy, order } })
 }

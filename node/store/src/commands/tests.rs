@@ -392,14 +392,15 @@ fn sizes_have_limits() {
 fn the_first_error_of_a_split_command_is_its_reply() {
     let error = |text: &str| Reply::error(text);
     let parts = || vec![Reply::Integer(1), error("ERR a"), error("ERR b")];
-    for merge in [ReplyMerge::Sum, ReplyMerge::AllOk, ReplyMerge::InOrder(vec![vec![0], vec![1], vec![2]])] {
+    let in_order = |order: &[usize]| ReplyMerge { policy: ResponsePolicy::InOrder, order: order.to_vec() };
+    for merge in [ResponsePolicy::Sum.into(), ResponsePolicy::AllOk.into(), in_order(&[0, 1, 2])] {
         assert_eq!(merge.merge(parts()), error("ERR a"));
     }
     let list = |n| Reply::Array(vec![Reply::Integer(n)]);
     let both = Reply::Array(vec![Reply::Integer(2), Reply::Integer(1)]);
-    assert_eq!(ReplyMerge::InOrder(vec![vec![1], vec![0]]).merge(vec![list(1), list(2)]), both);
-    assert!(ReplyMerge::InOrder(vec![vec![0]]).merge(vec![Reply::OK]).is_error());
-    assert!(ReplyMerge::Sum.merge(vec![Reply::OK]).is_error());
+    assert_eq!(in_order(&[1, 0]).merge(vec![list(1), list(2)]), both);
+    assert!(in_order(&[0]).merge(vec![Reply::OK]).is_error());
+    assert!(ReplyMerge::from(ResponsePolicy::Sum).merge(vec![Reply::OK]).is_error());
 }
 
 #[test]

@@ -73,6 +73,9 @@ pub enum ProtocolError {
     /// The quotes of an inline command don't match.
     #[error("unbalanced quotes in request")]
     Unbalanced,
+    /// A web page could make a browser send commands in the body of an HTTP request.
+    #[error("this port speaks the Redis protocol, not HTTP")]
+    Http,
 }
 
 /// The request at the start of the buffer.
@@ -203,8 +206,13 @@ impl RequestParser {
             return Err(ProtocolError::LongInline);
         }
         let args = inline::split(&buffer[..=end]).map_err(|_| ProtocolError::Unbalanced)?;
-        let request = if args.is_empty() { Request::Empty } else { Request::Inline(args) };
-        Ok(Some((request, end + 1)))
+        match args.first() {
+            None => Ok(Some((Request::Empty, end + 1))),
+            Some(word) if word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:") => {
+                Err(ProtocolError::Http)
+            }
+            Some(_) => Ok(Some((Request::Inline(args), end + 1))),
+        }
     }
 }
 

@@ -50,11 +50,12 @@ pub(crate) fn try_local_read(
     if !is_primary && (source == ReadSource::Primary || !batch.routing.has_readable_replica(partition)) {
         return false;
     }
-    if command.id == CommandId::Mget {
-        return options.database.is_default()
-            && try_local_mget(queues, batch, &args[1..], ListPart::Whole, writer, shared);
-    }
     let now = batch.clock.now;
+    if command.id == CommandId::Mget {
+        let keys = args[1..].iter().map(|key| (Key::at(key, None), 0));
+        return options.database.is_default()
+            && write_list(&mut [shared.partitions.lock(partition)], keys, ListPart::Whole, now, writer, shared);
+    }
     let default_map = &shared.partitions.default_map[..];
     let map = mutant!("fast_get_ignores_the_database", options.database.map(default_map), default_map);
     let key = Key::at(args[1], hint);
@@ -97,12 +98,10 @@ pub(crate) fn try_local_mget(
     batch: &BatchContext,
     keys: &Args<'_>,
     part: ListPart,
-    mut writer: ReplyWriter<'_>,
+    writer: ReplyWriter<'_>,
     shared: &Shared,
 ) -> bool {
-    let now = batch.clock.now;
     let partitions = &shared.partitions;
-    let rules = partitions.protection.rules();
     let mut order: SmallVec<[(Partition, usize); 64]> = SmallVec::with_capacity(keys.len());
     for (at, key) in keys.iter().enumerate() {
         let Ok(partition) = commands::partition(key, shared.config.partitions) else { return false };
@@ -110,9 +109,6 @@ pub(crate) fn try_local_mget(
             return false;
         }
         order.push((partition, at));
-    }
-    if rules.hide_keys() {
-        return false;
     }
     let mut sought: SmallVec<[(LookupHint, usize); 64]> = keys.iter().map(|key| (partitions.hint(key), 0)).collect();
     // Partitions are locked in ascending order, so that two such reads can't deadlock.
@@ -127,44 +123,58 @@ pub(crate) fn try_local_mget(
         sought[at].1 = place;
         copies[place].store.prefetch_bucket_address(sought[at].0);
     }
-    if !copies.iter_mut().all(|copy| can_serve(copy, now, shared) || may_read_replica(copy, now, shared))
-        || copies.iter().any(|copy| copy.has_locks())
-    {
-        return false;
-    }
     for (hint, place) in &sought {
         copies[*place].store.prefetch_bucket(*hint);
     }
     for (hint, place) in &mut sought {
         *hint = copies[*place].store.prefetch_entry(*hint);
     }
-    if !copies.iter().all(|copy| copy.can_read_locally())
-        && !keys.iter().zip(&sought).all(|(key, (hint, place))| {
-            needs_no_other_copy(&copies[*place], &partitions.default_map, Key::at(key, *hint), now, shared)
-        })
-    {
+    let keys = keys.iter().zip(&sought).map(|(key, (hint, place))| (Key::at(key, *hint), *place));
+    write_list(&mut copies, keys, part, batch.clock.now, writer, shared)
+}
+
+/// Writes the value of each key, or nil, unless one of them needs the general way. Each key comes with the index of its
+/// copy.
+fn write_list<'a>(
+    copies: &mut [MutexGuard<'_, PartitionCopy>],
+    keys: impl ExactSizeIterator<Item = (Key<'a>, usize)> + Clone,
+    part: ListPart,
+    now: Millis,
+    mut writer: ReplyWriter<'_>,
+    shared: &Shared,
+) -> bool {
+    let map = &shared.partitions.default_map;
+    let rules = shared.partitions.protection.rules();
+    let may_read = |copy: &mut PartitionCopy| can_serve(copy, now, shared) || may_read_replica(copy, now, shared);
+    if rules.hide_keys() || !copies.iter_mut().all(|copy| may_read(copy) && !copy.has_locks()) {
         return false;
     }
-    if rules.any_serves_stale()
-        && keys
-            .iter()
-            .zip(&sought)
-            .any(|(key, (hint, place))| is_expired_but_stored(&mut copies[*place], Key::at(key, *hint), now, shared))
-    {
-        return false;
-    }
-    if !rules.loads().is_empty()
-        && keys.iter().zip(&sought).any(|(key, (_, place))| {
-            is_unusable_row(&copies[*place].store, &partitions.default_map, key, now, rules.loads())
-        })
-    {
+    let is_plain =
+        !rules.any_serves_stale() && rules.loads().is_empty() && copies.iter().all(|it| it.can_read_locally());
+    // For an expired entry, the command itself decides whether the stale value is served (rule R1, fills).
+    let needs_general_way = |(key, place): (Key<'_>, usize)| {
+        let copy = &mut copies[place];
+        !needs_no_other_copy(copy, map, key, now, shared)
+            || is_unusable_row(&copy.store, map, &key, now, rules.loads())
+            || rules.any_serves_stale()
+                && copy.store.peek(map, key, now).is_none()
+                && copy.store.get_including_expired(map, key).is_some()
+    };
+    if !is_plain && keys.clone().any(needs_general_way) {
         return false;
     }
     if part == ListPart::Whole {
         writer.array(keys.len());
     }
-    for (key, (hint, place)) in keys.iter().zip(sought) {
-        write_value(&mut copies[place], Key::at(key, hint), now, &mut writer, shared);
+    for (key, place) in keys {
+        let copy = &mut *copies[place];
+        check_clean(copy, map, [key], now, shared);
+        let found = commands::write_value(&mut copy.store, map, key, now, &mut writer);
+        if found != Lookup::Hit {
+            writer.nil();
+        }
+        copy.counts.count_read(found != Lookup::Miss);
+        copy.record_hit(map, key);
     }
     true
 }
@@ -172,21 +182,4 @@ pub(crate) fn try_local_mget(
 #[inline]
 fn needs_no_other_copy(copy: &PartitionCopy, map: &[u8], key: Key<'_>, now: Millis, shared: &Shared) -> bool {
     copy.can_read_locally() || copy.is_key_clean(map, key, read_time(now, shared))
-}
-
-/// Writes a key's value, or nil.
-fn write_value(copy: &mut PartitionCopy, key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>, shared: &Shared) {
-    check_clean(copy, &shared.partitions.default_map, [key], now, shared);
-    let found = commands::write_value(&mut copy.store, &shared.partitions.default_map, key, now, writer);
-    if found != Lookup::Hit {
-        writer.nil();
-    }
-    copy.counts.count_read(found != Lookup::Miss);
-    copy.record_hit(&shared.partitions.default_map, key);
-}
-
-/// For such an entry, the command itself decides whether the stale value is served (rule R1, fills).
-fn is_expired_but_stored(copy: &mut PartitionCopy, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
-    let map = &shared.partitions.default_map;
-    copy.store.peek(map, key, now).is_none() && copy.store.get_including_expired(map, key).is_some()
 }

@@ -4,6 +4,8 @@
 //! batches after the last command that was read, and before any other request is forwarded or queued for their
 //! partitions. So nothing overtakes a collected command. No timer delays a batch.
 
+use std::collections::VecDeque;
+
 use super::{
     FORWARD_TIMEOUT, Forwarder, MAX_FORWARDS,
     table::{CommandEntry, Commands, OpenBatch},
@@ -29,67 +31,44 @@ const TYPICAL_COMMANDS: usize = 6;
 /// The commands that are collected and not sent yet.
 #[derive(Default)]
 pub(crate) struct UnsentBatches {
-    /// At most one for each primary.
-    batches: Vec<UnsentBatch>,
-}
-
-/// The result of [`UnsentBatches::add`].
-pub(crate) enum AddResult {
-    Added,
-    /// The command has begun a new batch. This earlier batch for the same primary must be sent now.
-    Displaced(UnsentBatch),
-    /// The command must be forwarded individually.
-    NotBatchable,
+    /// Oldest first. Only the last one for a primary takes more commands.
+    batches: VecDeque<UnsentBatch>,
 }
 
 impl UnsentBatches {
-    /// Adds a client's command to the batch for its primary.
+    /// Adds a client's command to the batch for its primary. Returns `None` if the command must be forwarded
+    /// individually.
     pub(crate) fn add(
         &mut self,
         routing: &Routing,
         request_id: RequestId,
         routed: RoutedCommand<'_>,
         shared: &Shared,
-    ) -> AddResult {
+    ) -> Option<()> {
         let RoutedCommand { command, partition, options, args, .. } = routed;
-        let Some(topology) = routing.topology.as_ref().filter(|_| fits_in_batch(args)) else {
-            return AddResult::NotBatchable;
-        };
+        let topology = routing.topology.as_ref().filter(|_| fits_in_batch(args))?;
         let assignment = topology.assignment(partition);
         let since = assignment.epoch;
-        let Some(member) = assignment.primary().filter(|primary| Some(*primary) != routing.me) else {
-            return AddResult::NotBatchable;
-        };
-        let connection = request_id.connection;
-        let session = Session { connection, options };
-        let found = self.batches.iter().position(|unsent| unsent.member == member);
-        let usable = found.filter(|index| self.batches[*index].session == session && !self.batches[*index].is_full());
-        let mut result = AddResult::Added;
-        let index = if let Some(index) = usable {
-            index
-        } else {
-            let Some(primary) =
-                topology.member(member).filter(|member| member.state.is_live()).map(|member| member.name.clone())
-            else {
-                return AddResult::NotBatchable;
-            };
-            if let Some(index) = found {
-                result = AddResult::Displaced(self.batches.swap_remove(index));
-            }
+        let member = assignment.primary().filter(|primary| Some(*primary) != routing.me)?;
+        let session = Session { connection: request_id.connection, options };
+        let last = self.batches.iter().rposition(|unsent| unsent.member == member);
+        let usable = last.filter(|index| self.batches[*index].session == session && !self.batches[*index].is_full());
+        if usable.is_none() {
+            let primary = topology.member(member).filter(|member| member.state.is_live())?.name.clone();
             let entries = Vec::with_capacity(TYPICAL_COMMANDS);
-            self.batches.push(UnsentBatch { member, primary, session, encoded: CommandWriter::new(), entries });
-            self.batches.len() - 1
-        };
+            self.batches.push_back(UnsentBatch { member, primary, session, encoded: CommandWriter::new(), entries });
+        }
+        let index = usable.unwrap_or(self.batches.len() - 1);
         let UnsentBatch { encoded, entries, .. } = &mut self.batches[index];
         let offset = encoded.len() as u32;
         entries.push(CommandEntry { request_id, command, partition, since, offset, has_left_batch: false });
         encoded.push(partition, Origin::Client(request_id).request(shared.config.identity.generation), args);
-        result
+        Some(())
     }
 
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<UnsentBatch> {
-        self.batches.pop()
+        self.batches.pop_front()
     }
 }
 

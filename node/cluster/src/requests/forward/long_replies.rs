@@ -93,22 +93,10 @@ pub(crate) struct RemoteReply {
 /// All remote replies, by the id of their forward.
 #[derive(Default)]
 pub(crate) struct RemoteReplies {
-    replies: BTreeMap<u64, RemoteReply>,
+    pub(super) replies: BTreeMap<u64, RemoteReply>,
 }
 
 impl RemoteReplies {
-    pub(crate) fn add(&mut self, id: u64, reply: RemoteReply) {
-        self.replies.insert(id, reply);
-    }
-
-    pub(crate) fn remove(&mut self, id: u64) -> Option<RemoteReply> {
-        self.replies.remove(&id)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.replies.len()
-    }
-
     /// Whether a reply to the forward with this id overtakes a buffered one.
     pub(super) fn is_overtaken_by(&self, id: u64) -> bool {
         self.oldest().is_some_and(|oldest| oldest < id) && !mutant!("buffered_read_is_repeated_after_a_later_read")
@@ -162,7 +150,7 @@ impl RemoteReplies {
             shared.outboxes.send(&reply.via, Message::ReadReply { id, bytes }, effects);
         }
         if bytes == 0 {
-            self.remove(id);
+            self.replies.remove(&id);
         }
     }
 

@@ -142,7 +142,7 @@ impl Forwarder<'_> {
 
     /// Whether a read of this partition may be in flight. Forwarding a write now would make that read unsafe to retry.
     fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
-        self.queues.has_forwards(partition) || forwards.remote.len() > 0
+        self.queues.has_forwards(partition) || forwards.remote.oldest().is_some()
     }
 
     /// Returns the primary, or a relay if the primary is unreachable (rule F3, relayed commands), or `None` if there

@@ -53,7 +53,7 @@ impl OutcomeHandler<'_> {
         {
             forwards.later_commands.add(id, request.origin.sender(), request.partition);
         }
-        let remote = forwards.remote.remove(id);
+        let remote = forwards.remote.replies.remove(&id);
         drop(forwards);
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
         if let Some(remote) = remote {
@@ -98,7 +98,10 @@ impl OutcomeHandler<'_> {
         }
         if let Origin::Client(request_id) = request.origin {
             // Under the same lock, so that the request never stops counting as in flight.
-            forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
+            forwards
+                .remote
+                .replies
+                .insert(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
             cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
         }
         partition

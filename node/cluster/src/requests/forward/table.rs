@@ -194,7 +194,7 @@ impl Forwards {
 
     /// Returns the number of unanswered commands, plus those whose replies other members buffer.
     pub(crate) fn count(&self) -> usize {
-        self.unanswered() + self.remote.len()
+        self.unanswered() + self.remote.replies.len()
     }
 
     pub(super) fn check_invariants(&self) {

@@ -182,16 +182,6 @@ pub enum CrossSlot {
 }
 
 impl Command {
-    /// Returns the number of items in the reply of `MGET` or `FETCH`, and `None` for other commands. `args` counts the
-    /// arguments, including the name.
-    pub fn values_in_reply(&self, args: usize) -> Option<usize> {
-        match self.id {
-            CommandId::Mget => Some(args - 1),
-            CommandId::Fetch => Some(4),
-            _ => None,
-        }
-    }
-
     /// Whether the client's node can pass a long reply on to the client in pieces, without decoding it. If so, a
     /// forward of the command reserves reply credit. Otherwise the primary sends the reply whole.
     pub fn has_plain_reply(&self) -> bool {
