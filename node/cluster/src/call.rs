@@ -71,7 +71,6 @@ impl Shared {
             ..Totals::default()
         };
         for copy in partitions.iter() {
-            let copy = copy.lock();
             let keys = copy.store.visible_len() as u64;
             *(if copy.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
             totals.protected_bytes += copy.store.accounting.protected_bytes();

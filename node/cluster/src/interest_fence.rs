@@ -47,6 +47,6 @@ fn dirty_partitions(shared: &Shared) -> Vec<(Partition, u64)> {
     if !shared.view.routing().reads_from_replicas || mutant!("interest_is_confirmed_before_changes_are_clean") {
         return Vec::new();
     }
-    let dirty = shared.partitions.iter().map(Mutex::lock).filter(|it| !it.is_clean_up_to(it.last().sequence));
+    let dirty = shared.partitions.iter().filter(|it| !it.is_clean_up_to(it.last().sequence));
     dirty.map(|copy| (copy.partition(), copy.last().sequence)).collect()
 }

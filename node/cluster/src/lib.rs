@@ -82,7 +82,7 @@ use crate::{
     events::Events,
     interest_fence::InterestFence,
     membership::member::MemberName,
-    partitions::{MAX_ENTRIES_PER_TICK, Partitions, PrimaryLoad, eviction::EvictionContext},
+    partitions::{MAX_ENTRIES_PER_TICK, Partitions, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
     protocol::message::Path,
@@ -280,30 +280,28 @@ impl Node {
         let mut reports = Vec::new();
         let mut inquiries = Vec::new();
         let mut log_bytes = 0;
-        let mut nonempty_partitions = 0;
         let mut counted = 0;
         let mut lag = 0;
-        let mut primaries = PrimaryLoad::default();
         let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
         let routing = self.routing();
-        for copy in partitions.iter() {
-            let mut copy = copy.lock();
+        let has_new_rules = self.protection().has_new_groups.swap(false, Ordering::Acquire);
+        let mut has_visited = false;
+        for partition in partitions.all_from(0).filter(|it| has_new_rules || partitions.is_due(*it, clock.now)) {
+            has_visited = true;
+            let mut copy = partitions.visit(partition);
             log_bytes += copy.log_bytes();
             copy.shrink_log();
-            nonempty_partitions += usize::from(!copy.store.is_empty());
             if counted < MAX_ENTRIES_PER_TICK {
                 counted += partitions.apply_rules(&mut copy);
             }
             partitions.charge_incoming(&mut copy);
-            let partition = copy.partition();
             if !copy.is_primary() {
                 if let Some(primary) = copy.report_hits() {
                     outboxes.schedule_send(primary, partition, effects);
                 }
+                partitions.rest_if_settled(&mut copy, clock.now);
                 continue;
             }
-            primaries.entries += copy.store.len();
-            primaries.bytes += copy.store.bytes();
             if let Some(locks) = copy.locks_mut().filter(|locks| !locks.is_empty()) {
                 let has_left = |attempt| routing.topology.as_ref().is_some_and(|it| it.lacks_owner(attempt));
                 self.shared.task_resources.report.count_expired_leases(locks.remove_ended(clock.now, has_left));
@@ -321,6 +319,10 @@ impl Node {
                 lag = lag.max(copy.replication_lag(clock.now));
             }
             copy.release_events(effects);
+            // The topology that gave the copy its role may not be published yet.
+            if routing.epoch == copy.topology && (!routing.reads_from_replicas || copy.do_all_replicas_read()) {
+                partitions.rest_if_settled(&mut copy, clock.now);
+            }
             drop(copy);
             for name in &report.wake {
                 outboxes.schedule_send(name, partition, effects);
@@ -334,7 +336,7 @@ impl Node {
         self.shared.counters.replication_lag_ms.store(lag, Ordering::Relaxed);
         if let Some(topology) = &self.shared.view.routing().topology {
             let max_nodes = self.sizing.lock().max_nodes();
-            partitions.process_samples(topology, primaries, max_nodes, clock.now);
+            partitions.process_samples(topology, max_nodes, clock.now);
         }
         let mut eviction = EvictionContext { clock, random, outboxes, effects };
         let has_dead_entries = partitions.remove_expired(&mut eviction);
@@ -342,9 +344,9 @@ impl Node {
         let dropped = partitions.copies_to_drop(&self.shared.view.routing()).into_iter();
         reports
             .push(CopyReports { lost: dropped.map(|id| (id, Demotion::Dropped)).collect(), ..CopyReports::default() });
-        partitions.evict_excess(&mut eviction);
+        partitions.evict_excess(has_visited, &mut eviction);
         if !has_dead_entries {
-            partitions.enforce_quotas(nonempty_partitions, &mut eviction);
+            partitions.enforce_quotas(&mut eviction);
         }
         outboxes.reply_all(due, effects);
         for (partition, attempt) in inquiries {

@@ -9,11 +9,12 @@ use std::{
     net::SocketAddr,
     num::NonZeroUsize,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
     thread,
+    time::Duration,
 };
 
 use futures::future::{OptionFuture, join_all};
@@ -28,6 +29,7 @@ use tokio::{
     runtime::{Builder, Handle},
     sync::{Semaphore, SemaphorePermit},
     task::JoinSet,
+    time::{Instant, Sleep, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -257,13 +259,21 @@ impl Scheduler for Threads {
     }
 }
 
+/// Sleeps until the next multiple of `period`. So the periodic tasks of a thread share their wakeups, which cost an
+/// idle node more than their work.
+pub(crate) fn until_next(period: Duration) -> Sleep {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let periods = START.elapsed().as_nanos() / period.as_nanos() + 1;
+    sleep_until(*START + Duration::from_nanos_u128(periods * period.as_nanos()))
+}
+
 /// Returns a pulse that beats on this runtime until it is dropped.
 pub(crate) fn start_pulse(runtime: &Handle) -> Arc<Pulse> {
     let pulse = Arc::new(Pulse::new(now()));
     let beating = Arc::downgrade(&pulse);
     runtime.spawn(async move {
         while beating.upgrade().inspect(|pulse| pulse.beat(now())).is_some() {
-            tokio::time::sleep(BEAT).await;
+            until_next(BEAT).await;
         }
     });
     pulse

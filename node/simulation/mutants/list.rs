@@ -31,6 +31,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "failed_list_stays_on_other_members",
         "scenarios::sessions::no_member_keeps_its_part_of_a_list_that_has_failed",
     ),
+    mutant(
+        "change_leaves_its_partition_resting",
+        "scenarios::rests::a_partition_that_has_rested_waits_for_its_replica_and_expires_its_keys_like_a_busy_one",
+    ),
+    mutant(
+        "rest_counts_as_silence",
+        "scenarios::rests::a_partition_that_has_rested_waits_for_its_replica_and_expires_its_keys_like_a_busy_one",
+    ),
     mutant("failed_socket_ends_its_pipeline", SESSION_HISTORIES),
     mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
     mutant("push_interrupts_a_reply", SESSION_HISTORIES),

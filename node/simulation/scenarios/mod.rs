@@ -19,6 +19,7 @@ mod planned_changes;
 mod pubsub;
 mod refills;
 mod replica_reads;
+mod rests;
 mod sessions;
 mod tracking;
 mod transactions;

@@ -54,6 +54,6 @@ impl MemoryApi<'_> {
 
     /// Runs one short step of defragmentation in a partition. Returns `None` after the partition's last entry.
     pub fn defragment(self, partition: Partition, cursor: DefragCursor, usage: &mut PageUsage) -> Option<DefragCursor> {
-        self.node.shared.partitions.lock(partition).store.defragment(cursor, usage)
+        self.node.shared.partitions.lock_to_read(partition).store.defragment(cursor, usage)
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use mizuya_store::{clock::Clock, commands::request::Request};
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{receiving, sending};
@@ -15,7 +14,6 @@ use crate::{
     membership::member::{Generation, MemberId, MemberName},
     protocol::message::{Forward, Lane, Message, Path, Relayed},
     requests::MIN_PREFETCH_BATCH,
-    topology::{Copy, SyncState},
 };
 
 /// A view of a [`Node`], returned by [`Node::peers`].
@@ -37,9 +35,8 @@ impl PeersApi<'_> {
         self.node.shared.outboxes.outbox(peer).close();
         self.node.events().stream_down(peer);
         self.node.control.lock().reachability.heartbeats.stream_closed(peer, clock.now);
-        for copy in self.node.shared.partitions.iter() {
-            copy.lock().stream_broke(peer);
-        }
+        let partitions = &self.node.shared.partitions;
+        partitions.all_from(0).for_each(|partition| partitions.lock(partition).stream_broke(peer));
         self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
     }
 
@@ -81,14 +78,6 @@ impl PeersApi<'_> {
         outboxes.behind(peer).iter().chain([peer]).any(|name| outboxes.outbox(name).is_building_copies())
     }
 
-    /// Whether copies are being built on this member.
-    pub fn is_receiving_copies(self) -> bool {
-        let routing = self.node.shared.view.routing();
-        let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
-        let builds = |copy: &Copy| copy.member == me && copy.sync_state == SyncState::Building;
-        topology.partitions.iter().any(|assignment| assignment.copies.iter().any(builds))
-    }
-
     /// Returns the names and peer ports of the members, the configured peers and the nodes that have sent a hello.
     pub fn peers_to_connect(self, clock: Clock) -> Vec<(MemberName, u16)> {
         let config = &self.node.shared.config;
@@ -128,7 +117,7 @@ impl PeersApi<'_> {
         let partitions = &self.node.shared.partitions;
         // Most commands name one key of the default map, in their first argument; a wrong guess costs little.
         let asked = messages.iter().filter_map(|message| match message {
-            Message::Forward(Forward { partition, body: Request::Command(args), .. }) => {
+            Message::Forward(Forward { partition, body: Request::Command(args), .. }) if partitions.has(*partition) => {
                 Some((*partition, partitions.hint(args.get(1)?)))
             }
             _ => None,
@@ -175,13 +164,13 @@ impl PeersApi<'_> {
         match message {
             Message::Appends(_) | Message::Chunk(_) if receiving::may_be_late(cx) => {}
             Message::Appends(appends) => receiving::receive_appends(from, &appends, cx),
-            Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
+            Message::Chunk(chunk) if partitions.has(chunk.partition) => {
                 if partitions.receive_chunk(&chunk) {
                     cx.schedule_send(from, chunk.partition);
                 }
                 partitions.note_displacement(chunk.partition, &cx.shared.view.routing(), cx.now());
             }
-            Message::Digests(digests) if partitions.get(digests.partition).is_some() => {
+            Message::Digests(digests) if partitions.has(digests.partition) => {
                 if partitions.lock(digests.partition).compare_digests(&digests) {
                     cx.schedule_send(from, digests.partition);
                 }
@@ -197,12 +186,12 @@ impl PeersApi<'_> {
                 return rest.map(Message::Confirms);
             }
             Message::Hits { partition, positions } => {
-                if let Some(copy) = partitions.get(partition) {
-                    copy.lock().store.replay_hits(&positions, cx.now());
+                if let Some(mut copy) = partitions.get(partition) {
+                    copy.store.replay_hits(&positions, cx.now());
                 }
             }
             Message::Usage { partition, buckets } => {
-                if let Some(mut copy) = partitions.get(partition).map(Mutex::lock) {
+                if let Some(mut copy) = partitions.get(partition) {
                     for usage in &buckets {
                         copy.store.apply_usage(usage);
                     }

@@ -52,7 +52,6 @@ impl<'a> Group<'a> {
         let partitions = &cx.shared.partitions;
         self.for_each_append(|append, changes| {
             let Some(copy) = partitions.get(append.partition) else { return };
-            let copy = copy.lock();
             for VersionedChange { change, .. } in changes {
                 if let Some((map, key)) = change.entry_mut()
                     && map == partitions.default_map
@@ -65,7 +64,6 @@ impl<'a> Group<'a> {
         });
         self.for_each_append(|append, changes| {
             let Some(copy) = partitions.get(append.partition) else { return };
-            let copy = copy.lock();
             for VersionedChange { change, .. } in changes {
                 if let Some(hint) = change.entry_mut().and_then(|(_, key)| key.hint_mut().as_mut()) {
                     *hint = copy.store.prefetch_entry(*hint);
@@ -80,8 +78,9 @@ impl<'a> Group<'a> {
         let mut has_new_confirms = false;
         let mut charge = partitions.deferred_charge();
         self.for_each_append(|append, changes| {
-            let Some(copy) = partitions.get(append.partition) else { return };
-            let outcome = charge.change(&mut copy.lock(), |copy| copy.append(append, changes));
+            let Some(mut copy) = partitions.get(append.partition) else { return };
+            let outcome = charge.change(&mut copy, |copy| copy.append(append, changes));
+            drop(copy);
             has_new_confirms |= outcome.needs_confirm && send_queue.add(append.partition);
             if outcome.differs {
                 cx.shared.counters.diverged_copies.fetch_add(1, Ordering::Relaxed);
@@ -151,8 +150,7 @@ pub(crate) fn receive_confirms(
                 break;
             }
         };
-        let Some(copy) = partitions.get(confirm.partition) else { continue };
-        let mut copy = copy.lock();
+        let Some(mut copy) = partitions.get(confirm.partition) else { continue };
         let more = copy.on_confirm(member, &confirm, cx.now(), &mut due);
         if has_chunks_under_way && !copy.awaits_chunk(member) {
             outbox.pace(|pace| {

@@ -121,7 +121,7 @@ impl ReportsApi<'_> {
         let mut backlog =
             Backlog { bytes: self.node.memory().bytes(), requests: self.node.requests.count(), changes: 0 };
         for copy in self.node.shared.partitions.iter() {
-            let (requests, changes) = copy.lock().backlog();
+            let (requests, changes) = copy.backlog();
             backlog.requests += requests;
             backlog.changes += changes;
         }
@@ -130,7 +130,7 @@ impl ReportsApi<'_> {
 
     /// Returns the number of keys that this member's replicas have returned. Locks each partition in turn.
     pub fn replica_hits(self) -> u64 {
-        self.node.shared.partitions.iter().map(|copy| copy.lock().counts.replica_hits).sum()
+        self.node.shared.partitions.iter().map(|copy| copy.counts.replica_hits).sum()
     }
 
     /// Returns the number of reads that the near cache has answered.

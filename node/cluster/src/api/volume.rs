@@ -86,7 +86,7 @@ impl<'a> VolumeApi<'a> {
 
     /// Begins a snapshot. Returns `None` if no snapshot may be written now.
     pub fn snapshot_header(self, clock: Clock) -> Option<Header> {
-        let loading = self.node.shared.partitions.iter().filter(|copy| copy.lock().loaded().is_some()).count();
+        let loading = self.node.shared.partitions.iter().filter(|copy| copy.loaded().is_some()).count();
         self.node.control.lock().snapshot_header(loading, &self.node.shared, clock)
     }
 

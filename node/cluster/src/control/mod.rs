@@ -519,9 +519,7 @@ impl Control {
     /// Ends this member's lease, and waits until no command is executing any more.
     fn resign(&self, shared: &Shared) {
         self.renew_lease(shared);
-        for copy in shared.partitions.iter() {
-            drop(copy.lock());
-        }
+        shared.partitions.iter().for_each(drop);
     }
 
     /// Stops forwarding to silent peers while this member has no lease (rule Q2, without a quorum). A paused peer keeps

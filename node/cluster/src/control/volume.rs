@@ -140,8 +140,8 @@ impl Volume {
             && let Some(me) = shared.config.identity.in_topology(topology)
         {
             self.retired = true;
-            for (copy, assignment) in shared.partitions.iter().zip(&topology.partitions) {
-                copy.lock().retire(me.id, assignment, &mut due);
+            for (partition, assignment) in shared.partitions.all_from(0).zip(&topology.partitions) {
+                shared.partitions.lock(partition).retire(me.id, assignment, &mut due);
             }
         }
         due
@@ -164,8 +164,8 @@ impl Volume {
         let _interrupt = cx.shared.task_resources.interrupt.request();
         let mut due = Vec::new();
         let mut partitions = Vec::new();
-        for (copy, assignment) in cx.shared.partitions.iter().zip(&topology.partitions) {
-            let mut copy = copy.lock();
+        for (partition, assignment) in cx.shared.partitions.all_from(0).zip(&topology.partitions) {
+            let mut copy = cx.shared.partitions.lock(partition);
             copy.retire(me, assignment, &mut due);
             let is_awaited = |saved: &SavedPartition| saved.final_of.is_some_and(|id| assignment.vouches_for(id));
             match copy.saved().filter(is_awaited).filter(|_| !mutant!("member_that_was_down_offers_nothing")) {

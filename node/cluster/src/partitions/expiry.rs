@@ -75,10 +75,9 @@ impl Partitions {
         let (expired_at, urgency) =
             if has_backlog { (now, Urgency::Backlog) } else { (Store::end_of_last_tick(now), Urgency::Routine) };
         let first = self.expiry.next.fetch_add(SWEPT_PARTITIONS, Ordering::Relaxed);
-        for turn in 0..self.replicas.len() {
-            let partition = &self.replicas[first.wrapping_add(turn) % self.replicas.len()];
+        for (turn, partition) in self.all_from(first as u64).enumerate().filter(|(_, it)| self.is_due(*it, now)) {
             loop {
-                let mut copy = partition.lock();
+                let mut copy = self.lock(partition);
                 if !self.may_expire(&mut copy, now) {
                     break;
                 }

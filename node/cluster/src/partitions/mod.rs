@@ -3,6 +3,9 @@
 //! Each partition has its own lock. The bytes that a change adds or frees are charged to the [`Account`]. A primary
 //! that would exceed the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Replicas never evict by
 //! themselves: they ask their primary.
+//!
+//! A tick visits only the partitions that are *due*: those that were locked for a change, have unfinished work, or hold
+//! an entry that dies. The others *rest*, for at most a second.
 
 pub(crate) mod eviction;
 mod expiry;
@@ -15,6 +18,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -56,9 +60,17 @@ const MIN_GROWTH: usize = 16 << 10;
 const TOLERANCE: u64 = 64;
 /// After this many entries, a tick stops counting partitions for new quotas, and stops searching for entries to evict.
 pub(crate) const MAX_ENTRIES_PER_TICK: usize = 20_000;
+/// Milliseconds between the ticks that visit all partitions, for the comparison of their copies.
+const MAX_REST: u64 = 1000;
+/// The interval at which sampled accesses are collected.
+const SAMPLES_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Partitions {
     replicas: Box<[Mutex<PartitionCopy>]>,
+    /// For each partition, the end of its rest in [`Millis`], or 0 if it is not resting. Changes under its lock.
+    rests: Box<[AtomicU64]>,
+    /// When the samples are collected next.
+    next_samples: Mutex<Millis>,
     /// The map for commands that don't name a map, such as `GET`.
     pub(crate) default_map: Bytes,
     pub(crate) protection: Protection,
@@ -114,13 +126,6 @@ impl Drop for DeferredCharge<'_> {
     }
 }
 
-/// The entries of the partitions of which this member is primary.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct PrimaryLoad {
-    pub(crate) entries: usize,
-    pub(crate) bytes: u64,
-}
-
 impl Partitions {
     pub(crate) fn new(config: &Config) -> Self {
         let seed = config.hash_seed;
@@ -131,6 +136,8 @@ impl Partitions {
         };
         Self {
             replicas: (0..config.partitions).map(replica).collect(),
+            rests: (0..config.partitions).map(|_| AtomicU64::new(0)).collect(),
+            next_samples: Mutex::default(),
             events,
             order: HashOrder::new(seed, &default_map),
             protection: Protection::new(&default_map, config.eviction),
@@ -152,19 +159,71 @@ impl Partitions {
         }
     }
 
+    /// Locks a partition, and makes it due.
     #[inline]
     pub(crate) fn lock(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
+        let copy = self.lock_to_read(partition);
+        self.end_rest(&copy);
+        copy
+    }
+
+    /// Locks a partition for a caller that leaves a tick nothing to do.
+    #[inline]
+    pub(crate) fn lock_to_read(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
         self.replicas[partition.index()].lock()
     }
 
-    /// Returns `None` if the partition doesn't exist. Use this for partition numbers from other members.
-    pub(crate) fn get(&self, partition: Partition) -> Option<&Mutex<PartitionCopy>> {
-        self.replicas.get(partition.index())
+    /// As [`Partitions::lock`], for a number from another member. Returns `None` if the partition doesn't exist.
+    pub(crate) fn get(&self, partition: Partition) -> Option<MutexGuard<'_, PartitionCopy>> {
+        self.has(partition).then(|| self.lock(partition))
     }
 
-    /// All partitions in their order, to be locked one after the other.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Mutex<PartitionCopy>> {
-        self.replicas.iter()
+    pub(crate) fn has(&self, partition: Partition) -> bool {
+        partition.index() < self.replicas.len()
+    }
+
+    /// Locks one partition after the other, like [`Partitions::lock_to_read`].
+    pub(crate) fn iter(&self) -> impl Iterator<Item = MutexGuard<'_, PartitionCopy>> {
+        self.replicas.iter().map(Mutex::lock)
+    }
+
+    /// Returns all partitions, beginning at `first` modulo their number.
+    pub(crate) fn all_from(&self, first: u64) -> impl Iterator<Item = Partition> + use<> {
+        let count = self.replicas.len() as u16;
+        let first = (first % u64::from(count)) as u16;
+        (first..count).chain(0..first).map(Partition)
+    }
+
+    // ---- rests
+
+    #[inline]
+    pub(crate) fn end_rest(&self, copy: &PartitionCopy) {
+        let rest = &self.rests[copy.partition().index()];
+        // A store would take the cache line from the other threads.
+        if rest.load(Ordering::Relaxed) != 0 && !mutant!("change_leaves_its_partition_resting") {
+            rest.store(0, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_due(&self, partition: Partition, now: Millis) -> bool {
+        self.rests[partition.index()].load(Ordering::Relaxed) <= now.0
+    }
+
+    /// Locks a partition for a tick's visit, which ends with [`Partitions::rest_if_settled`].
+    pub(crate) fn visit(&self, partition: Partition) -> MutexGuard<'_, PartitionCopy> {
+        let copy = self.lock_to_read(partition);
+        let has_rested = self.rests[partition.index()].swap(0, Ordering::Relaxed) != 0;
+        debug_assert!(!has_rested || copy.is_settled(), "{partition:?} has rested with unfinished work");
+        copy
+    }
+
+    pub(crate) fn rest_if_settled(&self, copy: &mut PartitionCopy, now: Millis) {
+        copy.has_rested = copy.is_settled() && self.protection.quotas().are_counted_by(&copy.store);
+        if copy.has_rested {
+            let death = copy.store.first_death().filter(|_| copy.is_primary());
+            let end = death.into_iter().fold(Millis((now.0 + 1).next_multiple_of(MAX_REST)), Millis::min);
+            self.rests[copy.partition().index()].store(end.0, Ordering::Relaxed);
+        }
     }
 
     // ---- lookups
@@ -184,17 +243,14 @@ impl Partitions {
     /// Prefetches into the CPU cache what the lookups of these keys will read. The first pass loads the hash buckets
     /// and the second the entries, so that the CPU cache misses of many lookups overlap.
     ///
-    /// `key_of` returns an item's partition and hint. The hint is updated with the entry's position.
+    /// `key_of` returns an item's partition, which must exist, and its hint. The hint is updated with the entry's
+    /// position.
     pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
-            if let Some(copy) = self.get(partition) {
-                copy.lock().store.prefetch_bucket(*hint);
-            }
+            self.lock_to_read(partition).store.prefetch_bucket(*hint);
         }
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
-            if let Some(copy) = self.get(partition) {
-                *hint = copy.lock().store.prefetch_entry(*hint);
-            }
+            *hint = self.lock_to_read(partition).store.prefetch_entry(*hint);
         }
     }
 
@@ -368,22 +424,28 @@ impl Partitions {
 
     // ---- the miss-ratio curve and the statistics of keys
 
-    /// Replays the sampled accesses of the last tick (rule Z1, miniatures), adopts the policy that misses
-    /// less, and updates the statistics of keys.
-    pub(crate) fn process_samples(&self, topology: &Topology, primaries: PrimaryLoad, max_nodes: u32, now: Millis) {
+    /// Replays the sampled accesses (rule Z1, miniatures), adopts the policy that misses less, and updates the
+    /// statistics of keys. Call it in each tick.
+    pub(crate) fn process_samples(&self, topology: &Topology, max_nodes: u32, now: Millis) {
+        let mut next = self.next_samples.lock();
+        if now < *next {
+            return;
+        }
+        *next = now + SAMPLES_EVERY;
+        let (entries, bytes) = self
+            .primaries()
+            .fold((0, 0), |(entries, bytes), copy| (entries + copy.store.len(), bytes + copy.store.bytes()));
         let nodes = topology.members.len() as u32;
         let factor = topology.live.factor;
         let share = match self.bytes() {
             0 => 1.0 / f64::from(factor.min(nodes).max(1)),
-            held => (primaries.bytes as f64 / held as f64).min(1.0),
+            held => (bytes as f64 / held as f64).min(1.0),
         };
         let bytes = (self.budget() as f64 * share) as u64;
         let mut miniatures = self.miniatures.lock();
-        miniatures
-            .prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries: primaries.entries }, now);
+        miniatures.prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries }, now);
         let mut key_statistics = self.key_statistics.lock();
-        for copy in &self.replicas {
-            let mut copy = copy.lock();
+        for mut copy in self.iter() {
             if copy.is_primary() {
                 miniatures.collect(copy.partition(), &mut copy.store);
                 key_statistics.collect(&mut copy.store);
@@ -414,7 +476,7 @@ impl Partitions {
 
     /// Yields the partitions of which this member is the primary, locking each in turn.
     fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, PartitionCopy>> {
-        self.replicas.iter().map(Mutex::lock).filter(|copy| copy.is_primary())
+        self.iter().filter(|copy| copy.is_primary())
     }
 
     pub(crate) fn primary_sizes(&self) -> Arc<[(Partition, Size)]> {

@@ -86,7 +86,11 @@ impl Partitions {
 
     /// Returns the copies to drop. Call it in each tick, before evicting.
     pub(crate) fn copies_to_drop(&self, routing: &Routing) -> Vec<CopyId> {
-        let mut stand_ins = routing.topology.as_ref().map_or_else(Vec::new, |topology| StandIn::all(topology, routing));
+        let mut stand_ins = routing
+            .topology
+            .as_ref()
+            .filter(|_| routing.has_stand_ins)
+            .map_or_else(Vec::new, |topology| StandIn::all(topology, routing));
         let has = |purpose| stand_ins.iter().any(|stand_in| stand_in.copy.purpose == purpose);
         self.expendable.has_spare.store(has(Purpose::Spare), Ordering::Relaxed);
         self.expendable.has_repair.store(has(Purpose::Repair), Ordering::Relaxed);
@@ -97,7 +101,7 @@ impl Partitions {
         let protected = if self.eviction.plan().own == Victims::Any {
             bytes
         } else {
-            self.iter().map(|copy| copy.lock().store.accounting.protected_bytes()).sum()
+            self.iter().map(|copy| copy.store.accounting.protected_bytes()).sum()
         };
         let mut freed = 0;
         let mut freed_protected = 0;
@@ -121,14 +125,14 @@ impl Partitions {
     /// rejoining), which is not worth a live key. Call it in each tick, before evicting.
     pub(crate) fn drop_outdated_entries(&self, routing: &Routing) {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
-        for (copy, assignment) in self.iter().zip(&topology.partitions) {
+        for (partition, assignment) in self.all_from(0).zip(&topology.partitions) {
             if self.account.excess() == 0 || mutant!("outdated_entries_displace_live_ones") {
                 return;
             }
             if assignment.holds(me) || !topology.is_held(assignment) {
                 continue;
             }
-            let mut copy = copy.lock();
+            let mut copy = self.lock(partition);
             // A newer topology may have retired the copy, as a last holder.
             let is_outdated = copy.loaded().is_some_and(|loaded| loaded.final_of != Some(me));
             if is_outdated {

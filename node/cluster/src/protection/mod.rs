@@ -64,6 +64,8 @@ pub struct Protection {
     /// Held while the rules are replaced, because a drill may end just when new rules arrive.
     drills: Mutex<Drills>,
     quotas: ArcSwap<Quotas>,
+    /// The next tick has to visit all partitions, because their stores count other groups of keys.
+    pub(crate) has_new_groups: AtomicBool,
     reads: ReadCounters,
 }
 
@@ -116,6 +118,7 @@ impl Protection {
             eviction,
             rules: ArcSwap::default(),
             has_rules: AtomicBool::new(false),
+            has_new_groups: AtomicBool::new(false),
             fills: FillBudget::default(),
             samples: Samples::default(),
             drills: Mutex::default(),
@@ -194,6 +197,7 @@ impl Protection {
         self.has_rules.store(true, Ordering::Relaxed);
         if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules(self.eviction)) {
             self.quotas.store(Arc::new(quotas));
+            self.has_new_groups.store(true, Ordering::Release);
         }
         self.rules.store(Arc::new(rules));
         self.has_rules.store(has_rules, Ordering::Relaxed);

@@ -129,7 +129,7 @@ impl PartitionCopy {
         const WANTED_FOR: Duration = Duration::from_secs(1);
         let error = self.write_quorum_error(now)?;
         if let Role::Primary(primary) = &mut self.role {
-            primary.wants_copy_until = now + WANTED_FOR;
+            primary.wants_copy_until = Some(now + WANTED_FOR);
         }
         Some(error)
     }

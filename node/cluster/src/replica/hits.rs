@@ -29,6 +29,10 @@ impl Hits {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_order.is_empty()
+    }
+
     pub(super) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(u8::from(!self.in_order.is_empty()));
     }

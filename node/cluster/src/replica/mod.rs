@@ -117,13 +117,15 @@ pub struct PartitionCopy {
     min_epoch: PartitionEpoch,
     role: Role,
     /// The counter of the topology that gave this copy its role.
-    topology: u64,
+    pub(crate) topology: u64,
     /// The undo log of the running script.
     undo: Option<Undo>,
     /// Set while the entries wait for a topology to give them a role.
     loaded: Option<Loaded>,
     /// The bytes of an incomplete collection that are charged to the member's account.
     incoming_bytes: u64,
+    /// The last tick's visit has let the partition rest, so no replica was waited for since.
+    pub(crate) has_rested: bool,
     /// Entries that were sent to build copies, and their size.
     pub moved_keys: u64,
     pub moved_bytes: u64,
@@ -180,6 +182,7 @@ impl PartitionCopy {
             undo: None,
             incoming_bytes: 0,
             loaded: None,
+            has_rested: false,
             moved_keys: 0,
             moved_bytes: 0,
             counts: CommandCounts::default(),
@@ -209,6 +212,16 @@ impl PartitionCopy {
     /// Whether any write or quorum read is waiting for confirmations from replicas.
     pub fn is_waiting(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.writes.is_empty() || !primary.reads.is_empty())
+    }
+
+    /// Whether a tick has nothing to do until the next change, other than to remove dead entries and to compare copies.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_role_settled = match &self.role {
+            Role::None => true,
+            Role::Follower(following) => following.hits.is_empty(),
+            Role::Primary(primary) => primary.is_settled(self.last.sequence),
+        };
+        is_role_settled && self.log.len() == 0 && self.events.len() == 0
     }
 
     /// Whether any key may be locked. If not, a command can skip [`PartitionCopy::is_locked`].

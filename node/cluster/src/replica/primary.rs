@@ -23,7 +23,7 @@ pub(super) struct Primary {
     /// Since when writes wait for copies that are being built.
     pub(super) building_since: Option<Millis>,
     /// Until when the coordinator is told that a write was refused for lack of copies.
-    pub(super) wants_copy_until: Millis,
+    pub(super) wants_copy_until: Option<Millis>,
     pub(super) reads: VecDeque<PendingRead>,
     /// The highest acknowledged sequence. A replica must confirm it to become in sync.
     pub(super) acknowledged: u64,
@@ -67,6 +67,21 @@ impl Primary {
     /// Returns the number of in-sync copies, including the primary.
     pub(super) fn in_sync(&self) -> usize {
         1 + self.copies.iter().filter(|copy| copy.state.in_sync()).count()
+    }
+
+    /// Whether nothing waits, and all replicas are in sync and have the changes up to `last`.
+    pub(super) fn is_settled(&self, last: u64) -> bool {
+        let is_settled = |copy: &CopyProgress| {
+            matches!(copy.state, CopyState::InSync { demotion: None, .. })
+                && copy.flow.requested_at.is_none()
+                && !copy.wants_more(last, self.read_barrier)
+        };
+        self.serve_from == ServeFrom::Now
+            && self.wants_copy_until.is_none()
+            && self.writes.is_empty()
+            && self.reads.is_empty()
+            && self.locks.is_empty()
+            && self.copies.iter().all(is_settled)
     }
 
     /// Whether writes have to wait for copies that are being built.

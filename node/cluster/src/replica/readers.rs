@@ -116,6 +116,10 @@ impl PartitionCopy {
         }
     }
 
+    pub(crate) fn do_all_replicas_read(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.copies.iter().all(|copy| copy.read_grant().is_some()))
+    }
+
     /// Takes the grants back, for a write that replicas don't get at once (rule H7, locks). Until the readers have
     /// confirmed that, [`PartitionCopy::answer_read`] holds its replies.
     pub(crate) fn suspend_readers(&mut self, now: Millis) {

@@ -214,7 +214,7 @@ impl PartitionCopy {
                 copies: Vec::new(),
                 writes: VecDeque::new(),
                 building_since: None,
-                wants_copy_until: Millis(0),
+                wants_copy_until: None,
                 reads: VecDeque::new(),
                 // Any change that this copy has may have been acknowledged.
                 acknowledged: self.last.sequence,

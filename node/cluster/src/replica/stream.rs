@@ -288,7 +288,9 @@ impl PartitionCopy {
         let last = self.last;
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
-        reports.wanted = (now < primary.wants_copy_until).then_some(self.partition);
+        primary.wants_copy_until.take_if(|until| now >= *until);
+        reports.wanted = primary.wants_copy_until.map(|_| self.partition);
+        let has_rested = std::mem::take(&mut self.has_rested) && !mutant!("rest_counts_as_silence");
         let high_watermark = primary.high_watermark_to_send(last.sequence);
         for copy in &mut primary.copies {
             if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + CONFIRM_TIMEOUT) {
@@ -302,7 +304,7 @@ impl PartitionCopy {
                     && !mutant!("replica_keeps_the_last_changes");
             }
             let waits = copy.flow.requested_at.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
-            if !waits {
+            if !waits || has_rested {
                 copy.flow.heard_at = now;
             }
             let silent = quorum_reachable_since

@@ -303,7 +303,7 @@ pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Probl
 pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
     let mut stalled: BTreeMap<MemberName, usize> = BTreeMap::new();
     for copy in shared.partitions.iter() {
-        for name in copy.lock().stalled(STALLED_AFTER, clock.now) {
+        for name in copy.stalled(STALLED_AFTER, clock.now) {
             *stalled.entry(name.clone()).or_default() += 1;
         }
     }

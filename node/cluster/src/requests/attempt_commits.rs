@@ -44,7 +44,7 @@ impl Requests {
     /// Aborts an attempt of this member, unless it is committing.
     pub(crate) fn receive_inquiry(&self, partition: Partition, attempt: AttemptId, cx: &mut CallContext<'_>) {
         if owner_of(attempt, cx).as_ref() == Some(cx.own_name())
-            && cx.shared.partitions.get(partition).is_some()
+            && cx.shared.partitions.has(partition)
             && cx.shared.task_resources.attempts.end(attempt)
         {
             let call = Call { attempt, action: CallAction::Release };

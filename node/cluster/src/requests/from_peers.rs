@@ -26,7 +26,7 @@ impl Requests {
         let Forward { options, body, token, .. } = forward;
         let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection };
         let own_epoch = cx.shared.view.routing().epoch;
-        if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
+        if !cx.shared.partitions.has(partition) || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
         let request = Envelope { options, token: Some(token), ..self.envelope(origin, partition, body, cx.clock) };

@@ -8,7 +8,7 @@ use std::sync::{
 use arc_swap::{ArcSwap, Guard};
 use mizuya_store::{clock::Millis, partition::Partition};
 
-use super::{Assignment, Topology};
+use super::{Assignment, SyncState, Topology};
 use crate::membership::member::{MemberId, MemberName, MemberState};
 
 /// The committed topology and this member's ID in it.
@@ -26,6 +26,10 @@ pub struct Routing {
     rejoined_when: Option<Millis>,
     /// Caches [`Topology::reads_from_replicas`].
     pub reads_from_replicas: bool,
+    /// This member builds a copy.
+    pub is_receiving_copies: bool,
+    /// This member has a copy that it could drop.
+    pub(crate) has_stand_ins: bool,
     /// By partition. Each command needs its role, and the topology's assignments rarely stay in the CPU's cache.
     roles: Box<[LocalRole]>,
 }
@@ -61,8 +65,16 @@ impl Routing {
             }
         };
         let roles = topology.partitions.iter().map(role).collect();
+        let own = || {
+            topology
+                .partitions
+                .iter()
+                .filter_map(|it| Some((it, it.copies.iter().find(|copy| Some(copy.member) == me)?)))
+        };
         Self {
             me,
+            is_receiving_copies: own().any(|(_, copy)| copy.sync_state == SyncState::Building),
+            has_stand_ins: own().any(|(assignment, copy)| topology.is_expendable(assignment, copy)),
             epoch: topology.ballot.counter,
             reads_from_replicas,
             roles,

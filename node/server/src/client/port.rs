@@ -14,7 +14,7 @@ use nix::sys::{
     resource::{UsageWho, getrusage},
     time::TimeValLike,
 };
-use tokio::{sync::Semaphore, task::spawn_blocking, time::sleep};
+use tokio::{sync::Semaphore, task::spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
 use super::{gate::Gate, peers::Peers};
@@ -23,7 +23,7 @@ use crate::{
     loads::Loads,
     memory::{limit::resident, read_throttle::ReadThrottle},
     security::Security,
-    threads::{Threads, start_pulse},
+    threads::{Threads, start_pulse, until_next},
 };
 
 const MEMBERS_CHECK: Duration = Duration::from_millis(200);
@@ -121,7 +121,7 @@ impl ClientPort {
     /// Never returns.
     pub(crate) async fn check_tracking(self) {
         loop {
-            sleep(tracking::CHECK_INTERVAL).await;
+            until_next(tracking::CHECK_INTERVAL).await;
             self.shared().check_tracking();
         }
     }
@@ -130,7 +130,7 @@ impl ClientPort {
     pub(crate) async fn balance(self) {
         let mut balancer = Balancer::default();
         loop {
-            sleep(balance::CHECK_EVERY).await;
+            until_next(balance::CHECK_EVERY).await;
             balancer.check(self.shared());
         }
     }
@@ -151,7 +151,7 @@ impl ClientPort {
     pub(crate) async fn keep_counters(self) {
         let mut informed = Vec::new();
         loop {
-            sleep(MEMBERS_CHECK).await;
+            until_next(MEMBERS_CHECK).await;
             let members: Vec<_> = self.context.peers.members().iter().map(|member| member.id).collect();
             if members != informed && self.share_counters().await {
                 informed = members;

@@ -23,6 +23,8 @@ pub(super) struct Defrag {
     paused_until: Instant,
     /// The waste found by the last round that moved blocks.
     former_waste: u64,
+    /// The resident bytes and the entries' bytes at the start of the last round, or zeros if it has moved blocks.
+    scanned_at: [u64; 2],
 }
 
 #[derive(Default)]
@@ -43,13 +45,19 @@ pub(super) enum Slice {
 
 impl Defrag {
     pub(super) fn new() -> Self {
-        Self { round: None, paused_until: Instant::now(), former_waste: 0 }
+        Self { round: None, paused_until: Instant::now(), former_waste: 0, scanned_at: [0; 2] }
     }
 
     /// Works for one time slice, if a process with `resident` bytes needs it.
     pub(super) fn run_slice(&mut self, node: &Node, headroom: &Headroom, resident: u64) -> Slice {
-        if Headroom::may_be_fragmented(resident, node.memory().bytes()) && Instant::now() >= self.paused_until {
-            self.round.get_or_insert_default();
+        let entries = node.memory().bytes();
+        // New waste shows as fewer entries, or as more memory for the same ones.
+        let change = resident.abs_diff(self.scanned_at[0]) + entries.abs_diff(self.scanned_at[1]);
+        let may_find_more = change >= min_waste(entries) / 2 || headroom.is_short(resident);
+        let is_due = self.round.is_none() && Instant::now() >= self.paused_until;
+        if is_due && may_find_more && Headroom::may_be_fragmented(resident, entries) {
+            self.round = Some(Round::default());
+            self.scanned_at = [resident, entries];
         }
         let Some(round) = &mut self.round else { return Slice::NothingFreed };
         if !round.continue_pass(node) {
@@ -63,8 +71,9 @@ impl Defrag {
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
         let former_waste = Some(self.former_waste).filter(|_| !headroom.is_short(resident));
-        if is_worth_moving(waste, former_waste, node.memory().bytes()) {
+        if is_worth_moving(waste, former_waste, entries) {
             self.former_waste = waste;
+            self.scanned_at = [0; 2];
         } else {
             self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
             self.round = None;
@@ -78,7 +87,11 @@ impl Defrag {
 fn is_worth_moving(waste: u64, former_waste: Option<u64>, entry_bytes: u64) -> bool {
     // Some pages look sparse because other data shares them. Moving their entries again and again frees nothing.
     let is_futile = former_waste.is_some_and(|former| waste.abs_diff(former) < MIN_WASTE / 4);
-    !is_futile && waste >= MIN_WASTE.max(entry_bytes / WASTE_SHARE)
+    !is_futile && waste >= min_waste(entry_bytes)
+}
+
+fn min_waste(entry_bytes: u64) -> u64 {
+    MIN_WASTE.max(entry_bytes / WASTE_SHARE)
 }
 
 impl Round {

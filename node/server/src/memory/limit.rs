@@ -6,9 +6,11 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::Path,
+    sync::LazyLock,
 };
 
 use mizuya_settings::memory::{ENTRIES_PERCENT, entries_budget};
+use nix::unistd::{SysconfVar, sysconf};
 
 /// Minimum allowance for memory other than entries when there is no container limit. An idle node uses 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;
@@ -126,19 +128,23 @@ impl CgroupLimit {
 
 /// Returns the resident set size in bytes, including the executable and mapped files.
 pub(crate) fn resident() -> u64 {
-    status_line("VmRSS:")
+    resident_and_shared()[0]
 }
 
-/// Returns the anonymous resident memory in bytes, which the kernel can't reclaim. Takes about 5 µs.
+/// Returns the anonymous resident memory in bytes, which the kernel can't reclaim.
 pub(crate) fn resident_anonymous() -> u64 {
-    status_line("RssAnon:")
+    let [resident, shared] = resident_and_shared();
+    resident.saturating_sub(shared)
 }
 
-fn status_line(name: &str) -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-    let kibibytes = line.split_ascii_whitespace().next().and_then(|number| number.parse::<u64>().ok());
-    kibibytes.unwrap_or(0) << 10
+/// Returns bytes, or 0 on a system without `proc(5)`. The file stays open, like those of [`CgroupLimit`].
+fn resident_and_shared() -> [u64; 2] {
+    static STATM: LazyLock<io::Result<File>> = LazyLock::new(|| File::open("/proc/self/statm"));
+    let mut text = [0; 128];
+    let length = STATM.as_ref().ok().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
+    let mut pages = str::from_utf8(&text[..length]).unwrap_or_default().split(' ').skip(1);
+    let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().unwrap_or(0) as u64;
+    [(); 2].map(|()| pages.next().and_then(|pages| pages.parse().ok()).unwrap_or(0) * page_bytes)
 }
 
 #[cfg(test)]

@@ -6,10 +6,7 @@ use mizuya_cluster::{Headroom, Shedding};
 use mizuya_session::{LogLimit, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::timeout};
 
 use super::{
     allocator::return_free_memory,
@@ -18,7 +15,10 @@ use super::{
     limit::{CgroupLimit, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
 };
-use crate::{engine::Engine, threads::Threads};
+use crate::{
+    engine::Engine,
+    threads::{Threads, until_next},
+};
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Check interval while the process is short of memory.
@@ -86,17 +86,17 @@ impl Watch {
     pub(crate) async fn run(mut self, shed_clients: impl Fn(Shedding) -> bool) {
         loop {
             let pause = self.check(&shed_clients).await;
-            sleep(pause).await;
+            until_next(pause).await;
         }
     }
 
-    /// Runs one check, and returns the delay until the next.
+    /// Runs one check, and returns the interval of the checks.
     async fn check(&mut self, shed_clients: impl Fn(Shedding) -> bool) -> Duration {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
         self.follow_limits(resident, now);
         self.huge_pages
-            .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().peers().is_receiving_copies());
+            .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().routing().is_receiving_copies);
         let is_short = self.headroom.is_short(resident);
         let grew = self.headroom.is_growth(resident.saturating_sub(self.held));
         let is_due = now >= self.returned + RETURN_EVERY;

@@ -9,7 +9,7 @@ use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
-    time::{self, MissedTickBehavior},
+    time,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ use crate::{
     memory::{self, read_throttle::ReadThrottle},
     peer::{self, PeerPort},
     security::{SecurityError, refusals::Refusals},
-    threads::Threads,
+    threads::{Threads, until_next},
     volume,
 };
 
@@ -225,7 +225,7 @@ impl Server {
         let mut access_files = AccessFiles::new(gate, &running);
         self.spawn(async move {
             loop {
-                time::sleep(RELOAD_INTERVAL).await;
+                until_next(RELOAD_INTERVAL).await;
                 if let Some(settings) = reloader.as_mut().and_then(Reloader::poll) {
                     port.loads().configure(settings);
                     engine.set_rules(settings);
@@ -345,17 +345,10 @@ enum OnHang {
     StopHeartbeats,
 }
 
-fn ticks() -> time::Interval {
-    let mut ticks = time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    ticks
-}
-
 /// Sends heartbeats as long as the connection threads make progress. Never returns.
 async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHang) {
-    let mut ticks = ticks();
     loop {
-        ticks.tick().await;
+        until_next(TICK).await;
         if threads.longest_stall() < HANGS_AFTER {
             engine.tick_control();
         } else if matches!(on_hang, OnHang::Exit) {
@@ -370,9 +363,8 @@ async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHan
 /// Runs the timers of partitions and requests. Never returns.
 async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
     let engine = clients.engine();
-    let mut ticks = ticks();
     for count in 0_u64.. {
-        ticks.tick().await;
+        until_next(TICK).await;
         if count % TICKS_PER_USAGE_UPDATE == 0 {
             engine.node().reports().set_usage(ProcessUsage {
                 connections: clients.shared().connection_count(),

@@ -17,6 +17,8 @@
 
 mod shrink;
 
+use std::cell::LazyCell;
+
 use mizuya_store::{
     clock::Clock,
     commands::{Args, Changes},
@@ -279,13 +281,15 @@ impl Partitions {
 
     // ---- in each tick
 
-    /// Evicts until entries fit their budget, which may have been lowered or exceeded by replicas.
-    pub(crate) fn evict_excess(&self, cx: &mut EvictionContext<'_>) {
+    /// Evicts until entries fit their budget, which may have been lowered or exceeded by replicas. Without
+    /// `has_changes` in any partition, the tickets stay as they are.
+    pub(crate) fn evict_excess(&self, has_changes: bool, cx: &mut EvictionContext<'_>) {
         let mut history = self.eviction.history.lock();
         history.observe(self.account.bytes(), self.account.budget(), cx.clock.now);
         // Even a node with plenty of free memory advances its window occasionally, because its replicas may ask it to
         // evict old entries.
-        if self.account.bytes() < self.account.budget() / 2 && !history.is_window_due(cx.clock.now) {
+        let is_settled = !has_changes && self.account.excess() == 0;
+        if (is_settled || self.account.bytes() < self.account.budget() / 2) && !history.is_window_due(cx.clock.now) {
             return;
         }
         drop(history);
@@ -303,11 +307,10 @@ impl Partitions {
         let mut history = self.eviction.history.lock();
         let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
         self.eviction.schedule_deal(self.account.bytes() + generation);
-        history.written += self.iter().map(|copy| copy.lock().store.accounting.take_written()).sum::<u64>();
+        history.written += self.iter().map(|mut copy| copy.store.accounting.take_written()).sum::<u64>();
         let window = mutant!("new_entries_are_evicted_like_others", self.account.budget() / WINDOW_SHARE, 0);
         let mut dead_bytes = 0;
-        let weights = self.iter().map(|copy| {
-            let mut copy = copy.lock();
+        let weights = self.iter().map(|mut copy| {
             dead_bytes += copy.store.dead_bytes(cx.clock.now, mix(cx.random));
             copy.store.accounting.advance_window(history.written, window);
             let by_victims = Victims::ALL.map(|victims| copy.store.eviction_weight(victims));
@@ -318,22 +321,23 @@ impl Partitions {
     }
 
     /// Evicts until each group of keys is below its limit. Writes don't do this, because their partition may have no
-    /// other entry of the group. `nonempty_partitions` is the number of partitions with entries on this node.
-    pub(crate) fn enforce_quotas(&self, nonempty_partitions: usize, cx: &mut EvictionContext<'_>) {
+    /// other entry of the group.
+    pub(crate) fn enforce_quotas(&self, cx: &mut EvictionContext<'_>) {
         let quotas = self.protection.quotas();
         let mut searched = MAX_ENTRIES_PER_TICK;
-        let first = (cx.random % self.replicas.len() as u64) as usize;
-        for number in first..first + self.replicas.len() {
+        let nonempty_partitions = LazyCell::new(|| self.iter().filter(|copy| !copy.store.is_empty()).count());
+        for partition in self.all_from(cx.random) {
             if searched == 0 || !quotas.are_exceeded() {
                 return;
             }
-            let mut copy = self.replicas[number % self.replicas.len()].lock();
+            let nonempty_partitions = *nonempty_partitions;
+            let mut copy = self.lock(partition);
             let is_served = copy.is_primary() && copy.begin_serving(cx.clock.now) == ServingState::Serving;
             if !is_served || !quotas.are_counted_by(&copy.store) || !copy.has_log_capacity(self.log_limit()) {
                 continue;
             }
             let mut wanted = quotas.surplus(&copy.store, nonempty_partitions);
-            let random = cx.random.wrapping_add(number as u64);
+            let random = cx.random.wrapping_add(partition.0.into());
             let evict = |copy: &mut PartitionCopy| copy.evict_groups(&mut wanted, &mut searched, random);
             let before = copy.store.bytes();
             let evicted = self.accounted(&mut copy, evict);

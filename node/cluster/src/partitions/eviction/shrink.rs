@@ -28,14 +28,12 @@ impl Partitions {
         if self.frees_instead_of(plan.own) {
             return true;
         }
-        let sizes = self.iter().map(|copy| copy.lock().store.evictable_bytes(Victims::Unprotected));
+        let sizes = self.iter().map(|copy| copy.store.evictable_bytes(Victims::Unprotected));
         let target = common_size(sizes.collect(), excess);
         let mut to_free = excess.min(TICK_FREES);
         let mut evicted = 0;
-        let first = (cx.random % self.replicas.len() as u64) as usize;
-        for number in first..first + self.replicas.len() {
-            let mut copy = self.replicas[number % self.replicas.len()].lock();
-            let partition = copy.partition();
+        for partition in self.all_from(cx.random) {
+            let mut copy = self.lock(partition);
             while to_free > 0 && evicted < MOST_EVICTED {
                 let surplus = copy.store.evictable_bytes(Victims::Unprotected).saturating_sub(target);
                 if surplus == 0 {

@@ -86,7 +86,7 @@ impl<'a> BatchRun<'a> {
             && let Some(batched) = BatchedCommand::read(&mut input)
         {
             let command = command_table::lookup(&batched.args).ok();
-            let command = command.filter(|_| partitions.get(batched.partition).is_some());
+            let command = command.filter(|_| partitions.has(batched.partition));
             let hint =
                 command.and_then(|command| partitions.hint_for(command, self.batch.options.database, &batched.args));
             group.push(Received { batched, command, hint, rest: input });

@@ -54,12 +54,19 @@ pub(crate) fn try_local_read(
     if command.id == CommandId::Mget {
         let keys = args[1..].iter().map(|key| (Key::at(key, None), 0));
         return options.database.is_default()
-            && write_list(&mut [shared.partitions.lock(partition)], keys, ListPart::Whole, now, writer, shared);
+            && write_list(
+                &mut [shared.partitions.lock_to_read(partition)],
+                keys,
+                ListPart::Whole,
+                now,
+                writer,
+                shared,
+            );
     }
     let default_map = &shared.partitions.default_map[..];
     let map = mutant!("fast_get_ignores_the_database", options.database.map(default_map), default_map);
     let key = Key::at(args[1], hint);
-    let mut copy = shared.partitions.lock(partition);
+    let mut copy = shared.partitions.lock_to_read(partition);
     let may_read = if is_primary { can_serve(&mut copy, now, shared) } else { may_read_replica(&copy, now, shared) };
     if !may_read
         || !needs_no_other_copy(&copy, map, key, now, shared) && !mutant!("fast_path_ignores_the_read_quorum")
@@ -87,6 +94,7 @@ pub(crate) fn try_local_read(
     copy.counts.count_read(found == Lookup::Hit);
     if !is_primary {
         copy.record_hit(map, key);
+        shared.partitions.end_rest(&copy);
     }
     true
 }
@@ -117,7 +125,7 @@ pub(crate) fn try_local_mget(
     let mut last = None;
     for (partition, at) in order {
         if last.replace(partition) != Some(partition) {
-            copies.push(partitions.lock(partition));
+            copies.push(partitions.lock_to_read(partition));
         }
         let place = copies.len() - 1;
         sought[at].1 = place;
@@ -174,7 +182,10 @@ fn write_list<'a>(
             writer.nil();
         }
         copy.counts.count_read(found != Lookup::Miss);
-        copy.record_hit(map, key);
+        if !copy.is_primary() {
+            copy.record_hit(map, key);
+            shared.partitions.end_rest(copy);
+        }
     }
     true
 }

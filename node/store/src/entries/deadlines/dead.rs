@@ -30,6 +30,14 @@ impl Store {
         Millis((now.0 >> TICK_BITS << TICK_BITS).saturating_sub(1))
     }
 
+    /// Returns a time before which nothing is dead, or `None` if nothing will die.
+    pub fn first_death(&self) -> Option<Millis> {
+        let entry =
+            self.deadlines.due(None, Millis(u64::MAX)).next().map(|(tick, _)| Millis(u64::from(tick) << TICK_BITS));
+        let invalidation = (!self.invalidated.is_empty()).then_some(Millis(0));
+        [entry, self.field_deadlines.first(), invalidation].into_iter().flatten().min()
+    }
+
     /// Returns up to `limit` expired entries for the caller to remove, as (map, key). Cheap if there are none. A call
     /// skips a limited number of entries that expire within the next 64 ms, and the next call continues after them.
     pub fn expired(&mut self, now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {

@@ -38,6 +38,10 @@ impl FieldDeadlines {
         }
     }
 
+    pub(super) fn first(&self) -> Option<Millis> {
+        self.soonest_first.first().map(|(deadline, _)| *deadline)
+    }
+
     /// Positions of the hashes that have expired fields.
     pub(crate) fn due(&self, now: Millis) -> impl Iterator<Item = u64> {
         self.soonest_first.range(..(now, 0)).map(|(_, position)| *position)

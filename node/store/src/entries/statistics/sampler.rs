@@ -2,7 +2,7 @@
 //!
 //! The sample is the keys whose hash is below a threshold (Waldspurger and others: "Efficient MRC construction with
 //! SHARDS"). A command on another key pays one comparison. Accesses are buffered here under the partition's lock until
-//! the next tick, so commands share no lock for them.
+//! the node collects them, so commands share no lock for them.
 
 use crate::{
     clock::Millis,
@@ -14,7 +14,7 @@ use crate::{
 
 /// Maximum buffered accesses. Further ones are dropped; at such a rate the threshold is about to fall.
 const MAX_WAITING: usize = 4096;
-/// Buffer capacity that a partition keeps for the next tick's samples, so that most of them need no allocation.
+/// Buffer capacity that a partition keeps for the next samples, so that most of them need no allocation.
 pub(super) const KEPT_CAPACITY: usize = 4;
 
 #[derive(Default)]

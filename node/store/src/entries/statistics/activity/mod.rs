@@ -1,6 +1,6 @@
 //! Statistics about the keys of a node's primaries: the hottest, the largest, and counters for each prefix.
 //!
-//! Rates and counters come from the sampled [events](super::key_events) of each tick. Sizes come from a census of a
+//! Rates and counters come from the sampled [events](super::key_events). Sizes come from a census of a
 //! sample of entries, which is taken only when a report is requested.
 
 mod hot_keys;
@@ -40,7 +40,7 @@ const CENSUS_ENTRIES: usize = 16_384;
 /// Maximum stride of a census, so that it iterates over few entries that it doesn't count.
 const MAX_CENSUS_STEP: usize = 16;
 
-/// In each tick call [`Self::collect`] or [`Self::exclude`] for each partition, and then [`Self::update`].
+/// About ten times a second, call [`Self::collect`] or [`Self::exclude`] for each partition, and then [`Self::update`].
 #[derive(Default)]
 pub struct KeyStatistics {
     events: Vec<KeyEvent>,

@@ -39,7 +39,7 @@ pub const PRESENT: usize = 2;
 /// Entries of all miniatures together. They take less than 1 MiB.
 const MAX_ENTRIES: usize = 28_000;
 /// Maximum accesses that are replayed per second.
-const MAX_RATE: usize = 20_000;
+const MAX_RATE: usize = 5000;
 /// The threshold that samples all keys, and the lowest one.
 const ALL_KEYS: u64 = 1 << HASH_BITS;
 const MIN_THRESHOLD: u64 = ALL_KEYS >> 24;
@@ -111,7 +111,7 @@ pub struct Capacity {
     pub entries: usize,
 }
 
-/// All miniatures of a node. In each tick call [`Miniatures::prepare`], then [`Miniatures::collect`] or
+/// All miniatures of a node. About ten times a second, call [`Miniatures::prepare`], then [`Miniatures::collect`] or
 /// [`Miniatures::exclude`] for each partition, and then [`Miniatures::replay`].
 pub struct Miniatures {
     by_size: [Miniature; SIZES],
@@ -276,8 +276,8 @@ impl Miniatures {
         let mut samples = std::mem::take(&mut self.samples);
         samples.retain(|(_, sample)| sample.hash < self.threshold);
         self.rate.present += samples.len();
-        // One tick may bring far more than a second's worth of accesses. The excess is not replayed.
-        for (partition, sample) in samples.iter().take(MAX_RATE / 4) {
+        // One call may bring far more than a second's worth of accesses. The excess is not replayed.
+        for (partition, sample) in samples.iter().take(MAX_RATE) {
             self.replay_sample(*partition, *sample, time);
         }
         if self.rate.present > MAX_RATE && !samples.is_empty() {
