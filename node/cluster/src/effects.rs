@@ -88,8 +88,8 @@ fn add_once(peers: &mut Vec<MemberName>, peer: &MemberName) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LongReply {
     /// The peer buffers this many bytes; request them with
-    /// [`RequestsApi::fetch_reply`](crate::api::RequestsApi::fetch_reply) and this id. A later `Remote` for the same
-    /// request, with a higher id, replaces this one.
+    /// [`RequestsApi::fetch_reply`](crate::api::RequestsApi::fetch_reply) and this id. If the reply is lost before its
+    /// first piece, the request gets an error.
     Remote { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },

@@ -117,17 +117,6 @@ enum Source {
     Failed(Reply),
 }
 
-impl Source {
-    fn new(reply: PartReply, is_list: bool) -> Self {
-        match reply {
-            PartReply::Here(error) if error.is_error() => Self::Failed(error),
-            PartReply::Here(Reply::Array(values)) if is_list => Self::Here(values.into_iter()),
-            PartReply::Here(value) => Self::Here(vec![value].into_iter()),
-            PartReply::Remote(remote) => Self::Remote(RemoteReply { has_list_header: is_list, ..remote }),
-        }
-    }
-}
-
 impl LongReply {
     /// Builds the reply once all parts are answered. A failed part's error becomes the whole reply. If the client has
     /// already received some of a list, the error takes the place of each of the part's values instead.
@@ -138,9 +127,12 @@ impl LongReply {
         if mutant!("long_reply_ignores_the_positions") {
             order.sort_unstable();
         }
-        let source = |part| match Source::new(part, is_list) {
-            Source::Failed(error) if !is_begun => Err(error),
-            source => Ok(source),
+        let source = |part| match part {
+            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Failed(error)),
+            PartReply::Here(error) if error.is_error() => Err(error),
+            PartReply::Here(Reply::Array(values)) => Ok(Source::Here(values.into_iter())),
+            PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
+            PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..remote })),
         };
         Ok(Self {
             parts: parts.into_iter().map(source).collect::<Result<_, _>>()?,
@@ -164,12 +156,11 @@ impl LongReply {
         })
     }
 
-    /// Replaces a part's reply, because the member that buffered the first reply is gone. Returns `reply` if that part
-    /// is not buffered.
-    pub(crate) fn replace(&mut self, part: usize, reply: PartReply) -> Option<PartReply> {
-        let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) else { return Some(reply) };
-        *source = Source::new(reply, self.is_list);
-        None
+    /// Fails a part, because the member that buffered its reply has dropped it or is gone.
+    pub(crate) fn fail(&mut self, part: usize, error: Reply) {
+        if let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) {
+            *source = Source::Failed(error);
+        }
     }
 
     pub(crate) fn receive(&mut self, id: u64, bytes: &[u8]) {
@@ -336,13 +327,13 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_could_not_be_read_again_is_not_taken_for_missing_keys() {
+    fn a_part_that_is_lost_is_not_taken_for_missing_keys() {
         let orders = [([0, 1, 1], "*3\r\n:1\r\n-NO\r\n-NO\r\n"), ([1, 1, 0], "-NO\r\n")];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
             let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];
             let mut reply = LongReply::new(parts, list(&order)).unwrap();
-            reply.replace(1, PartReply::Here(Reply::error("NO")));
+            reply.fail(1, Reply::error("NO"));
             assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, expected);
         }
     }

@@ -284,11 +284,11 @@ impl ReplyQueue {
     /// Stores the reply to a part, and writes the replies that are now in order. Ignores duplicate and unknown replies.
     /// Returns the ids of the buffered replies that other members can discard, because their request has failed.
     pub(crate) fn receive(&mut self, id: RequestId, reply: PartReply, stats: &CommandStats) -> Vec<u64> {
-        let Some(index) = self.index(id.request) else { return Vec::from_iter(reply.remote_id()) };
+        let Some(index) = self.index(id.request) else { return Vec::new() };
         let entry = &mut self.queue[index];
         let part = id.part as usize;
         self.remote_bytes += reply.remote_bytes();
-        let ignored = match &mut entry.state {
+        match &mut entry.state {
             ReplyState::Single(request) => {
                 self.awaited.answered(request.partition);
                 self.unanswered -= request.weight;
@@ -307,15 +307,19 @@ impl ReplyQueue {
                     parts.partitions.get(part).into_iter().for_each(|partition| self.awaited.answered(*partition));
                     return self.merge_if_answered(index, stats);
                 }
-                // The member that buffered the first reply has failed.
-                Some(Some(place @ PartReply::Remote(_))) => Some(std::mem::replace(place, reply)),
-                _ => Some(reply),
+                // An error: the member that buffered the reply has dropped it, or is gone.
+                Some(Some(place @ PartReply::Remote(_))) => *place = reply,
+                _ => {}
             },
-            ReplyState::Long(long) => long.replace(part, reply),
-            ReplyState::Ready(_) => Some(reply),
-        };
+            ReplyState::Long(long) => {
+                if let PartReply::Here(error) = reply {
+                    long.fail(part, error);
+                }
+            }
+            ReplyState::Ready(_) => {}
+        }
         self.count_remote_bytes();
-        ignored.iter().filter_map(PartReply::remote_id).collect()
+        Vec::new()
     }
 
     /// Handles an event of a reply that another member buffers. Returns what [`ReplyQueue::receive`] does.

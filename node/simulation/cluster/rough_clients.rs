@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use mizuya_store::resp::Reply;
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::{Caller, Cluster};
+use super::{Caller, Cluster, sockets::Socket};
 use crate::{
     invariants::{
         linearizable, one_topology, planned_changes_lose_nothing, planned_changes_refuse_nothing, strictly_serializable,
@@ -17,7 +17,7 @@ use crate::{
         resp::{encode, take_reply},
         sessions::{CHANNEL, Request, SessionLoad},
     },
-    world::{Event, Violation},
+    world::{Cut, Event, Violation},
 };
 
 const CLIENTS: usize = 4;
@@ -46,8 +46,8 @@ pub(crate) struct RoughClients {
     left: Vec<u64>,
     /// The hosts at both ends, and until when it is slow.
     slow_link: Option<(usize, usize, u64)>,
-    /// The number of processes at the last step.
-    running: usize,
+    /// Likewise, for a link that carries no streams.
+    cut: Option<(usize, usize, u64)>,
     is_active: bool,
 }
 
@@ -79,7 +79,7 @@ impl Cluster {
             clients: Default::default(),
             left: Vec::new(),
             slow_link: None,
-            running: 0,
+            cut: None,
             is_active: true,
         });
     }
@@ -104,11 +104,8 @@ impl Cluster {
             }
             self.send_some(client);
         }
-        if let Some((from, to, _)) = all.slow_link.take_if(|(_, _, until)| self.world.now >= *until) {
-            self.world.network.extra_delay[from][to] -= SLOW_LINK;
-        }
+        self.mend_links(&mut all, self.world.now);
         if all.is_active {
-            self.write_across_a_failure(&mut all);
             self.disturb_clients(&mut all);
         }
         self.rough_clients = Some(all);
@@ -116,27 +113,39 @@ impl Cluster {
         self.world.schedule(at, Event::RoughClients);
     }
 
-    /// When a node has just ended, lets an idle client write all keys in one command and give up soon. So some parts
-    /// are executed, while others wait for a new primary (rule C8, not executed).
-    fn write_across_a_failure(&mut self, all: &mut RoughClients) {
-        let running = self.nodes.processes().count();
-        if std::mem::replace(&mut all.running, running) <= running {
-            return;
-        }
-        let is_open = |client: &Client| self.sockets.get(client.socket).is_usable();
-        let Some(client) = all.clients.iter_mut().flatten().find(|it| it.requests.is_empty() && is_open(it)) else {
-            return;
-        };
-        client.requests.push_back(Some(all.load.write_all(client.socket, self.world.now, &mut client.unsent)));
-        client.timeout = Some(SHORT_PAUSES.start + 40);
+    /// Cuts an idle client's node from another one for a moment. The client writes all keys in one command, and gives
+    /// up while some parts are executed and others are queued (rule C8, not executed).
+    fn write_across_a_cut(&mut self, to: usize, all: &mut RoughClients) {
+        let now = self.world.now;
+        let is_suitable =
+            |socket: &Socket| socket.host != to && socket.is_usable() && socket.kernel.closed_by_client.is_none();
+        let is_idle = |client: &&mut Client| client.requests.is_empty() && is_suitable(self.sockets.get(client.socket));
+        let Some(client) = all.clients.iter_mut().flatten().find(is_idle) else { return };
+        let from = self.sockets.get(client.socket).host;
+        self.world.network.block(from, to, Cut::Streams);
+        self.break_stream(from, to);
+        all.cut = Some((from, to, now + SHORT_PAUSES.end));
+        client.requests.push_back(Some(all.load.write_all(client.socket, now, &mut client.unsent)));
+        self.send_bytes(client.socket, &client.unsent.split());
+        client.timeout = Some(SHORT_PAUSES.start);
         client.reads_on = true;
+    }
+
+    /// Ends the slow link and the cut, if they last no longer than `until`.
+    fn mend_links(&mut self, all: &mut RoughClients, until: u64) {
+        if let Some((from, to, _)) = all.slow_link.take_if(|(_, _, end)| *end <= until) {
+            self.world.network.extra_delay[from][to] -= SLOW_LINK;
+        }
+        if let Some((from, to, _)) = all.cut.take_if(|(_, _, end)| *end <= until) {
+            self.unblock(from, to, Cut::Streams);
+        }
     }
 
     /// At times, brings about a case that the cluster's own faults rarely reach.
     fn disturb_clients(&mut self, all: &mut RoughClients) {
         let now = self.world.now;
         let choice = self.world.rng.random_range(0..300);
-        let Some(host) = (choice < 4).then(|| self.random_node()).flatten() else { return };
+        let Some(host) = (choice < 5).then(|| self.random_node()).flatten() else { return };
         match choice {
             0 => self.send_and_leave(host, &mut all.left),
             1 if self.fault_model == FaultModel::Linearizable && self.is_calm() => {
@@ -154,6 +163,9 @@ impl Cluster {
                 };
                 self.world.network.extra_delay[host][to] += SLOW_LINK;
                 all.slow_link = Some((host, to, now + 10 * SLOW_LINK));
+            }
+            4 if self.fault_model == FaultModel::Linearizable && all.cut.is_none() && self.is_calm() => {
+                self.write_across_a_cut(host, all)
             }
             _ => {}
         }
@@ -249,7 +261,7 @@ impl Cluster {
 
     fn refuses_nothing(&self, host: usize) -> bool {
         self.fault_model == FaultModel::PlannedOnly
-            && (self.spec.read_quorum.max(self.spec.write_quorum) as usize) < self.spec.members
+            && self.spec.read_quorum.max(self.spec.write_quorum) == 1
             && self.nodes.process(host).is_some_and(|process| process.port.admits())
             && self.is_calm()
     }
@@ -332,7 +344,9 @@ impl Cluster {
         all.load.stop();
         let is_idle = |all: &RoughClients| all.clients.iter().flatten().all(|client| client.requests.is_empty());
         let are_idle = self.run_until(ANSWER_TIMEOUT, |cluster| cluster.rough_clients.as_ref().is_some_and(is_idle));
-        let Some(RoughClients { load, clients, left, .. }) = self.rough_clients.take() else { return };
+        let Some(mut all) = self.rough_clients.take() else { return };
+        self.mend_links(&mut all, u64::MAX);
+        let RoughClients { load, clients, left, .. } = all;
         clients.iter().flatten().for_each(|client| self.close_socket(client.socket));
         if !are_idle {
             let open: Vec<_> = clients.iter().flatten().map(|client| (client.socket, &client.requests)).collect();
@@ -346,7 +360,7 @@ impl Cluster {
 
     fn check_left_pipelines(&mut self, sockets: &[u64]) {
         let Some(host) = self.random_node().filter(|_| !sockets.is_empty()) else { return };
-        self.run_for(1000);
+        self.run_until(ANSWER_TIMEOUT, |cluster| !sockets.iter().any(|socket| cluster.sockets.contains(*socket)));
         let counters = sockets.iter().map(|socket| format!("left:{socket}"));
         let read: Vec<Bytes> = ["MGET".to_owned()].into_iter().chain(counters).map(Bytes::from).collect();
         self.call(host, Caller::Scenario, &[&read]);

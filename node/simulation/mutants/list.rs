@@ -604,11 +604,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant("write_with_unknown_outcome_is_retried", linearizable::NAME),
     mutant("read_is_repeated_after_a_later_write", linearizable::NAME),
-    mutant("buffered_read_is_repeated_after_a_later_write", linearizable::NAME),
-    mutant(
-        "buffered_read_is_repeated_after_a_later_read",
-        "tests::forwards::a_buffered_read_is_not_repeated_once_a_later_read_is_answered",
-    ),
     mutant(
         "held_read_is_repeated_after_a_later_read",
         "tests::forwards::a_held_read_is_not_repeated_once_a_later_read_is_answered",
@@ -915,10 +910,6 @@ pub(crate) const REDUNDANT: &[(Mutant, &str)] = &[
     (
         mutant("isolated_coordinator_removes_members_at_once", no_acknowledged_write_lost::NAME),
         "no member is declared down that was heard within the suspicion time",
-    ),
-    (
-        mutant("remote_reply_is_forgotten_with_its_peer", planned_changes_refuse_nothing::NAME),
-        "clients repeat a read that is not answered in time",
     ),
     (
         mutant(

@@ -208,7 +208,7 @@ fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once
     assert_eq!(reply, Reply::Array(vec![Reply::OK, Reply::Integer(1), Reply::Integer(1), values]));
 }
 
-/// Rule M1, long replies. The list waits behind a long value, and the later write keeps its lost part from a retry.
+/// Rule M1, long replies. The list waits behind a long value while one of its parts is lost.
 #[test]
 fn no_member_keeps_its_part_of_a_list_that_has_failed() {
     let spec = ClusterSpec { total_reply_credit: 8, ..ClusterSpec::THREE_NODES };

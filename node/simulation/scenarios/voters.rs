@@ -143,12 +143,14 @@ fn former_voters_give_no_lease() {
 /// The member rejoins under a new ID, which is all that the later proposals know it by (rule T3, quorum changes).
 #[test]
 fn the_quorum_rises_although_a_rejoining_voter_misses_the_first_proposal() {
-    for awake in (0..400).step_by(10) {
-        let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 91);
+    for seed in 91..95 {
+        let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, seed);
         cluster.pause(1, 6000);
         cluster.run_for(3000);
         cluster.start(2);
-        cluster.run_for(3001 + awake);
+        cluster.run_for(2900);
+        cluster.world.network.extra_delay[0][1] = 60;
+        cluster.wait_until("a higher quorum is proposed", |c| c.trace().contains("quorum 2"));
         cluster.pause(1, 6000);
         cluster.run_for(6000);
         cluster.wait_until_healthy();

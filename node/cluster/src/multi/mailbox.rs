@@ -144,7 +144,7 @@ impl Mailbox {
     }
 
     /// Replaces a slot that has no reply yet, and returns whether it did. This may happen twice for one slot, because
-    /// the node resends a read if its primary is lost.
+    /// an error replaces a remote reply that is lost.
     fn fill(&mut self, part: u32, new: Slot) -> bool {
         let Some(slot) = self.slot(part).filter(|slot| !matches!(slot, Slot::Here(_))) else { return false };
         let was_pending = slot.is_pending();

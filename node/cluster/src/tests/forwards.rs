@@ -369,18 +369,15 @@ fn a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_r
 }
 
 #[test]
-fn a_buffered_read_is_not_repeated_once_a_later_read_is_answered() {
-    for (later, is_repeated) in [("GET", true), ("STRLEN", false)] {
-        let mut net = Net::new(3, MemberQuorum::Auto);
-        let partition = net.held_by(2, 1);
-        let mut effects = Effects::default();
-        assert_eq!(net.call(2, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
-        net.submit(0, partition, 1, &["GET", "key"], &mut effects);
-        net.submit(0, partition, 2, &[later, "key"], &mut effects);
-        while net.carry(&mut effects) > 0 {}
-        let failed = net.cut_one_way(0, 2).replies;
-        assert_eq!(failed.is_empty(), is_repeated, "{later}: {failed:?}");
-    }
+fn a_buffered_read_is_not_repeated() {
+    let mut net = Net::new(3, MemberQuorum::Auto);
+    let partition = net.held_by(2, 1);
+    let mut effects = Effects::default();
+    assert_eq!(net.call(2, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
+    net.submit(0, partition, 1, &["GET", "key"], &mut effects);
+    while net.carry(&mut effects) > 0 {}
+    let failed = net.cut_one_way(0, 2).replies;
+    assert!(matches!(&failed[..], [(_, error)] if error.promises_no_effect()), "{failed:?}");
 }
 
 #[test]

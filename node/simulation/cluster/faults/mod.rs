@@ -95,6 +95,8 @@ pub(crate) struct Faults {
     next_host: usize,
     /// Hosts on which nothing can start.
     pub(crate) absent: BTreeSet<usize>,
+    /// When the fault `broken stream` was last injected.
+    pub(crate) last_broken_stream: Option<u64>,
     /// Set by scenarios that restart crashed nodes themselves.
     pub(crate) no_automatic_restarts: bool,
     /// Set by scenarios in which a slow or broken link must stay the only path. Offers to relay are lost then.
@@ -111,6 +113,7 @@ impl Faults {
             last_change: 0,
             next_host: members,
             absent: BTreeSet::new(),
+            last_broken_stream: None,
             no_automatic_restarts: false,
             no_relays: false,
         }

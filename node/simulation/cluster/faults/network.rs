@@ -118,6 +118,7 @@ impl Cluster {
 
     /// Breaks one stream, or all streams at the same time.
     pub(super) fn broken_streams(&mut self) -> bool {
+        self.faults.last_broken_stream = Some(self.world.now);
         let streams = self.world.network.open_streams();
         if streams.is_empty() {
             return false;

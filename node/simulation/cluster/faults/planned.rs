@@ -148,13 +148,18 @@ impl Cluster {
         }
     }
 
+    /// Closes a node's client port, and returns whether its own clients and those of other nodes have their replies.
+    fn has_finished_replies(&mut self, host: usize) -> bool {
+        self.drain_sockets(host) && !self.nodes.node(host).is_some_and(|node| node.admin().holds_long_replies())
+    }
+
     /// Advances a restart. Returns `None` when it is done.
     pub(super) fn step_restart(&mut self, mut restart: Restart) -> Option<Restart> {
         let host = restart.host;
         let now = self.world.now;
         let progress = self.nodes.node(host)?.admin().leave_progress();
         match restart.leaving_since {
-            None if progress.drained && self.drain_sockets(host) || now >= restart.deadline => {
+            None if progress.drained && self.has_finished_replies(host) || now >= restart.deadline => {
                 self.finish_leave(host);
                 restart.leaving_since = Some(now);
             }
@@ -193,7 +198,7 @@ impl Cluster {
                 return None;
             }
         } else if self.nodes.process(host)?.is_port_closed {
-            if self.drain_sockets(host) && progress.drained {
+            if self.has_finished_replies(host) && progress.drained {
                 self.finish_leave(host);
                 departure.leaving_since = Some(now);
             }

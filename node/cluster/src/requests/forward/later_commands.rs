@@ -13,7 +13,7 @@ use crate::{protocol::origin::Sender, requests::Envelope};
 const MAX_COMMANDS: usize = 16_384;
 
 /// The last forward of each sender and partition that rules out retrying earlier ones: a write that was sent while
-/// other forwards were unanswered, or a read that was answered while earlier replies may have been buffered or held.
+/// other forwards were unanswered, or a read that was answered while earlier replies may have been held.
 #[derive(Default)]
 pub(super) struct LaterCommands {
     last: HashMap<(Sender, Partition), u64>,

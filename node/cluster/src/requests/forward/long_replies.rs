@@ -18,18 +18,16 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use mizuya_store::version::PartitionEpoch;
+use mizuya_store::commands::Access;
 
-use super::later_commands::LaterCommands;
 use crate::{
-    call::{CallContext, Shared},
+    call::Shared,
     effects::{Effects, LongReply},
     membership::member::MemberName,
     protocol::{
         message::Message,
         origin::{RequestId, WHOLE_REPLY},
     },
-    requests::Envelope,
 };
 
 /// Bounds of the credit for one reply.
@@ -79,11 +77,9 @@ impl ReplyCredits {
 
 /// A long reply that another member buffers for a client of this member.
 pub(crate) struct RemoteReply {
-    pub(crate) request: Envelope,
     pub(crate) request_id: RequestId,
+    pub(crate) access: Access,
     pub(super) via: MemberName,
-    /// The partition's epoch when the request was sent.
-    pub(crate) since: PartitionEpoch,
     /// Bytes that have not arrived.
     pub(crate) rest: u64,
     /// The client may have received a part of the reply.
@@ -97,39 +93,16 @@ pub(crate) struct RemoteReplies {
 }
 
 impl RemoteReplies {
-    /// Whether a reply to the forward with this id overtakes a buffered one.
-    pub(super) fn is_overtaken_by(&self, id: u64) -> bool {
-        self.oldest().is_some_and(|oldest| oldest < id) && !mutant!("buffered_read_is_repeated_after_a_later_read")
-    }
-
-    pub(super) fn oldest(&self) -> Option<u64> {
-        self.replies.first_key_value().map(|(id, _)| *id)
-    }
-
-    /// Removes the replies of a member that has failed. Returns the requests of which the client has seen no reply, and
-    /// whether each may be retried.
-    pub(super) fn lose(
-        &mut self,
-        peer: &MemberName,
-        later_commands: &LaterCommands,
-        cx: &mut CallContext<'_>,
-    ) -> Vec<(bool, Envelope)> {
-        let routing = cx.shared.view.routing();
-        let mut unseen = Vec::new();
+    /// Fails the replies of a member that has failed. Their reads are not retried, because their connections have gone
+    /// on (rule F2, order of commands).
+    pub(super) fn lose(&mut self, peer: &MemberName, effects: &mut Effects) {
         for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
             if reply.is_begun {
-                cx.effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
-            } else if !mutant!("remote_reply_is_forgotten_with_its_peer") {
-                // Another primary, such as this member, may have executed later writes without a forward.
-                let partition = reply.request.partition;
-                let topology = routing.topology.as_ref();
-                let is_same = topology.is_some_and(|topology| topology.assignment(partition).epoch == reply.since);
-                let may_repeat = later_commands.may_repeat(id, &reply.request)
-                    || mutant!("buffered_read_is_repeated_after_a_later_write");
-                unseen.push((is_same && may_repeat, reply.request));
+                effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
+            } else {
+                effects.replies.push((reply.request_id, LongReply::lost(reply.access)));
             }
         }
-        unseen
     }
 
     pub(crate) fn receive_piece(&mut self, id: u64, bytes: Bytes, effects: &mut Effects) {

@@ -15,7 +15,6 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::{
     commands::{Access, request::CallAction},
-    partition::Partition,
     version::PartitionEpoch,
 };
 use parking_lot::Mutex;
@@ -125,7 +124,8 @@ impl Forwarder<'_> {
             return Err(request);
         }
         forwards.last_id = id;
-        if request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
+        // A read of this partition may be in flight, and is now unsafe to retry.
+        if request.access() == Access::Write && self.queues.has_forwards(*partition) {
             forwards.later_commands.add(id, origin.sender(), *partition);
         }
         cx.effects.wake_peer(&via);
@@ -134,15 +134,10 @@ impl Forwarder<'_> {
             self.queues.forwarded(*partition, is_direct.then_some(&via));
         }
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        let former = forwards.open.insert(id, OpenForward { request, via, since, deadline, read, reply_credit });
+        let former = forwards.open.insert(id, OpenForward { request, via, deadline, read, reply_credit });
         debug_assert!(former.is_none(), "rule F1: two forwards have the id {id}");
         forwards.check_invariants();
         Ok(())
-    }
-
-    /// Whether a read of this partition may be in flight. Forwarding a write now would make that read unsafe to retry.
-    fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
-        self.queues.has_forwards(partition) || forwards.remote.oldest().is_some()
     }
 
     /// Returns the primary, or a relay if the primary is unreachable (rule F3, relayed commands), or `None` if there
@@ -188,7 +183,7 @@ impl Forwarder<'_> {
     pub(super) fn register_in_flight(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
         for (entry, index) in commands.entries.iter().zip(0..) {
             if entry.command.access == Access::Write
-                && self.may_follow_a_read(entry.partition, forwards)
+                && self.queues.has_forwards(entry.partition)
                 && !mutant!("read_is_repeated_after_a_write_of_its_batch")
             {
                 let sender = Sender::Connection(entry.request_id.connection);

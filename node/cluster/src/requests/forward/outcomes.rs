@@ -47,12 +47,7 @@ impl OutcomeHandler<'_> {
         cx: &mut CallContext<'_>,
     ) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
-        let open = forwards.remove(id);
-        if let Some(OpenForward { request, .. }) = &open
-            && (forwards.remote.is_overtaken_by(id) || self.may_hold(cx.shared)(request.partition))
-        {
-            forwards.later_commands.add(id, request.origin.sender(), request.partition);
-        }
+        let open = self.remove_answered(id, &mut forwards, cx.shared);
         let remote = forwards.remote.replies.remove(&id);
         drop(forwards);
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
@@ -62,9 +57,8 @@ impl OutcomeHandler<'_> {
                 cx.effects.long_replies.push((remote.request_id, LongReply::Lost { id }));
                 return None;
             }
-            let partition = remote.request.partition;
-            let was_executed = remote.request.access() == Access::Write;
-            cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
+            let reply = if remote.access == Access::Write { LongReply::lost(Access::Write) } else { reply };
+            cx.effects.replies.push((remote.request_id, reply));
             return None;
         }
         let OpenForward { request, read, .. } = open?;
@@ -80,6 +74,14 @@ impl OutcomeHandler<'_> {
         partition
     }
 
+    fn remove_answered(&self, id: u64, forwards: &mut Forwards, shared: &Shared) -> Option<OpenForward> {
+        let open = forwards.remove(id)?;
+        if self.may_hold(shared)(open.request.partition) {
+            forwards.later_commands.add(id, open.request.origin.sender(), open.request.partition);
+        }
+        Some(open)
+    }
+
     /// Returns a function that tells, for a partition with an answered forward, whether its primary may be holding the
     /// reply to another one (rule H3, dirty reads).
     fn may_hold(&self, shared: &Shared) -> impl Fn(Partition) -> bool {
@@ -91,7 +93,7 @@ impl OutcomeHandler<'_> {
     /// Handles the notice that the peer buffers a long reply of this many bytes, which the server then fetches.
     pub(crate) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
-        let OpenForward { request, via, since, read, .. } = forwards.remove(id)?;
+        let OpenForward { request, via, read, .. } = self.remove_answered(id, &mut forwards, cx.shared)?;
         let partition = request.keeps_order().then_some(request.partition);
         if let Some(read) = &read {
             self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
@@ -101,7 +103,7 @@ impl OutcomeHandler<'_> {
             forwards
                 .remote
                 .replies
-                .insert(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
+                .insert(id, RemoteReply { request_id, access: request.access(), via, rest: bytes, is_begun: false });
             cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
         }
         partition
@@ -141,7 +143,8 @@ impl OutcomeHandler<'_> {
         let mut forwards = self.forwards.lock();
         forwards.unbatch_sent_to(peer);
         let Forwards { open, remote, later_commands, credits, .. } = &mut *forwards;
-        let mut lost = remote.lose(peer, later_commands, cx);
+        remote.lose(peer, cx.effects);
+        let mut lost = Vec::new();
         let mut partitions = Vec::new();
         for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
             credits.release(open.reply_credit);

@@ -54,8 +54,6 @@ pub(crate) struct OpenForward {
     pub(crate) request: Envelope,
     /// The member that the request was sent to: the primary, or a relay.
     pub(super) via: MemberName,
-    /// The partition's epoch when the request was sent.
-    pub(crate) since: PartitionEpoch,
     pub(crate) deadline: Millis,
     /// Set for a read whose reply may enter the near cache.
     pub(crate) read: Option<ForwardedRead>,
@@ -150,7 +148,6 @@ impl OpenBatch {
     fn unbatch(&mut self, index: usize) -> Option<OpenForward> {
         let entry = self.remove_from_batch(index).then(|| &self.commands.entries[index])?;
         Some(OpenForward {
-            since: entry.since,
             read: self.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get),
             reply_credit: credit_for(entry.command, self.reply_credit),
             request: self.commands.envelope(index, self.sent),
@@ -268,7 +265,7 @@ impl Forwards {
                     self.batched -= 1;
                     let entry = &batch.commands.entries[index];
                     self.credits.release(credit_for(entry.command, batch.reply_credit));
-                    if self.remote.is_overtaken_by(id) || may_hold(entry.partition) {
+                    if may_hold(entry.partition) {
                         self.later_commands.add(id, Origin::Client(entry.request_id).sender(), entry.partition);
                     }
                 }
@@ -299,7 +296,7 @@ impl Forwards {
         while let Some((&id, _)) = self.open.first_key_value().filter(|(_, open)| now >= open.deadline) {
             late.extend(self.remove(id));
         }
-        let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied(), self.remote.oldest()];
+        let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied()];
         self.later_commands.forget_before(oldest.into_iter().flatten().min().unwrap_or(u64::MAX));
         late
     }
