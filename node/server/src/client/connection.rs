@@ -34,19 +34,24 @@ const MAX_UNSENT: u32 = 128 << 10;
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
-/// Serves one client until either side closes the connection.
-pub(super) fn run(stream: TcpStream, context: Arc<PortContext>, late: LateInput) -> impl Future<Output = ()> {
+/// Serves one client until either side closes the connection. `peer` is the address that `accept` has returned: a
+/// socket that is already reset has none, but may have commands (rule C9, closed sockets).
+pub(super) fn run(
+    stream: TcpStream,
+    peer: SocketAddr,
+    context: Arc<PortContext>,
+    late: LateInput,
+) -> impl Future<Output = ()> {
     // Opened outside of the future, which would otherwise store the arguments, too.
     let (mut driver, unknown) = if context.gate.needs_accept() {
-        (None, Some(Box::new((stream, context, late))))
+        (None, Some(Box::new((stream, peer, context, late))))
     } else {
-        // Fails if the client has already disconnected.
-        (Driver::open(Stream::Plain(stream), context, late).ok(), None)
+        (Driver::open(Stream::Plain(stream), peer, context, late).ok(), None)
     };
     async move {
         if let Some(unknown) = unknown {
-            let (stream, context, late) = *unknown;
-            driver = Box::pin(begin_tls(stream, context, late)).await;
+            let (stream, peer, context, late) = *unknown;
+            driver = Box::pin(begin_tls(stream, peer, context, late)).await;
         }
         let Some(open) = &mut driver else { return };
         open.serve().await;
@@ -67,11 +72,11 @@ async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
 }
 
 /// Returns `None` if the client disconnects, or doesn't meet the port's TLS requirements.
-async fn begin_tls(stream: TcpStream, context: Arc<PortContext>, late: LateInput) -> Option<Driver> {
+async fn begin_tls(stream: TcpStream, peer: SocketAddr, context: Arc<PortContext>, late: LateInput) -> Option<Driver> {
     const NO_TLS: &[u8] =
         b"-ERR this port accepts only TLS connections; use an address with rediss://, or the option --tls\r\n";
     let accepted = context.closed.run_until_cancelled(context.gate.accept(stream, NO_TLS)).await?;
-    let opened = accepted.and_then(|stream| Driver::open(stream, context, late));
+    let opened = accepted.and_then(|stream| Driver::open(stream, peer, context, late));
     opened.inspect_err(|error| tracing::debug!(%error, "cannot set up a client connection")).ok()
 }
 
@@ -100,7 +105,7 @@ impl Drop for Registration {
 }
 
 impl Driver {
-    fn open(stream: Stream, context: Arc<PortContext>, late: LateInput) -> io::Result<Self> {
+    fn open(stream: Stream, peer: SocketAddr, context: Arc<PortContext>, late: LateInput) -> io::Result<Self> {
         let socket = stream.socket();
         socket.set_nodelay(true)?;
         let options = SockRef::from(socket);
@@ -109,9 +114,8 @@ impl Driver {
         options.set_tcp_notsent_lowat(MAX_UNSENT)?;
         // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-        let peer = canonical(socket.peer_addr()?);
-        let local = canonical(socket.local_addr()?);
-        let ends = Ends { peer, local, transport: stream.transport() };
+        let ends =
+            Ends { peer: canonical(peer), local: canonical(socket.local_addr()?), transport: stream.transport() };
         let (sender, late_replies) = mpsc::unbounded();
         let id = context.engine.replies().open(sender);
         Ok(Self {

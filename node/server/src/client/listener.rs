@@ -57,13 +57,13 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                     }
                 }
                 Ok((stream, _)) if connections.len() >= context.gate.access.max_connections() => refuse(stream, &context.port).await,
-                Ok((stream, _)) => {
+                Ok((stream, client)) => {
                     let context = context.clone();
                     let accepted = now();
                     let is_older = |it: &Standstill| ages(&stream).is_none_or(|ages| accepted <= it.ended + ages.sent);
                     let queued_during = queued_during.filter(is_older);
                     let late = move |pulse| LateInput::new(pulse, queued_during, accepted);
-                    let run = move |stream, pulse| connection::run(stream, context, late(pulse));
+                    let run = move |stream, pulse| connection::run(stream, client, context, late(pulse));
                     threads.serve(&mut connections, stream, run).await;
                 }
                 Err(error) => {

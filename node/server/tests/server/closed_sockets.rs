@@ -1,9 +1,9 @@
 //! A connection that ends leaves no half of a transaction or script (rule C9, closed sockets; rule L2, shutdown).
 
-use std::{fs, io::Write, thread, time::Duration};
+use std::{fs, io::Write, net::TcpStream, thread, time::Duration};
 
 use mizuya_settings::{Auth, Isolation, Mode, Settings};
-use mizuya_testkit::{Answer, Client, Cluster, Redis, Words, parse, wait_until};
+use mizuya_testkit::{Answer, Client, Cluster, Process, Redis, Words, parse, wait_until};
 use socket2::SockRef;
 
 /// Too many for an atomic transaction, so the commands run one by one.
@@ -259,4 +259,25 @@ fn nodes_that_all_stop_finish_a_script_and_can_then_lose_a_volume() {
     client.expect(&[(&format!("EXISTS begun done {}", keys.join(" ")), ":102"), ("EXISTS timer", ":0")]);
     // `timer` expired just before the snapshots, and counts until it is removed.
     until_keys(&mut client, 102);
+}
+
+#[test]
+fn a_write_is_executed_although_its_connection_was_reset_before_the_node_accepted_it() {
+    let cluster = Cluster::new(1);
+    let _node = Process::start(&cluster.single());
+    cluster.until_ready(1);
+    let mut observer = cluster.client(1);
+    let address = observer.socket().peer_addr().unwrap();
+    // A busy machine may make a round's writes late (rule C10, late writes).
+    let round = || {
+        observer.expect(&[("FLUSHALL", "+OK")]);
+        for key in 0..30 {
+            let mut socket = TcpStream::connect(address).unwrap();
+            SockRef::from(&socket).set_linger(Some(Duration::ZERO)).unwrap();
+            socket.write_all(format!("SET {key} 1\r\n").as_bytes()).unwrap();
+        }
+        thread::sleep(Duration::from_millis(200));
+        observer.ask("DBSIZE")
+    };
+    wait_until("a round loses no write", round, |keys| keys == ":30\r\n");
 }
