@@ -7,17 +7,18 @@
 use std::{io, os::fd::AsFd, time::Duration};
 
 use bytes::{BufMut, BytesMut};
+use mizuya_cluster::protocol::message::Lane;
 use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::{io::BufReader, net::TcpStream};
 use tokio_util::{
     codec::{Decoder, Encoder, Framed, LengthDelimitedCodec},
     either::Either,
 };
 
 use super::MAX_FRAME_BYTES;
-use crate::security::Socket;
+use crate::security::{Socket, unbuffered};
 
 /// The first bytes of a stream; the digit is the version of the frames' format.
 pub(super) const PREFACE: [u8; 8] = *b"mizuya/1";
@@ -25,6 +26,9 @@ pub(super) const PREFACE: [u8; 8] = *b"mizuya/1";
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit of the first frame, because its sender is not known yet.
 const MAX_OPENING_BYTES: usize = 4 << 10;
+/// Bytes that one system call may read from a data stream. By itself, rustls reads 4 KiB at a time. Tokio
+/// lets a task read 128 times before it yields, which must stay short (rule M3, short work).
+const READ_BYTES: usize = 16 << 10;
 const LENGTH_BYTES: usize = 4;
 /// A larger buffer is not kept for the next frame.
 const LARGE_BYTES: usize = 1 << 20;
@@ -51,25 +55,26 @@ pub(super) fn prepare(socket: &TcpStream, silence: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Frames of a connection after its preface. Only small ones are accepted until [`allow_large_frames`].
+/// Frames of a connection after its preface. Only small ones are accepted until [`receive_on_this_thread`].
 pub(super) fn frames(socket: Socket) -> Frames {
     let lengths = LengthDelimitedCodec::builder().max_frame_length(MAX_OPENING_BYTES).new_codec();
     Framed::new(socket, FrameCodec(lengths))
 }
 
-/// Registers the socket with the calling runtime. Otherwise the former thread would still have to poll it.
-pub(super) fn move_to_this_thread(frames: &mut Frames) -> io::Result<()> {
-    let socket = match frames.get_mut() {
-        Either::Left(tls) => tls.get_mut().0,
-        Either::Right(plain) => plain,
-    };
-    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
-    Ok(())
-}
-
-/// Lifts the limit on frame size. Call this once the peer is identified.
-pub(super) fn allow_large_frames(frames: &mut Frames) {
+/// Prepares to receive an identified peer's messages: lifts the limit on frame size, and registers the socket with the
+/// calling runtime, or the former thread would still have to poll it.
+pub(super) fn receive_on_this_thread(frames: &mut Frames, lane: Lane) -> io::Result<()> {
+    let moved = |socket: &TcpStream| TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into());
+    match frames.get_mut() {
+        Either::Left(tls) => {
+            let socket = tls.get_mut().0;
+            let moved = moved(socket.get_ref())?;
+            *socket = if lane == Lane::Data { BufReader::with_capacity(READ_BYTES, moved) } else { unbuffered(moved) };
+        }
+        Either::Right(plain) => *plain = moved(plain)?,
+    }
     frames.codec_mut().0.set_max_frame_length(MAX_FRAME_BYTES);
+    Ok(())
 }
 
 /// The first frame of a stream.

@@ -13,7 +13,11 @@ use futures::{SinkExt, StreamExt};
 use mizuya_cluster::{
     effects::Effects,
     membership::member::{Generation, MemberName},
-    protocol::{codec, message::Message, replication::Appends},
+    protocol::{
+        codec,
+        message::{Lane, Message},
+        replication::Appends,
+    },
 };
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{self as wire, Frame, Opening};
@@ -28,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
-    frames::{Frames, OPENING_TIMEOUT, allow_large_frames, move_to_this_thread, opening},
+    frames::{Frames, OPENING_TIMEOUT, opening, receive_on_this_thread},
 };
 use crate::engine::Engine;
 
@@ -78,21 +82,15 @@ impl IncomingStreams {
         // Before the handshake's reply, because the peer may send requests as soon as it has that reply.
         let _guard = (!is_control).then(|| DataStream::begin(self, &name));
         timeout(OPENING_TIMEOUT, frames.send(opening(answer))).await??;
-        allow_large_frames(&mut frames);
         drop(unidentified);
         self.port.engine.links().add_address(&name, from.ip());
         if !is_control {
-            receive(&self.port, &name, generation, frames).await;
-            return Ok(());
+            return receive(&self.port, &name, generation, frames, Lane::Data).await;
         }
         let port = self.port.clone();
         let name = name.clone();
-        let receiving = self.port.threads.control().spawn(async move {
-            move_to_this_thread(&mut frames)?;
-            receive(&port, &name, generation, frames).await;
-            Ok(())
-        });
-        AbortOnDropHandle::new(receiving).await?
+        let receiving = async move { receive(&port, &name, generation, frames, Lane::Control).await };
+        AbortOnDropHandle::new(self.port.threads.control().spawn(receiving)).await?
     }
 
     fn check(
@@ -118,7 +116,14 @@ impl IncomingStreams {
     }
 }
 
-async fn receive(port: &PeerPort, name: &MemberName, generation: Generation, mut frames: Frames) {
+async fn receive(
+    port: &PeerPort,
+    name: &MemberName,
+    generation: Generation,
+    mut frames: Frames,
+    lane: Lane,
+) -> io::Result<()> {
+    receive_on_this_thread(&mut frames, lane)?;
     let engine = &port.engine;
     engine.links().peer_is_alive(name);
     let mut is_first = true;
@@ -137,6 +142,7 @@ async fn receive(port: &PeerPort, name: &MemberName, generation: Generation, mut
             yield_now().await;
         }
     }
+    Ok(())
 }
 
 /// Gives the messages of one frame to the node. Returns whether one of them was a chunk of entries for a new copy.

@@ -34,7 +34,7 @@ use super::{
     frames::{OPENING_TIMEOUT, PREFACE, frames, prepare},
     incoming::IncomingStreams,
 };
-use crate::security::{Security, Socket};
+use crate::security::{Security, Socket, unbuffered};
 
 /// Limit on connections that have not identified themselves yet. Further connections are closed immediately.
 const MAX_UNIDENTIFIED: usize = 1024;
@@ -150,7 +150,7 @@ impl Acceptor {
         prepare(&socket, SILENCE)?;
         let (mut socket, is_member) = match self.security.secrets() {
             Some(secrets) => {
-                let socket = TlsAcceptor::from(secrets.server.clone()).accept(socket).await?;
+                let socket = TlsAcceptor::from(secrets.server.clone()).accept(unbuffered(socket)).await?;
                 let is_member = socket.get_ref().1.peer_certificates().is_some();
                 (Either::Left(TlsStream::from(socket)), is_member)
             }

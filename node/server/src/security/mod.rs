@@ -23,7 +23,7 @@ use mizuya_pki::{
 use mizuya_settings::Settings;
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use sha2::{Digest, Sha256};
-use tokio::{net::TcpStream, time::sleep};
+use tokio::{io::BufReader, net::TcpStream, time::sleep};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
@@ -31,8 +31,13 @@ use tokio_util::either::Either;
 const HASH_SEED: &str = "hash.seed";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection to or from a peer port.
-pub(crate) type Socket = Either<TlsStream<TcpStream>, TcpStream>;
+/// A connection to or from a peer port. Only the data stream from a member uses the buffer.
+pub(crate) type Socket = Either<TlsStream<BufReader<TcpStream>>, TcpStream>;
+
+/// Every read bypasses a buffer of one byte.
+pub(crate) fn unbuffered(socket: TcpStream) -> BufReader<TcpStream> {
+    BufReader::with_capacity(1, socket)
+}
 
 /// Why certificates and keys cannot be used or created.
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +120,7 @@ impl Security {
     pub(crate) async fn secure(&self, socket: TcpStream, name: &str) -> io::Result<Socket> {
         let Some(secrets) = self.secrets() else { return Ok(Either::Right(socket)) };
         let host = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        let socket = TlsConnector::from(secrets.client.clone()).connect(host, socket).await?;
+        let socket = TlsConnector::from(secrets.client.clone()).connect(host, unbuffered(socket)).await?;
         Ok(Either::Left(TlsStream::from(socket)))
     }
 
