@@ -51,8 +51,8 @@ impl Defrag {
     /// Works for one time slice, if a process with `resident` bytes needs it.
     pub(super) fn run_slice(&mut self, node: &Node, headroom: &Headroom, resident: u64) -> Slice {
         let entries = node.memory().bytes();
-        // New waste shows as fewer entries, or as more memory for the same ones.
-        let change = resident.abs_diff(self.scanned_at[0]) + entries.abs_diff(self.scanned_at[1]);
+        // New waste shows as fewer entries, or as more memory for the same ones. Clients' buffers come and go.
+        let change = resident.saturating_sub(self.scanned_at[0]) + entries.abs_diff(self.scanned_at[1]);
         let may_find_more = change >= min_waste(entries) / 2 || headroom.is_short(resident);
         let is_due = self.round.is_none() && Instant::now() >= self.paused_until;
         if is_due && may_find_more && Headroom::may_be_fragmented(resident, entries) {
