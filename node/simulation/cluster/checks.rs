@@ -82,7 +82,8 @@ impl Cluster {
                 // While a member of such a cluster leaves, its partitions may have no primary that reaches the quorum.
                 let needs_all = self.spec.read_quorum.max(self.spec.write_quorum) as usize >= self.spec.members;
                 let may_miss_quorum = needs_all && self.faults.has_changed_lately(self.world.now);
-                // A broken stream loses the long replies under way (rule M1, long replies), which no planned change may.
+                // A broken stream loses the long replies under way (rule M1, long replies), which no planned change
+                // may.
                 let has_broken = self.faults.last_broken_stream.is_some_and(|at| self.world.now < at + 500);
                 let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE")
                     || has_broken && error.contains("held the reply");

@@ -32,6 +32,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::sessions::no_member_keeps_its_part_of_a_list_that_has_failed",
     ),
     mutant(
+        "fetch_waits_for_a_paused_member",
+        "scenarios::sessions::long_replies_fail_together_when_their_holder_stays_silent",
+    ),
+    mutant(
         "change_leaves_its_partition_resting",
         "scenarios::rests::a_partition_that_has_rested_waits_for_its_replica_and_expires_its_keys_like_a_busy_one",
     ),

@@ -222,3 +222,18 @@ fn no_member_keeps_its_part_of_a_list_that_has_failed() {
     assert!(read.contains("x\r\n-") && read.ends_with("+OK\r\n"), "{:?}", &read[read.len() - 100..]);
     assert_eq!(cluster.check_at_rest().map(|violation| violation.text), None);
 }
+
+/// Rule M1, long replies. Without a quorum, nobody declares the paused holder of the replies down.
+#[test]
+fn long_replies_fail_together_when_their_holder_stays_silent() {
+    let spec = ClusterSpec { total_reply_credit: 8, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [own, held, _]) = with_keys(Cluster::seeded(spec, 6));
+    cluster.pipeline(0, &format!("SETRANGE {own} 500000 x\nSET {held} a-long-value"));
+    let socket = cluster.open_socket(0, 10_000);
+    cluster.send_bytes(socket, format!("GET {own}\nGET {held}\nGET {held}\n").as_bytes());
+    cluster.run_for(200);
+    cluster.pause(1, 20_000);
+    cluster.pause(2, 20_000);
+    let read: String = (0..800).map(|_| cluster.read_after(socket, 10).0).collect();
+    assert_eq!(read.matches("-UNAVAILABLE").count(), 2, "{:?}", &read[read.len() - 100..]);
+}

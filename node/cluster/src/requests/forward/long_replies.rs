@@ -18,8 +18,9 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use mizuya_store::commands::Access;
+use mizuya_store::{clock::Millis, commands::Access};
 
+use super::FORWARD_TIMEOUT;
 use crate::{
     call::Shared,
     effects::{Effects, LongReply},
@@ -84,6 +85,16 @@ pub(crate) struct RemoteReply {
     pub(crate) rest: u64,
     /// The client may have received a part of the reply.
     pub(super) is_begun: bool,
+    /// Bytes that were requested and have not arrived.
+    under_way: u64,
+    /// The first tick since a request or the last piece, while bytes are under way.
+    silent_since: Option<Millis>,
+}
+
+impl RemoteReply {
+    pub(super) fn new(request_id: RequestId, access: Access, via: MemberName, bytes: u64) -> Self {
+        Self { request_id, access, via, rest: bytes, is_begun: false, under_way: 0, silent_since: None }
+    }
 }
 
 /// All remote replies, by the id of their forward.
@@ -95,8 +106,9 @@ pub(crate) struct RemoteReplies {
 impl RemoteReplies {
     /// Fails the replies of a member that has failed. Their reads are not retried, because their connections have gone
     /// on (rule F2, order of commands).
-    pub(super) fn lose(&mut self, peer: &MemberName, effects: &mut Effects) {
+    pub(super) fn lose(&mut self, peer: &MemberName, shared: &Shared, effects: &mut Effects) {
         for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
+            shared.outboxes.send(peer, Message::ReadReply { id, bytes: 0 }, effects);
             if reply.is_begun {
                 effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
             } else {
@@ -105,9 +117,22 @@ impl RemoteReplies {
         }
     }
 
+    /// Fails the replies of a member that has left a fetch unanswered for as long as a forward may take. Without a
+    /// quorum, a paused member is never declared down.
+    pub(super) fn give_up_late(&mut self, now: Millis, shared: &Shared, effects: &mut Effects) {
+        let late = self.replies.values_mut().filter(|reply| reply.under_way > 0).find_map(|reply| {
+            (now >= *reply.silent_since.get_or_insert(now) + FORWARD_TIMEOUT).then(|| reply.via.clone())
+        });
+        if let Some(peer) = late.filter(|_| !mutant!("fetch_waits_for_a_paused_member")) {
+            self.lose(&peer, shared, effects);
+        }
+    }
+
     pub(crate) fn receive_piece(&mut self, id: u64, bytes: Bytes, effects: &mut Effects) {
         let Some(reply) = self.replies.get_mut(&id) else { return };
         reply.is_begun = true;
+        reply.silent_since = None;
+        reply.under_way = reply.under_way.saturating_sub(bytes.len() as u64);
         reply.rest = reply.rest.saturating_sub(bytes.len() as u64);
         let request_id = reply.request_id;
         let is_last = reply.rest == 0;
@@ -119,7 +144,8 @@ impl RemoteReplies {
 
     /// Requests the next `bytes` of a reply. With 0, the rest of the reply is discarded.
     pub(crate) fn fetch(&mut self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
-        if let Some(reply) = self.replies.get(&id) {
+        if let Some(reply) = self.replies.get_mut(&id) {
+            reply.under_way = reply.under_way.saturating_add(bytes);
             shared.outboxes.send(&reply.via, Message::ReadReply { id, bytes }, effects);
         }
         if bytes == 0 {

@@ -100,10 +100,7 @@ impl OutcomeHandler<'_> {
         }
         if let Origin::Client(request_id) = request.origin {
             // Under the same lock, so that the request never stops counting as in flight.
-            forwards
-                .remote
-                .replies
-                .insert(id, RemoteReply { request_id, access: request.access(), via, rest: bytes, is_begun: false });
+            forwards.remote.replies.insert(id, RemoteReply::new(request_id, request.access(), via, bytes));
             cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
         }
         partition
@@ -143,7 +140,7 @@ impl OutcomeHandler<'_> {
         let mut forwards = self.forwards.lock();
         forwards.unbatch_sent_to(peer);
         let Forwards { open, remote, later_commands, credits, .. } = &mut *forwards;
-        remote.lose(peer, cx.effects);
+        remote.lose(peer, cx.shared, cx.effects);
         let mut lost = Vec::new();
         let mut partitions = Vec::new();
         for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
@@ -184,7 +181,10 @@ impl OutcomeHandler<'_> {
     }
 
     pub(crate) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
-        let late = self.forwards.lock().remove_late(cx.now());
+        let mut forwards = self.forwards.lock();
+        forwards.remote.give_up_late(cx.now(), cx.shared, cx.effects);
+        let late = forwards.remove_late(cx.now());
+        drop(forwards);
         if late.iter().any(|open| open.request.access() == Access::Write) {
             self.fences.advance();
         }
