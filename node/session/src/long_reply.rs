@@ -7,7 +7,7 @@ use mizuya_cluster::effects;
 use mizuya_store::{
     commands::{Access, ReplyMerge, ResponsePolicy},
     mutant,
-    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder},
+    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder, ValueWriter},
 };
 
 use crate::reply_scope::ReplyScope;
@@ -17,10 +17,15 @@ use crate::reply_scope::ReplyScope;
 pub(crate) enum PartReply {
     Here(Reply),
     /// Another member buffers the reply.
-    Remote(RemoteReply),
+    Remote(Box<RemoteReply>),
 }
 
 impl PartReply {
+    /// Returns a reply of this many bytes that another member buffers under this id.
+    pub(crate) fn remote(id: u64, bytes: u64) -> Self {
+        Self::Remote(Box::new(RemoteReply { id, to_fetch: bytes, ..RemoteReply::default() }))
+    }
+
     pub(crate) fn local_bytes(&self) -> usize {
         if let Self::Here(reply) = self { reply.size_hint() } else { 0 }
     }
@@ -52,10 +57,6 @@ pub(crate) struct RemoteReply {
 }
 
 impl RemoteReply {
-    pub(crate) fn new(id: u64, bytes: u64) -> Self {
-        Self { id, to_fetch: bytes, ..Self::default() }
-    }
-
     /// Writes the received part of the next value. Returns whether the value is complete.
     fn write_value(&mut self, protocol: Protocol, out: &mut OutputBuffer) -> bool {
         if self.has_list_header {
@@ -132,7 +133,7 @@ impl LongReply {
             PartReply::Here(error) if error.is_error() => Err(error),
             PartReply::Here(Reply::Array(values)) => Ok(Source::Here(values.into_iter())),
             PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
-            PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..remote })),
+            PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..*remote })),
         };
         Ok(Self {
             parts: parts.into_iter().map(source).collect::<Result<_, _>>()?,
@@ -277,7 +278,7 @@ mod tests {
 
     fn remote(id: u64, reply: &Reply) -> (PartReply, (u64, Bytes)) {
         let bytes = reply.to_resp3();
-        (PartReply::Remote(RemoteReply::new(id, bytes.len() as u64)), (id, bytes))
+        (PartReply::remote(id, bytes.len() as u64), (id, bytes))
     }
 
     #[test]
@@ -309,8 +310,7 @@ mod tests {
     #[test]
     fn a_lost_reply_is_an_error_before_its_first_byte_and_a_closed_connection_after_it() {
         let begin = |received: &[u8]| {
-            let mut reply =
-                LongReply::new([PartReply::Remote(RemoteReply::new(1, 100))], ResponsePolicy::Whole.into()).unwrap();
+            let mut reply = LongReply::new([PartReply::remote(1, 100)], ResponsePolicy::Whole.into()).unwrap();
             let mut out = OutputBuffer::default();
             assert_eq!(
                 reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64),
@@ -331,7 +331,7 @@ mod tests {
         let orders = [([0, 1, 1], "*3\r\n:1\r\n-NO\r\n-NO\r\n"), ([1, 1, 0], "-NO\r\n")];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
-            let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];
+            let parts = [here, PartReply::remote(1, 100)];
             let mut reply = LongReply::new(parts, list(&order)).unwrap();
             reply.fail(1, Reply::error("NO"));
             assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, expected);
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn values_that_are_lost_between_two_items_of_a_list_become_errors() {
-        let parts = [PartReply::Remote(RemoteReply::new(1, 100))];
+        let parts = [PartReply::remote(1, 100)];
         let mut reply = LongReply::new(parts, list(&[0, 0])).unwrap();
         reply.receive(1, b"*2\r\n$1\r\na\r\n$9");
         reply.lose(1);
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn an_error_of_one_part_is_the_whole_reply() {
         let error = Reply::error("ERR no");
-        let parts = [PartReply::Here(error.clone()), PartReply::Remote(RemoteReply::new(1, 100))];
+        let parts = [PartReply::Here(error.clone()), PartReply::remote(1, 100)];
         let merge = list(&[0, 1]);
         assert_eq!(LongReply::new(parts, merge).err(), Some(error));
     }

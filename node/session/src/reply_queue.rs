@@ -16,16 +16,16 @@ use mizuya_store::{
 
 use crate::{
     command_stats::CommandStats,
-    long_reply::{LongReply, PartReply, RemoteReply, WriteProgress},
+    long_reply::{LongReply, PartReply, WriteProgress},
     reply_scope::ReplyScope,
 };
 
-/// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
+/// A larger queue is freed when all requests are answered, so that an idle connection takes little memory.
 const KEPT_CAPACITY: usize = 4;
 /// A potentially slow command counts as this many in flight, so that a pipeline of them doesn't block the stream to
 /// another node.
 pub(crate) const SLOW_COMMAND_WEIGHT: u32 = 64;
-/// The capacity that follows [`KEPT_CAPACITY`], so that a pipeline doesn't grow the collections step by step.
+/// The capacity that follows [`KEPT_CAPACITY`], so that a pipeline doesn't grow the queue step by step.
 const PIPELINE_CAPACITY: usize = 28;
 
 /// A request that is unanswered, or whose reply waits for earlier ones.
@@ -213,8 +213,8 @@ impl ReplyQueue {
     /// Lets `write` answer the newest command, if no earlier reply is pending. Returns whether it did.
     #[allow(clippy::inline_always)] // the call would cost a pipelined `GET` one percent
     #[inline(always)]
-    pub(crate) fn write_directly(&mut self, write: impl FnOnce(ReplyWriter<'_>) -> bool) -> bool {
-        let is_written = self.queue.is_empty() && write(self.writer());
+    pub(crate) fn write_directly(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>) -> bool) -> bool {
+        let is_written = self.queue.is_empty() && write(&mut self.writer());
         self.first += u64::from(is_written);
         is_written
     }
@@ -261,7 +261,6 @@ impl ReplyQueue {
     fn push(&mut self, state: ReplyState, request_bytes: u32, partial_bytes: usize) {
         if self.queue.len() == KEPT_CAPACITY - 1 {
             self.queue.reserve(PIPELINE_CAPACITY - self.queue.len());
-            self.awaited.reserve(PIPELINE_CAPACITY - self.queue.len());
         }
         self.request_bytes = self.request_bytes.saturating_add(request_bytes);
         self.partial_bytes += partial_bytes;
@@ -301,8 +300,9 @@ impl ReplyQueue {
             }
             ReplyState::Parts(parts) => match parts.replies.get_mut(part) {
                 Some(place @ None) => {
-                    entry.partial_bytes += reply.local_bytes();
-                    self.partial_bytes += reply.local_bytes();
+                    let bytes = reply.local_bytes();
+                    entry.partial_bytes += bytes;
+                    self.partial_bytes += bytes;
                     *place = Some(reply);
                     parts.partitions.get(part).into_iter().for_each(|partition| self.awaited.answered(*partition));
                     return self.merge_if_answered(index, stats);
@@ -326,7 +326,7 @@ impl ReplyQueue {
     pub(crate) fn receive_long(&mut self, id: RequestId, event: effects::LongReply, stats: &CommandStats) -> Vec<u64> {
         match (event, self.index(id.request).map(|index| &mut self.queue[index].state)) {
             (effects::LongReply::Remote { id: remote, bytes }, _) => {
-                return self.receive(id, PartReply::Remote(RemoteReply::new(remote, bytes)), stats);
+                return self.receive(id, PartReply::remote(remote, bytes), stats);
             }
             (effects::LongReply::Piece { id, bytes }, Some(ReplyState::Long(long))) => long.receive(id, &bytes),
             (effects::LongReply::Lost { id }, Some(ReplyState::Long(long))) => long.lose(id),
@@ -337,7 +337,8 @@ impl ReplyQueue {
 
     fn merge_if_answered(&mut self, index: usize, stats: &CommandStats) -> Vec<u64> {
         let state = &mut self.queue[index].state;
-        if matches!(state, ReplyState::Parts(parts) if parts.replies.iter().any(Option::is_none)) {
+        // Each member answers its parts from first to last.
+        if matches!(state, ReplyState::Parts(parts) if parts.replies.iter().rev().any(Option::is_none)) {
             return Vec::new();
         }
         let ReplyState::Parts(parts) = std::mem::replace(state, ReplyState::Ready(Reply::Nil)) else {
@@ -406,8 +407,8 @@ impl ReplyQueue {
             self.waiting_bytes -= reply.size_hint();
             self.pop();
         }
-        if self.queue.is_empty() && self.queue.capacity().max(self.awaited.capacity()) > KEPT_CAPACITY {
-            (self.queue, self.awaited) = Default::default();
+        if self.queue.is_empty() && self.queue.capacity() > KEPT_CAPACITY {
+            self.queue = VecDeque::new();
         }
     }
 
@@ -464,7 +465,7 @@ mod tests {
     fn answered_requests_behind_a_reply_that_the_client_does_not_read_take_no_memory() {
         let mut queue = ReplyQueue::default();
         (0..3).for_each(|_| queue.push_single(one(1), 5));
-        let remote = PartReply::Remote(RemoteReply::new(7, 9 << 20));
+        let remote = PartReply::remote(7, 9 << 20);
         queue.receive(request_id(0, 0), remote, &STATS);
         queue.receive(request_id(1, 0), PartReply::Here(Reply::OK), &STATS);
         assert_eq!((queue.in_flight(), queue.request_bytes()), (3, 100));
@@ -510,7 +511,7 @@ mod tests {
         let replies = vec![None, None];
         let merge = ReplyMerge { policy: ResponsePolicy::InOrder, order: vec![0, 1] };
         queue.push_parts(Parts { partitions, replies, merge, request_bytes: 0 }, 5, &STATS);
-        let remote = PartReply::Remote(RemoteReply::new(7, 9 << 20));
+        let remote = PartReply::remote(7, 9 << 20);
         queue.receive(request_id(0, 0), remote, &STATS);
         assert_eq!(queue.remote_bytes(), 9 << 20);
         let received = queue.receive(request_id(0, 1), PartReply::Here(Reply::error("ERR no")), &STATS);

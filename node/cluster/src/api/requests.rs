@@ -6,7 +6,7 @@ use mizuya_store::{
     commands::Args,
     entries::LookupHint,
     partition::Partition,
-    resp::{Reply, ReplyWriter},
+    resp::{Reply, ValueWriter},
 };
 
 use crate::{
@@ -65,7 +65,12 @@ impl RequestsApi<'_> {
     /// Writes the values of a `GET` or `MGET` of one partition to `writer`. Returns false, and writes nothing, if the
     /// command has to be submitted.
     #[inline]
-    pub fn try_local_read(self, batch: &BatchContext, routed: &RoutedCommand<'_>, writer: ReplyWriter<'_>) -> bool {
+    pub fn try_local_read(
+        self,
+        batch: &BatchContext,
+        routed: &RoutedCommand<'_>,
+        writer: &mut impl ValueWriter,
+    ) -> bool {
         try_local_read(&self.node.requests.queues, batch, routed, writer, &self.node.shared)
     }
 
@@ -75,7 +80,7 @@ impl RequestsApi<'_> {
         batch: &BatchContext,
         keys: &Args<'_>,
         part: ListPart,
-        writer: ReplyWriter<'_>,
+        writer: &mut impl ValueWriter,
     ) -> bool {
         try_local_mget(&self.node.requests.queues, batch, keys, part, writer, &self.node.shared)
     }

@@ -37,9 +37,9 @@ impl Scatter {
     }
 
     /// Copies the arguments of each part of a [`Route::Split`].
-    pub(super) fn split(Split { parts, merge }: Split<'_>, database: Database) -> Self {
-        let parts = parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
-        Self { parts: parts.collect(), merge }
+    pub(super) fn split(split: Split<'_>, database: Database) -> Self {
+        let parts = split.parts().map(|(partition, args)| Part { partition, database, args: copy_args(args) });
+        Self { parts: parts.collect(), merge: split.merge }
     }
 
     pub(super) async fn execute(self, router: &mut Router) -> Reply {

@@ -70,7 +70,10 @@ impl Outboxes {
         if let Some(outbox) = self.by_peer.read().get(peer) {
             return outbox.clone();
         }
-        self.by_peer.write().entry(peer.clone()).or_insert_with(|| Arc::new(Outbox::new(self.partitions))).clone()
+        let mut by_peer = self.by_peer.write();
+        // Outboxes are never removed.
+        let number = by_peer.len() as u32 + 1;
+        by_peer.entry(peer.clone()).or_insert_with(|| Arc::new(Outbox::new(number, self.partitions))).clone()
     }
 
     /// Returns all peers that have an outbox, whether or not their stream is open.
@@ -163,6 +166,7 @@ impl Outboxes {
     pub(crate) fn reply_all(&self, due: Vec<ReadyReply>, effects: &mut Effects) {
         // Each outbox is locked once.
         let mut batches: SmallVec<[(MemberName, ReplyBatchWriter); 4]> = SmallVec::new();
+        let earlier = effects.replies.len();
         for (origin, reply) in due {
             if let Origin::Peer { name, id, reply_credit, .. } = &origin {
                 let index = batches.iter().position(|(peer, _)| peer == name).unwrap_or_else(|| {
@@ -182,6 +186,8 @@ impl Outboxes {
         for (peer, replies) in batches {
             self.send_replies(&peer, replies, effects);
         }
+        // Replicas confirm by partition, and a connection takes its replies faster together.
+        effects.replies[earlier..].sort_by_key(|(id, _)| id.connection);
     }
 
     /// Drops the replies if no stream to the peer is open.

@@ -30,6 +30,8 @@ const TAKEN: usize = 1024;
 const PIECE_BYTES: usize = 128 << 10;
 
 pub(crate) struct Outbox {
+    /// Stands for the peer where its name would be slow to compare. Numbers begin at 1.
+    pub(crate) number: u32,
     inner: Mutex<Inner>,
     send_queue: Arc<SendQueue>,
 }
@@ -99,8 +101,8 @@ impl Inner {
 }
 
 impl Outbox {
-    pub(crate) fn new(partitions: u16) -> Self {
-        Self { inner: Mutex::default(), send_queue: Arc::new(SendQueue::new(partitions)) }
+    pub(crate) fn new(number: u32, partitions: u16) -> Self {
+        Self { number, inner: Mutex::default(), send_queue: Arc::new(SendQueue::new(partitions)) }
     }
 
     /// Starts accepting messages for a new stream, and drops any that are still queued.

@@ -9,7 +9,7 @@
 //! ```
 
 use super::origin::{FencingToken, RequestOptions};
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use mizuya_store::{
     commands::Args,
     partition::Partition,
@@ -124,7 +124,7 @@ impl ReplyBatch {
 
 /// Builds a [`ReplyBatch`].
 #[derive(Default)]
-pub(crate) struct ReplyBatchWriter(Vec<u8>);
+pub(crate) struct ReplyBatchWriter(BytesMut);
 
 impl ReplyBatchWriter {
     pub(crate) fn len(&self) -> usize {
@@ -151,11 +151,19 @@ impl ReplyBatchWriter {
     /// As [`ReplyBatchWriter::push_encoded`], for a reply that is not encoded yet.
     pub(crate) fn push(&mut self, id: u64, reply: &Reply, reply_credit: u32) -> bool {
         let most = MAX_ITEM_BYTES.min(reply_credit as usize);
-        let encoded = (reply.size_hint() <= most).then(|| reply.to_resp3());
-        let Some(encoded) = encoded.filter(|encoded| encoded.len() <= most) else { return false };
-        self.begin_reply(id, encoded.len());
-        self.0.extend_from_slice(&encoded);
-        true
+        if reply.size_hint() > most {
+            return false;
+        }
+        let before = self.len();
+        self.begin_reply(id, 0);
+        let start = self.len();
+        reply.encode_for_peer(&mut self.0);
+        let length = self.len() - start;
+        self.0[start - LENGTH_BYTES..start].copy_from_slice(&(length as u16).to_le_bytes());
+        if length > most {
+            self.0.truncate(before);
+        }
+        length <= most
     }
 
     #[inline]
@@ -175,13 +183,13 @@ impl ReplyBatchWriter {
         let needed = self.len() + later.len();
         if needed > self.0.capacity() {
             // More replies are likely to follow, and each growth would copy all replies.
-            self.0.reserve_exact((8 * needed).min(FULL_BATCH_BYTES + later.len()).max(needed) - self.len());
+            self.0.reserve((8 * needed).min(FULL_BATCH_BYTES + later.len()).max(needed) - self.len());
         }
         self.0.extend_from_slice(&later.0);
     }
 
     pub(crate) fn finish(self) -> ReplyBatch {
-        ReplyBatch(self.0.into())
+        ReplyBatch(self.0.freeze())
     }
 }
 

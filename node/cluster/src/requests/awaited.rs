@@ -4,30 +4,58 @@
 //! one topology they all take the same route. Under the next topology the route may be shorter, so a command then waits
 //! until the earlier commands for its partition are answered.
 
-use hashbrown::HashMap;
 use mizuya_store::partition::Partition;
 
 use super::ReadSource;
 
+/// Beyond this many, partitions share an entry. A command may then wait, or go to the primary, without need.
+const ENTRIES: usize = 256;
+
 #[derive(Default)]
 pub struct AwaitedPartitions {
-    /// The number of unanswered requests, and the topology's epoch when the last of them was sent.
-    partitions: HashMap<Partition, (u32, u64)>,
+    unanswered: u32,
+    /// The partition of all requests since none was unanswered, unless there is a `table`.
+    only: (Partition, Entry),
+    /// By partition. Most connections have one request at a time, and need none.
+    table: Option<Box<[Entry; ENTRIES]>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Entry {
+    unanswered: u16,
+    /// The low bits of the epoch under which they were sent. No request lasts for 65,536 topologies.
+    epoch: u16,
 }
 
 impl AwaitedPartitions {
+    #[inline]
+    fn entry(&self, partition: Partition) -> Entry {
+        match &self.table {
+            Some(table) => table[partition.index() % ENTRIES],
+            None if self.only.0 == partition => self.only.1,
+            None => Entry::default(),
+        }
+    }
+
+    #[inline]
+    fn entry_mut(&mut self, partition: Partition) -> &mut Entry {
+        self.table.as_mut().map_or(&mut self.only.1, |table| &mut table[partition.index() % ENTRIES])
+    }
+
     /// Returns false while a request for this partition that was sent under another topology is in flight, because it
     /// may still be on its way to another primary.
+    #[inline]
     pub fn may_send(&self, partition: Partition, epoch: u64) -> bool {
-        self.partitions
-            .get(&partition)
-            .is_none_or(|(_, sent)| *sent == epoch || mutant!("pipeline_does_not_wait_when_the_topology_changes"))
+        let entry = self.entry(partition);
+        entry.unanswered == 0
+            || entry.epoch == epoch as u16
+            || mutant!("pipeline_does_not_wait_when_the_topology_changes")
     }
 
     /// Returns `wanted`, unless a read from there could overtake an earlier request (rule H6, own requests).
     #[inline]
     pub fn read_source(&self, partition: Partition, wanted: ReadSource) -> ReadSource {
-        if self.contains(partition) && !mutant!("replica_read_overtakes_its_connection") {
+        if self.entry(partition).unanswered > 0 && !mutant!("replica_read_overtakes_its_connection") {
             ReadSource::Primary
         } else {
             wanted
@@ -36,43 +64,39 @@ impl AwaitedPartitions {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.partitions.is_empty()
+        self.unanswered == 0
     }
 
-    #[inline]
-    pub fn contains(&self, partition: Partition) -> bool {
-        self.partitions.contains_key(&partition)
-    }
-
-    /// Whether no request for another partition is unanswered.
+    /// Whether no request was for another partition since none was unanswered.
     pub fn has_only(&self, partition: Partition) -> bool {
-        self.partitions.len() == usize::from(self.contains(partition))
-    }
-
-    pub fn capacity(&self) -> usize {
-        self.partitions.capacity()
-    }
-
-    /// Reserves capacity for this many more partitions.
-    pub fn reserve(&mut self, additional: usize) {
-        self.partitions.reserve(additional);
+        self.is_empty() || self.table.is_none() && self.only.0 == partition
     }
 
     /// Records a request that was sent under the topology of this epoch.
+    #[inline]
     pub fn sent(&mut self, partition: Partition, epoch: u64) {
-        let entry = self.partitions.entry(partition).or_default();
         debug_assert!(
-            entry.0 == 0 || entry.1 == epoch,
-            "rule F2: topology {epoch} overtakes {entry:?} in {partition:?}"
+            self.may_send(partition, epoch),
+            "rule F2: topology {epoch} overtakes a request in {partition:?}"
         );
-        *entry = (entry.0 + 1, epoch);
+        if self.is_empty() {
+            self.only.0 = partition;
+        } else if self.table.is_none() && self.only.0 != partition {
+            let (first, entry) = std::mem::take(&mut self.only);
+            self.table.insert(Box::new([Entry::default(); ENTRIES]))[first.index() % ENTRIES] = entry;
+        }
+        self.unanswered += 1;
+        let entry = self.entry_mut(partition);
+        *entry = Entry { unanswered: entry.unanswered + 1, epoch: epoch as u16 };
     }
 
+    /// Records the reply to a request that was [sent](Self::sent).
+    #[inline]
     pub fn answered(&mut self, partition: Partition) {
-        let Some(entry) = self.partitions.get_mut(&partition) else { return };
-        entry.0 -= 1;
-        if entry.0 == 0 {
-            self.partitions.remove(&partition);
+        self.entry_mut(partition).unanswered -= 1;
+        self.unanswered -= 1;
+        if self.is_empty() {
+            self.table = None;
         }
     }
 }
@@ -94,5 +118,23 @@ mod tests {
             awaited.answered(Partition(0));
         }
         assert!(awaited.may_send(Partition(0), 2));
+    }
+
+    #[test]
+    fn a_partition_is_awaited_until_its_last_reply_whatever_others_share_its_entry() {
+        let mut awaited = AwaitedPartitions::default();
+        let is_awaited = |awaited: &AwaitedPartitions, number| {
+            awaited.read_source(Partition(number), ReadSource::Replica) == ReadSource::Primary
+        };
+        awaited.sent(Partition(7), 1);
+        assert!(awaited.has_only(Partition(7)) && !awaited.has_only(Partition(263)));
+        awaited.sent(Partition(263), 1);
+        awaited.sent(Partition(8), 1);
+        awaited.answered(Partition(263));
+        assert!(is_awaited(&awaited, 7) && is_awaited(&awaited, 8) && !is_awaited(&awaited, 9));
+        awaited.answered(Partition(7));
+        assert!(!is_awaited(&awaited, 7) && !awaited.has_only(Partition(7)));
+        awaited.answered(Partition(8));
+        assert!(awaited.is_empty() && !is_awaited(&awaited, 0) && !is_awaited(&awaited, 8));
     }
 }

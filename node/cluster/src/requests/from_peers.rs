@@ -113,11 +113,14 @@ impl Requests {
 
     /// Passes short replies on to their clients.
     pub(crate) fn receive_replies(&self, replies: &ReplyBatch, cx: &mut CallContext<'_>) {
+        let mut in_order: SmallVec<[(u64, &[u8]); 64]> = replies.replies().collect();
+        // Writes are answered by partition. In the order of their ids, the replies for one connection are together.
+        in_order.sort_unstable_by_key(|(id, _)| *id);
         // Decode the replies after the forward table is unlocked, because every thread needs that lock.
-        let mut batched: SmallVec<[Option<(RequestId, Partition)>; 32]> = SmallVec::new();
-        self.outcomes().remove_batched(replies, cx.shared, |found| batched.push(found));
+        let mut batched: SmallVec<[Option<(RequestId, Partition)>; 64]> = SmallVec::with_capacity(in_order.len());
+        self.outcomes().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
-        for ((id, encoded), batched) in replies.replies().zip(batched) {
+        for (&(id, encoded), &batched) in in_order.iter().zip(&batched) {
             if let Some((request_id, partition)) = batched {
                 let reply = Reply::from_resp3_in(&replies.0, encoded).unwrap_or_else(unreadable_reply);
                 cx.effects.replies.push((request_id, reply));

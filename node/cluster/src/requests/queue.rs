@@ -10,7 +10,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicU32, AtomicUsize, Ordering},
 };
 
 use mizuya_store::{
@@ -21,10 +21,15 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{Envelope, NOT_NOW, overloaded};
-use crate::{call::CallContext, membership::member::MemberName, protocol::origin::Origin, topology::Routing};
+use crate::{
+    call::CallContext, membership::member::MemberName, peers::outbox::Outbox, protocol::origin::Origin,
+    topology::Routing,
+};
 
 /// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
+/// The [`Backlog::route`] of a forward that is at a relay (rule F3, relayed commands). No outbox has this number.
+const RELAY: u32 = 0;
 
 /// The requests that wait for locks, in the order of arrival.
 #[derive(Default)]
@@ -73,6 +78,8 @@ impl Waiters {
 /// One queue per partition.
 pub(crate) struct Queues {
     by_partition: Box<[Queue]>,
+    /// Apart from the queues, so that the few bytes that every command reads stay in the CPU cache.
+    backlogs: Box<[Backlog]>,
     total: AtomicUsize,
     /// The partition whose queue is served first, so that one with slow commands starves no other.
     first: AtomicUsize,
@@ -81,24 +88,20 @@ pub(crate) struct Queues {
 #[derive(Default)]
 struct Queue {
     lanes: Mutex<Lanes>,
-    /// Number of requests in the lanes, to be read without the lock.
-    length: AtomicUsize,
-    /// Number of this partition's forwards without an answer.
-    forwards: AtomicUsize,
-    open_forwards: Mutex<OpenForwards>,
     /// For each peer, the counter of the topology with which its requests were last returned.
     returned: Mutex<BTreeMap<MemberName, u64>>,
 }
 
-/// The destination of a partition's in-flight forwards.
+/// The requests of a partition that a later one must not overtake.
 #[derive(Default)]
-enum OpenForwards {
-    #[default]
-    None,
-    /// The forwards went directly to this primary.
-    To(MemberName),
-    /// One forward is at a relay (rule F3, relayed commands).
-    Relay,
+struct Backlog {
+    /// Number of requests in the lanes.
+    queued: AtomicU32,
+    /// Number of forwards without an answer.
+    forwards: AtomicU32,
+    /// While there are forwards, the [`Outbox::number`] of the primary that they went to, or [`RELAY`]. Only used under
+    /// the forward table's lock.
+    route: AtomicU32,
 }
 
 /// A partition's queued requests. Each lane is in the order of arrival.
@@ -170,6 +173,7 @@ impl Queues {
     pub(super) fn new(partitions: u16) -> Self {
         Self {
             by_partition: (0..partitions).map(|_| Queue::default()).collect(),
+            backlogs: (0..partitions).map(|_| Backlog::default()).collect(),
             total: AtomicUsize::new(0),
             first: AtomicUsize::new(0),
         }
@@ -180,12 +184,12 @@ impl Queues {
     }
 
     pub(super) fn is_empty(&self, partition: Partition) -> bool {
-        self.by_partition[partition.index()].length.load(Ordering::Acquire) == 0
+        self.backlogs[partition.index()].queued.load(Ordering::Acquire) == 0
     }
 
     /// Returns the number of this partition's forwards that are in flight.
-    pub(super) fn forwards(&self, partition: Partition) -> usize {
-        self.by_partition[partition.index()].forwards.load(Ordering::Acquire)
+    pub(super) fn forwards(&self, partition: Partition) -> u32 {
+        self.backlogs[partition.index()].forwards.load(Ordering::Acquire)
     }
 
     pub(super) fn has_forwards(&self, partition: Partition) -> bool {
@@ -197,47 +201,36 @@ impl Queues {
         routing.is_primary_of(partition) && self.is_empty(partition) && !self.has_forwards(partition)
     }
 
-    /// Whether all of the partition's in-flight forwards went directly to `primary`.
-    pub(super) fn forwards_go_to(&self, partition: Partition, primary: &MemberName) -> bool {
-        match &*self.by_partition[partition.index()].open_forwards.lock() {
-            OpenForwards::None => true,
-            OpenForwards::To(member) => member == primary,
-            OpenForwards::Relay => false,
-        }
+    /// Whether all of the partition's in-flight forwards went directly to `primary`. The caller must hold the forward
+    /// table's lock.
+    pub(super) fn forwards_go_to(&self, partition: Partition, primary: &Outbox) -> bool {
+        !self.has_forwards(partition)
+            || self.backlogs[partition.index()].route.load(Ordering::Relaxed) == primary.number
     }
 
     /// Whether a request can be sent directly to `primary` without overtaking another. The caller must hold the forward
     /// table's lock.
-    pub(super) fn is_clear_for(&self, partition: Partition, primary: &MemberName) -> bool {
+    pub(super) fn is_clear_for(&self, partition: Partition, primary: &Outbox) -> bool {
         // Check the queue last, because a returned request is queued before its forward ends.
-        (!self.has_forwards(partition) || self.forwards_go_to(partition, primary)) && self.is_empty(partition)
+        self.forwards_go_to(partition, primary) && self.is_empty(partition)
     }
 
     /// Counts a forward to `primary`, or to a relay for `None`. The caller must hold the forward table's lock.
-    pub(super) fn forwarded(&self, partition: Partition, primary: Option<&MemberName>) {
-        let queue = &self.by_partition[partition.index()];
-        let mut open = queue.open_forwards.lock();
-        if queue.forwards.fetch_add(1, Ordering::AcqRel) == 0 {
-            *open = primary.cloned().map_or(OpenForwards::Relay, OpenForwards::To);
+    pub(super) fn forwarded(&self, partition: Partition, primary: Option<&Outbox>) {
+        let Backlog { forwards, route, .. } = &self.backlogs[partition.index()];
+        let new = primary.map_or(RELAY, |outbox| outbox.number);
+        if forwards.fetch_add(1, Ordering::AcqRel) == 0 {
+            route.store(new, Ordering::Relaxed);
         } else {
-            debug_assert!(
-                !matches!(*open, OpenForwards::Relay),
-                "rule F3: a forward follows a relayed one in {partition:?}"
-            );
-            let is_same = || matches!(&*open, OpenForwards::To(member) if Some(member) == primary);
-            debug_assert!(is_same(), "rule F2: a forward for {partition:?} takes another route, to {primary:?}");
+            let former = route.load(Ordering::Relaxed);
+            debug_assert!(former != RELAY, "rule F3: a forward follows a relayed one in {partition:?}");
+            debug_assert!(former == new, "rule F2: a forward for {partition:?} takes another route");
         }
     }
 
     /// Records that a forward was answered or abandoned. Returns whether it was the last one.
     pub(super) fn forward_ended(&self, partition: Partition) -> bool {
-        let queue = &self.by_partition[partition.index()];
-        let mut open = queue.open_forwards.lock();
-        let last = queue.forwards.fetch_sub(1, Ordering::AcqRel) == 1;
-        if last {
-            *open = OpenForwards::None;
-        }
-        last
+        self.backlogs[partition.index()].forwards.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     /// Records that a peer's request was returned. The peer retries when it has a topology with this counter.
@@ -256,8 +249,7 @@ impl Queues {
 
     /// Changes a queue under its lock, and updates its length.
     pub(super) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Lanes) -> T) -> T {
-        let queue = &self.by_partition[partition.index()];
-        let mut lanes = queue.lanes.lock();
+        let mut lanes = self.by_partition[partition.index()].lanes.lock();
         let before = lanes.len();
         let result = change(&mut lanes);
         debug_assert!(
@@ -266,7 +258,7 @@ impl Queues {
         );
         self.total.fetch_add(lanes.len(), Ordering::Relaxed);
         self.total.fetch_sub(before, Ordering::Relaxed);
-        queue.length.store(lanes.len(), Ordering::Release);
+        self.backlogs[partition.index()].queued.store(lanes.len() as u32, Ordering::Release);
         result
     }
 

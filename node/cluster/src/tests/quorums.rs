@@ -215,7 +215,7 @@ fn key_of(partition: Partition, node: &crate::Node) -> String {
 fn writer(net: &Net, partition: Partition) -> (bool, Bytes) {
     let node = &net.nodes[0].0;
     let mut output = bytes::BytesMut::new();
-    let writer = ReplyWriter { sink: &mut output, protocol: Protocol::Resp2 };
+    let writer = &mut ReplyWriter { sink: &mut output, protocol: Protocol::Resp2 };
     let answered = node.requests().try_local_mget(
         &node.requests().begin_batch(net.clock, 1),
         &[key_of(partition, node).as_bytes()],

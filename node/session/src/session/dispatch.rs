@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    ListPart, LocalScript, ReadSource, RoutedCommand,
+    ListPart, LocalScript, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
     multi::{Output, Task},
-    protocol::origin::RequestOptions,
+    protocol::origin::{RequestId, RequestOptions},
 };
 use mizuya_settings::Isolation;
 use mizuya_store::{
@@ -379,7 +379,11 @@ impl Session {
         if self.outbox.queue.write_directly(|writer| requests.try_local_read(&batch.context, &request, writer)) {
             return Dispatch::Accepted;
         }
-        let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
+        let mut reply = if self.outbox.queue.is_empty() {
+            self.port.backend.submit_in_batch(batch, request_id, request)
+        } else {
+            self.read_or_submit(batch, request_id, request)
+        };
         if let Some(reply) = reply.take_if(|reply| !reply.needs_load()) {
             self.answer(reply);
         } else {
@@ -392,6 +396,15 @@ impl Session {
             }
         }
         Dispatch::Accepted
+    }
+
+    /// Submits a command whose reply can't go straight to the output. Returns `None` if the reply comes later.
+    fn read_or_submit(&self, batch: &mut Batch, request_id: RequestId, request: RoutedCommand<'_>) -> Option<Reply> {
+        let mut reply = Reply::Nil;
+        if self.port.backend.node().requests().try_local_read(&batch.context, &request, &mut reply) {
+            return Some(reply);
+        }
+        self.port.backend.submit_in_batch(batch, request_id, request)
     }
 
     /// Reserves the newest command's slot in the reply queue.
@@ -416,29 +429,39 @@ impl Session {
         command: &'static Command,
         split: Split<'_>,
     ) -> Dispatch {
-        let Split { parts, merge } = split;
-        let partitions: Vec<_> = parts.iter().map(|(partition, _)| *partition).collect();
+        let partitions: Vec<_> = split.parts().map(|(partition, _)| partition).collect();
         if !self.may_send(&partitions) {
             return Dispatch::MustWait;
         }
+        let requests = self.port.backend.node().requests();
+        let options = self.request_options();
+        let routed = |(partition, args)| {
+            let is_local = options.database.is_default() && batch.context.executes_here(command, partition);
+            RoutedCommand {
+                hint: command.key_of_default_map(args).filter(|_| is_local).map(|key| requests.lookup_hint(key)),
+                source: self.outbox.queue.awaited().read_source(partition, ReadSource::Replica),
+                ..RoutedCommand::new(command, partition, options, args)
+            }
+        };
+        let mut parts: Vec<_> = split.parts().map(routed).collect();
+        if parts.len() >= MIN_PREFETCH_BATCH {
+            requests.prefetch(&mut parts, |part| Some((part.partition, part.hint.as_mut()?)));
+        }
         let mut replies = Vec::with_capacity(parts.len());
         let mut misses = Vec::new();
-        for (part, (partition, args)) in parts.iter().enumerate() {
-            let request_id = self.request_id(part as u32);
-            let request = RoutedCommand {
-                source: self.outbox.queue.awaited().read_source(*partition, ReadSource::Replica),
-                ..RoutedCommand::new(command, *partition, self.request_options(), args)
-            };
-            let mut reply = self.port.backend.submit_in_batch(batch, request_id, request);
+        let mut request_bytes = 0_u32;
+        for (request, part) in parts.into_iter().zip(0..) {
+            let request_id = self.request_id(part);
+            let mut reply = self.read_or_submit(batch, request_id, request);
             misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (request_id, miss)));
             if reply.is_none() && batch.has_loads {
-                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args);
+                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, request.args);
             }
             replies.push(reply.map(PartReply::Here));
+            request_bytes = request_bytes.saturating_add(size_of_args(request.args) as u32);
         }
-        let request_bytes = parts.iter().map(|(_, args)| size_of_args(args) as u32).fold(0, u32::saturating_add);
         self.outbox.queue.push_parts(
-            Parts { partitions, replies, merge, request_bytes },
+            Parts { partitions, replies, merge: split.merge, request_bytes },
             batch.context.epoch(),
             &self.port.command_stats,
         );

@@ -74,7 +74,7 @@ impl Planner<'_> {
             Route::AllPartitions(merge)
                 if command.access == Access::Read && !(command.id == CommandId::Randomkey && self.is_restricted) =>
             {
-                Plan::Parts(Split { parts: (0..partitions).map(|it| (Partition(it), args.to_vec())).collect(), merge })
+                Plan::Parts(Split::to_all(args, partitions, merge))
             }
             route => Plan::Task(route),
         })
@@ -83,9 +83,10 @@ impl Planner<'_> {
     /// Splits an `MGET`. A part with loaded keys may be read again later. Other keys must be read now, before the
     /// connection's next write.
     pub(super) fn split_list<'a>(&self, args: &Args<'a>) -> Result<Split<'a>, Reply> {
-        split(CommandId::Mget.row(), args, self.backend.partitions(), |key| {
-            is_loadable(self.backend, self.database, key)
-        })
+        let rules = self.backend.node().protection().rules();
+        let loads = Some(rules.loads()).filter(|loads| self.database.is_default() && !loads.is_empty());
+        let is_loadable = |key: &[u8]| loads.is_some_and(|loads| loads.contains(key));
+        split(CommandId::Mget.row(), args, self.backend.partitions(), is_loadable)
     }
 
     /// Only the loader writes loaded keys, and an isolated read could not load them.

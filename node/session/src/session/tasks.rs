@@ -15,7 +15,7 @@ use mizuya_store::{
         Access, Args, ResponsePolicy, borrow_args, command_table, request::unexpected_reply, transaction::CommandQueue,
     },
     partition::Partition,
-    resp::Reply,
+    resp::{Reply, ValueWriter},
 };
 
 use super::{

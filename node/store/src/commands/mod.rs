@@ -69,7 +69,7 @@ pub use crate::entries::Database;
 use crate::{
     clock::{Clock, Millis},
     entries::{Change, Key, LookupHint, Store, Tags, Value},
-    resp::{Reply, ReplyWriter},
+    resp::{Reply, ValueWriter},
     rules::Rules,
 };
 
@@ -216,7 +216,7 @@ pub enum Lookup {
 /// Writes a key's value from the entry to `writer` without a [`Reply`] in between, and counts as a use of the entry.
 /// Writes nothing unless it is a hit.
 #[inline]
-pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>) -> Lookup {
+pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, writer: &mut impl ValueWriter) -> Lookup {
     match store.read(map, key, now).map(|entry| entry.value()) {
         Some(Value::Embedded(value)) => writer.bulk(value),
         Some(Value::Shared(value)) => writer.shared_bulk(value),

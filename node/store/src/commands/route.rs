@@ -4,6 +4,8 @@
 //! partition, and commands without a key run on all partitions. Redis Cluster documents this as the command tip
 //! `request_policy`; unlike there, the node does it, so that plain clients need to know nothing about slots.
 
+use std::ops::Range;
+
 use super::{
     Args, MAX_VALUE_BYTES,
     command_table::{BY_COUNT, Command, CommandId, CrossSlot, RequestPolicy},
@@ -49,9 +51,23 @@ pub enum Route<'a> {
 /// A command whose parts run in one round.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Split<'a> {
-    /// The partition and the arguments of each part. A partition with many keys or long values appears several times.
-    pub parts: Vec<(Partition, Vec<&'a [u8]>)>,
+    /// The arguments of all parts.
+    args: Vec<&'a [u8]>,
+    parts: Vec<(Partition, Range<usize>)>,
     pub merge: ReplyMerge,
+}
+
+impl<'a> Split<'a> {
+    /// Sends a command unchanged to each of the `partitions`.
+    pub fn to_all(args: &Args<'a>, partitions: u16, merge: ReplyMerge) -> Self {
+        let parts = (0..partitions).map(|number| (Partition(number), 0..args.len())).collect();
+        Self { args: args.to_vec(), parts, merge }
+    }
+
+    /// The partition and the arguments of each part. A partition with many keys or long values appears several times.
+    pub fn parts(&self) -> impl ExactSizeIterator<Item = (Partition, &Args<'a>)> {
+        self.parts.iter().map(|(partition, range)| (*partition, &self.args[range.clone()]))
+    }
 }
 
 /// Routes a request in a cluster of `partitions`. `args` must have passed [`command_table::lookup`].
@@ -147,32 +163,31 @@ pub fn split<'a>(
     if !groups.remainder().is_empty() {
         return Err(errors::arity(command.name));
     }
-    let mut placed: Vec<(Partition, bool, usize)> = Vec::with_capacity(groups.len());
-    for (position, group) in groups.enumerate() {
-        placed.push((partition(group[0], partitions)?, is_apart(group[0]), position));
+    // One number for each key, which sorts fastest: its partition, whether it is apart, and its position in 32 bits.
+    let mut placed = Vec::with_capacity(groups.len());
+    for (group, position) in groups.zip(0..) {
+        let place = u64::from(partition(group[0], partitions)?.0) << 1 | u64::from(is_apart(group[0]));
+        placed.push(place << 32 | position);
     }
     placed.sort_unstable();
-    let group = |(_, _, position): &(_, _, usize)| &keyed[position * command.keys.step..][..command.keys.step];
-    let mut parts = Vec::with_capacity(placed.len().min(partitions.into()));
+    let most_parts = placed.len().min(partitions.into());
+    let mut args = Vec::with_capacity(most_parts * common.len() + keyed.len());
+    let mut parts: Vec<(Partition, Range<usize>)> = Vec::with_capacity(most_parts);
     let mut order = vec![0; if policy == ResponsePolicy::InOrder { placed.len() } else { 0 }];
-    for mut together in placed.chunk_by(|one, other| (one.0, one.1) == (other.0, other.1)) {
-        while let Some((partition, ..)) = together.first() {
-            let mut bytes = 0;
-            let fits = |key: &&_| {
-                bytes += size_of_args(group(key));
-                bytes <= MAX_BYTES_AT_ONCE
-            };
-            let (part, rest) =
-                together.split_at(together.iter().take(MAX_KEYS_AT_ONCE).take_while(fits).count().max(1));
-            let mut request = Vec::with_capacity(common.len() + part.len() * command.keys.step);
-            request.extend(common);
-            for key in part {
-                request.extend(group(key));
-                order.get_mut(key.2).into_iter().for_each(|owner| *owner = parts.len());
-            }
-            parts.push((*partition, request));
-            together = rest;
+    let (mut last_place, mut keys, mut bytes) = (None, 0, 0);
+    for (place, position) in placed.into_iter().map(|key| (key >> 32, key as u32 as usize)) {
+        let group = &keyed[position * command.keys.step..][..command.keys.step];
+        let size = size_of_args(group);
+        if last_place.replace(place) != Some(place) || keys == MAX_KEYS_AT_ONCE || bytes + size > MAX_BYTES_AT_ONCE {
+            parts.push((Partition((place >> 1) as u16), args.len()..args.len()));
+            args.extend(common);
+            (keys, bytes) = (0, 0);
         }
+        args.extend(group);
+        (keys, bytes) = (keys + 1, bytes + size);
+        let part = parts.len() - 1;
+        parts[part].1.end = args.len();
+        order.get_mut(position).into_iter().for_each(|owner| *owner = part);
     }
-    Ok(Split { parts, merge: ReplyMerge { policy, order } })
+    Ok(Split { args, parts, merge: ReplyMerge { policy, order } })
 }

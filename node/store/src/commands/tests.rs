@@ -102,9 +102,9 @@ impl World {
                 panic!("{args:?} is not executed by partitions")
             }
             Ok(Route::Partition(partition)) => self.on(partition, args),
-            Ok(Route::Split(Split { parts, merge })) => {
-                let replies = parts.iter().map(|(partition, args)| self.on(*partition, args)).collect();
-                merge.merge(replies)
+            Ok(Route::Split(split)) => {
+                let replies = split.parts().map(|(partition, args)| self.on(partition, args)).collect();
+                split.merge.merge(replies)
             }
             Ok(Route::AllPartitions(merge)) => {
                 merge.merge((0..partitions).map(|p| self.on(Partition(p), args)).collect())

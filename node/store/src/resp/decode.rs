@@ -42,6 +42,10 @@ impl Reply {
         if let Some(value) = single_value(bytes) {
             return Ok(Self::Bulk(buffer.slice_ref(value)));
         }
+        // Most parts of an `MGET` have one key.
+        if let Some(value) = bytes.strip_prefix(b"*1\r\n").and_then(single_value) {
+            return Ok(Self::Array(vec![Self::Bulk(buffer.slice_ref(value))]));
+        }
         match bytes {
             b"+OK\r\n" => return Ok(Self::OK),
             b"_\r\n" => return Ok(Self::Nil),
@@ -65,13 +69,16 @@ pub fn count_replies(mut bytes: &[u8]) -> usize {
 }
 
 /// The fast path for the most frequent reply, a single bulk string.
+#[inline]
 fn single_value(bytes: &[u8]) -> Option<&[u8]> {
-    let rest = bytes.strip_prefix(b"$")?;
-    let digits = rest.iter().position(|byte| *byte == b'\r')?;
-    let length = length(&rest[..digits]).ok()?;
-    let start = 1 + digits + 2;
-    let whole = bytes.len().checked_sub(start + 2)? == length;
-    (whole && bytes[..start].ends_with(b"\r\n") && bytes.ends_with(b"\r\n")).then(|| &bytes[start..start + length])
+    let [b'$', first @ b'1'..=b'9', rest @ ..] = bytes else { return None };
+    let (mut length, mut rest) = (usize::from(first - b'0'), rest);
+    while let [digit @ b'0'..=b'9', later @ ..] = rest
+        && length < rest.len()
+    {
+        (length, rest) = (length * 10 + usize::from(digit - b'0'), later);
+    }
+    rest.strip_prefix(b"\r\n")?.strip_suffix(b"\r\n").filter(|value| value.len() == length)
 }
 
 struct Decoder<'a> {

@@ -184,6 +184,18 @@ pub(super) fn begin_pair(dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
     }
 }
 
+/// Takes the values of a read straight from their entries.
+pub trait ValueWriter {
+    /// Starts an array. Exactly `length` values must follow.
+    fn array(&mut self, length: usize);
+    /// Copies a bulk string.
+    fn bulk(&mut self, value: &[u8]);
+    /// Adds a bulk string that may be shared.
+    fn shared_bulk(&mut self, value: &Bytes);
+    /// Adds the reply for a key that doesn't exist.
+    fn nil(&mut self);
+}
+
 /// Writes values to a connection's output without building a [`Reply`].
 pub struct ReplyWriter<'a> {
     /// The connection's output, to which the reply is appended.
@@ -192,35 +204,55 @@ pub struct ReplyWriter<'a> {
     pub protocol: Protocol,
 }
 
-impl ReplyWriter<'_> {
-    /// Starts an array. Exactly `length` values must follow.
+impl ValueWriter for ReplyWriter<'_> {
     #[inline]
-    pub fn array(&mut self, length: usize) {
+    fn array(&mut self, length: usize) {
         header(b'*', length as i64, self.sink);
     }
 
-    /// Writes a bulk string by copying it.
     #[inline]
-    pub fn bulk(&mut self, value: &[u8]) {
+    fn bulk(&mut self, value: &[u8]) {
         self.sink.put_string(value);
     }
 
-    /// Writes a bulk string that the output may share.
     #[inline]
-    pub fn shared_bulk(&mut self, value: &Bytes) {
+    fn shared_bulk(&mut self, value: &Bytes) {
         header(b'$', value.len() as i64, self.sink);
         self.sink.put_value(value);
         self.sink.put(b"\r\n");
     }
 
-    /// Writes nil, the reply for a key that doesn't exist.
     #[inline]
-    pub fn nil(&mut self) {
+    fn nil(&mut self) {
         self.sink.put(if self.protocol == Protocol::Resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 }
 
+/// Builds a reply that has to wait for earlier ones. Start with [`Reply::Nil`].
+impl ValueWriter for Reply {
+    fn array(&mut self, length: usize) {
+        *self = Self::Array(Vec::with_capacity(length));
+    }
+
+    fn bulk(&mut self, value: &[u8]) {
+        self.add_value(Self::Bulk(Bytes::copy_from_slice(value)));
+    }
+
+    fn shared_bulk(&mut self, value: &Bytes) {
+        self.add_value(Self::Bulk(value.clone()));
+    }
+
+    fn nil(&mut self) {
+        self.add_value(Self::Nil);
+    }
+}
+
 impl Reply {
+    #[inline]
+    fn add_value(&mut self, value: Self) {
+        if let Self::Array(items) = self { items.push(value) } else { *self = value }
+    }
+
     /// Appends the reply in a client's protocol version.
     pub fn encode(&self, protocol: Protocol, out: &mut (impl Sink + ?Sized)) {
         write(self, protocol.into(), out);
@@ -242,9 +274,13 @@ impl Reply {
     }
 
     /// Estimates the length of the encoded reply.
+    #[inline]
     pub fn size_hint(&self) -> usize {
+        if let Self::Bulk(value) = self { value.len() + 16 } else { self.size_of_other() }
+    }
+
+    fn size_of_other(&self) -> usize {
         match self {
-            Self::Bulk(value) => value.len() + 16,
             Self::Verbatim(text) => text.len() + 20,
             Self::Status(text) => text.len() + 3,
             Self::Error(error) => error.size_hint() + 3,

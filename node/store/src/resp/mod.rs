@@ -15,7 +15,7 @@ pub mod request;
 mod transcoder;
 
 pub use decode::{DecodeError, count_replies};
-pub use encode::{Protocol, ReplyWriter, Sink, double};
+pub use encode::{Protocol, ReplyWriter, Sink, ValueWriter, double};
 pub use error::{Declined, Error, Obstacle};
 pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;

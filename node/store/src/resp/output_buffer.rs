@@ -134,7 +134,7 @@ impl OutputBuffer {
 
     /// Appends all bytes to `target`. Unlike [`Buf::advance`], it keeps the capacity for the next reply.
     #[inline]
-    pub fn move_to(&mut self, target: &mut Vec<u8>) {
+    pub fn move_to(&mut self, target: &mut BytesMut) {
         while !self.queue.is_empty() {
             target.extend_from_slice(&self.take_chunk(usize::MAX));
         }

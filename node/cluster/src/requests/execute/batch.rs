@@ -117,7 +117,7 @@ impl<'a> BatchRun<'a> {
             request,
             connection,
         };
-        let writer = ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
+        let writer = &mut ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
         if try_local_read(self.queues, &self.context, &routed, writer, self.shared) {
             if !self.replies.push_encoded(id, &mut self.encoded, reply_credit) {
                 let reply = std::mem::replace(&mut self.encoded, OutputBuffer::for_peer(SMALL_REPLY));

@@ -8,7 +8,7 @@ use mizuya_store::{
     commands::{self, Args, Lookup, command_table::CommandId, loaded::is_unusable_row},
     entries::{Key, LookupHint},
     partition::Partition,
-    resp::ReplyWriter,
+    resp::ValueWriter,
 };
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
@@ -39,7 +39,7 @@ pub(crate) fn try_local_read(
     queues: &Queues,
     batch: &BatchContext,
     routed: &RoutedCommand<'_>,
-    mut writer: ReplyWriter<'_>,
+    writer: &mut impl ValueWriter,
     shared: &Shared,
 ) -> bool {
     let RoutedCommand { command, partition, options, args, hint, source } = *routed;
@@ -52,7 +52,7 @@ pub(crate) fn try_local_read(
     }
     let now = batch.clock.now;
     if command.id == CommandId::Mget {
-        let keys = args[1..].iter().map(|key| (Key::at(key, None), 0));
+        let keys = args[1..].iter().enumerate().map(|(at, key)| (Key::at(key, hint.filter(|_| at == 0)), 0));
         return options.database.is_default()
             && write_list(
                 &mut [shared.partitions.lock_to_read(partition)],
@@ -80,7 +80,7 @@ pub(crate) fn try_local_read(
         return false;
     }
     check_clean(&copy, map, [key], now, shared);
-    let found = commands::write_value(&mut copy.store, map, key, now, &mut writer);
+    let found = commands::write_value(&mut copy.store, map, key, now, writer);
     if found == Lookup::WrongKind || found == Lookup::Miss && loaded.is_some() {
         return false;
     }
@@ -106,7 +106,7 @@ pub(crate) fn try_local_mget(
     batch: &BatchContext,
     keys: &Args<'_>,
     part: ListPart,
-    writer: ReplyWriter<'_>,
+    writer: &mut impl ValueWriter,
     shared: &Shared,
 ) -> bool {
     let partitions = &shared.partitions;
@@ -148,7 +148,7 @@ fn write_list<'a>(
     keys: impl ExactSizeIterator<Item = (Key<'a>, usize)> + Clone,
     part: ListPart,
     now: Millis,
-    mut writer: ReplyWriter<'_>,
+    writer: &mut impl ValueWriter,
     shared: &Shared,
 ) -> bool {
     let map = &shared.partitions.default_map;
@@ -177,7 +177,7 @@ fn write_list<'a>(
     for (key, place) in keys {
         let copy = &mut *copies[place];
         check_clean(copy, map, [key], now, shared);
-        let found = commands::write_value(&mut copy.store, map, key, now, &mut writer);
+        let found = commands::write_value(&mut copy.store, map, key, now, writer);
         if found != Lookup::Hit {
             writer.nil();
         }

@@ -116,7 +116,7 @@ impl UnsentBatch {
         let outbox = shared.outboxes.outbox(primary);
         let mut forwards = forwarder.forwards.lock();
         let is_clear = |entry: &CommandEntry| {
-            forwarder.queues.is_clear_for(entry.partition, primary) || mutant!("batch_overtakes_waiting_commands")
+            forwarder.queues.is_clear_for(entry.partition, &outbox) || mutant!("batch_overtakes_waiting_commands")
         };
         if forwards.unanswered() + entries.len() > MAX_FORWARDS
             || shared.view.routing().epoch != batch.epoch()
@@ -153,7 +153,7 @@ impl UnsentBatch {
             return Err(open.commands);
         }
         effects.wake_peer(&open.commands.primary);
-        forwarder.register_in_flight(&open.commands, first_id, &mut forwards);
+        forwarder.register_in_flight(&open.commands, first_id, &outbox, &mut forwards);
         forwards.add_batch(first_id, open);
         Ok(())
     }

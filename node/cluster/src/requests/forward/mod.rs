@@ -131,7 +131,7 @@ impl Forwarder<'_> {
         cx.effects.wake_peer(&via);
         if keeps_order {
             let is_direct = via == primary || mutant!("later_request_overtakes_a_relayed_one");
-            self.queues.forwarded(*partition, is_direct.then_some(&via));
+            self.queues.forwarded(*partition, is_direct.then_some(&outbox));
         }
         let deadline = cx.now() + FORWARD_TIMEOUT;
         let former = forwards.open.insert(id, OpenForward { request, via, deadline, read, reply_credit });
@@ -149,13 +149,12 @@ impl Forwarder<'_> {
         hops: u8,
         cx: &CallContext<'_>,
     ) -> Option<(MemberName, Arc<Outbox>)> {
-        let answering =
-            |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
+        let outbox = cx.shared.outboxes.outbox(primary);
         let follows_others = request.keeps_order() && self.queues.has_forwards(request.partition);
-        if follows_others && !self.queues.forwards_go_to(request.partition, primary) {
+        if follows_others && !self.queues.forwards_go_to(request.partition, &outbox) {
             return None;
         }
-        if let Some(outbox) = answering(primary) {
+        if outbox.is_connected() {
             // A commit is already decided, so a paused primary should find it when it resumes.
             let is_commit = || request.call().is_some_and(|call| matches!(call.action, CallAction::Commit { .. }));
             return (outbox.accepts_commands() || is_commit()).then(|| (primary.clone(), outbox));
@@ -164,7 +163,8 @@ impl Forwarder<'_> {
             return None;
         }
         let via = cx.relay_to(primary)?;
-        answering(&via).map(|outbox| (via, outbox))
+        let outbox = cx.shared.outboxes.outbox(&via);
+        outbox.is_connected().then_some((via, outbox))
     }
 
     /// Returns a forwarded request to its sender, which retries once its topology has reached `epoch`. A step of an
@@ -180,7 +180,7 @@ impl Forwarder<'_> {
 
     /// Counts each command as in flight until `Queues::forward_ended`, and records the writes that make earlier reads
     /// unsafe to retry (rule F2, order of commands).
-    pub(super) fn register_in_flight(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
+    pub(super) fn register_in_flight(&self, commands: &Commands, first_id: u64, to: &Outbox, forwards: &mut Forwards) {
         for (entry, index) in commands.entries.iter().zip(0..) {
             if entry.command.access == Access::Write
                 && self.queues.has_forwards(entry.partition)
@@ -189,7 +189,7 @@ impl Forwarder<'_> {
                 let sender = Sender::Connection(entry.request_id.connection);
                 forwards.later_commands.add(first_id.wrapping_add(index), sender, entry.partition);
             }
-            self.queues.forwarded(entry.partition, Some(&commands.primary));
+            self.queues.forwarded(entry.partition, Some(to));
         }
     }
 }

@@ -19,10 +19,7 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     membership::member::{MemberName, MemberState},
-    protocol::{
-        forward_batch::ReplyBatch,
-        origin::{Origin, RequestId},
-    },
+    protocol::origin::{Origin, RequestId},
     replica::errors::{not_begun, outcome_unknown, stream_broke},
     requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, quorum_error},
 };
@@ -115,15 +112,15 @@ impl OutcomeHandler<'_> {
         partition
     }
 
-    /// Removes the batched commands that these replies answer. Calls `each` for every reply in order, while the
-    /// forwards are locked, with `None` if the reply belongs to no unanswered batched command.
+    /// Removes the batched commands with these ids. Calls `each` for every id in order, while the
+    /// forwards are locked, with `None` if the id belongs to no unanswered batched command.
     pub(crate) fn remove_batched(
         &self,
-        replies: &ReplyBatch,
+        ids: impl Iterator<Item = u64>,
         shared: &Shared,
         mut each: impl FnMut(Option<(RequestId, Partition)>),
     ) {
-        self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), self.may_hold(shared), |found| {
+        self.forwards.lock().remove_batched(ids, self.may_hold(shared), |found| {
             each(found.map(|(batch, index)| {
                 let entry = &batch.commands.entries[index];
                 if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get) {
