@@ -248,11 +248,12 @@ bench-zones: ## Measure latency and traffic across three zones that are 1 ms apa
 	@$(BUILD_MEASURED_NODE)
 	@scripts/with-servers $(BIN)/bench --zones $(BENCH_OPTIONS) $(SCHEDULE)
 
-bench-instructions: ## Count the instructions of all nodes per command with callgrind. ONLY=part of a row's name, BEFORE=an earlier mizuya-node, PROFILES=folder for the profiles.
+bench-instructions: ## Count the instructions of all nodes per command and per tick with callgrind. Fails at 5 % above the baseline. ONLY=part of a row's name, BEFORE=an earlier mizuya-node, PROFILES=folder for the profiles, UPDATE=1 replaces the baseline.
 	@.ci/tools valgrind
 	@$(BUILD)
 	@$(BUILD_MEASURED_NODE)
-	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)")
+	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)") \
+		$(if $(filter $(RELEASE)/%,$(MEASURED_NODE)),--baseline $(if $(UPDATE),update,check))
 
 bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7), PROFILE=ci.
 	@.ci/tools redis-server redis-cli=redis-tools

@@ -37,6 +37,7 @@ jobs:
           - keda
           - monitoring
           - scale
+          - bench-instructions
         view: [single]
         include:
           - { target: clients, view: cluster }

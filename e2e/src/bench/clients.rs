@@ -98,6 +98,20 @@ impl Clients {
         Ok(())
     }
 
+    /// Sends one batch on the first connection in each of `count` intervals, with the same keys in each run.
+    pub(super) async fn run_paced(&self, count: u32, interval: Duration) -> Result<()> {
+        let mut stream = self.connections[0].lock().await;
+        let mut buffer = vec![0; 64 << 10];
+        let mut random = SmallRng::seed_from_u64(self.next_seed.fetch_add(1, Ordering::Relaxed));
+        let mut turns = tokio::time::interval(interval);
+        turns.tick().await;
+        for _ in 0..count {
+            exchange(&mut stream, &Batch::new(&self.workload, self.kind, &mut random), &mut buffer).await?;
+            turns.tick().await;
+        }
+        Ok(())
+    }
+
     /// Sends requests for this long and returns the number of operations.
     pub(super) async fn run_for(&self, duration: Duration) -> Result<u64> {
         let over = Arc::new(AtomicBool::new(false));

@@ -9,14 +9,14 @@ use super::server::Server;
 use super::server_kind::ServerKind::{HaProxy, Mizuya, MizuyaBefore, Redis, Twemproxy, Valkey};
 use super::setup::{Client, Setup};
 use super::table::{self, Table, TableRow};
-use super::workload::{CLUSTER, KEYS, Keys, Request, Workload};
+use super::workload::{CLUSTER, KEYS, Keys, Request, SCARCE_MEMORY, Workload};
 use anyhow::{Context, Result};
 use std::rc::Rc;
 
 /// The name of the table that the chart shows.
 pub(super) const SETUPS: &str = "compare: setups";
 
-pub(super) const ALL: [Comparison; 3] = [
+pub(super) const ALL: [Comparison; 5] = [
     Comparison {
         name: SETUPS,
         groups: &[&[
@@ -34,6 +34,28 @@ pub(super) const ALL: [Comparison; 3] = [
             Setup::cluster(Redis, CLUSTER),
         ]],
         columns: &[SET, GET, PIPELINED_SET, PIPELINED_GET, MGET, GET_WITH_MISSES],
+    },
+    Comparison {
+        name: "compare: other loads",
+        groups: &[DEFAULTS],
+        columns: &[
+            Column::new("SET, 1 KB", Request::Set, 1).with_values(1_000),
+            Column::new("GET, 1 KB", Request::Get, 1).with_values(1_000),
+            Column::new("SET, 120 KB", Request::Set, 1).with_values(120_000),
+            Column::new("GET, 120 KB", Request::Get, 1).with_values(120_000),
+            Column::new("SET EX, pipeline 16", Request::SetWithTtl, 16),
+            Column::new("INCR, pipeline 16", Request::Incr, 16),
+            Column::new("HSET, pipeline 16", Request::Collection(CollectionRequest::Hset), 8),
+            Column::new("HGETALL", Request::Collection(CollectionRequest::Hgetall), 1),
+            Column::new("MSET of 20 keys", Request::SetMany { deletes: false }, 1),
+            Column::new("MSET and DEL of 20 keys", Request::SetMany { deletes: true }, 1),
+            Column::new("EVALSHA", Request::Collection(CollectionRequest::Evalsha), 1),
+        ],
+    },
+    Comparison {
+        name: "compare: a full cache",
+        groups: &[DEFAULTS],
+        columns: &[Column { evicts: true, ..SET }, Column { evicts: true, ..PIPELINED_SET }],
     },
     Comparison {
         name: "compare: cluster sizes",
@@ -57,14 +79,22 @@ pub(super) const ALL: [Comparison; 3] = [
     },
 ];
 
-const SET: Column = Column { title: "SET", request: Request::Set, pipeline: 1 };
-const GET: Column = Column { title: "GET", request: Request::Get, pipeline: 1 };
-const GET_WITH_MISSES: Column = Column { title: "GET, 10 % misses", request: Request::GetWithMisses, pipeline: 1 };
-const PIPELINED_SET: Column = Column { title: "SET, pipeline 16", request: Request::Set, pipeline: 16 };
-const PIPELINED_GET: Column = Column { title: "GET, pipeline 16", request: Request::Get, pipeline: 16 };
-const MGET: Column = Column { title: "MGET of 50 keys", request: Request::GetMany(50), pipeline: 1 };
-const SCRIPT: Column =
-    Column { title: "EVALSHA, pipeline 16", request: Request::Collection(CollectionRequest::Evalsha), pipeline: 16 };
+/// Mizuya's defaults, and their usual alternative.
+const DEFAULTS: &[Setup] =
+    &[Setup::plain(Mizuya, CLUSTER), Setup::plain(MizuyaBefore, CLUSTER), Setup::plain(HaProxy, 1)];
+
+const SET: Column = Column::new("SET", Request::Set, 1);
+const GET: Column = Column::new("GET", Request::Get, 1);
+const GET_WITH_MISSES: Column = Column::new("GET, 10 % misses", Request::GetWithMisses, 1);
+const PIPELINED_SET: Column = Column::new("SET, pipeline 16", Request::Set, 16);
+const PIPELINED_GET: Column = Column::new("GET, pipeline 16", Request::Get, 16);
+const MGET: Column = Column::new("MGET of 50 keys", Request::GetMany(50), 1);
+const SCRIPT: Column = Column::new("EVALSHA, pipeline 16", Request::Collection(CollectionRequest::Evalsha), 16);
+
+/// Bytes of all values of a column with longer ones.
+const LONG_VALUES_BYTES: usize = 20_000_000;
+/// Clients prepare their requests, so that each connection takes 64 times the size of a value.
+const LONG_VALUES_CONNECTIONS: usize = 12;
 
 pub(super) struct Comparison {
     pub(super) name: &'static str,
@@ -77,6 +107,42 @@ struct Column {
     title: &'static str,
     request: Request,
     pipeline: usize,
+    /// Bytes of a value, if it is longer than usual.
+    value: Option<usize>,
+    /// The servers hold a fifth of the keys at most. The same for all columns of a comparison.
+    evicts: bool,
+}
+
+impl Column {
+    const fn new(title: &'static str, request: Request, pipeline: usize) -> Self {
+        Self { title, request, pipeline, value: None, evicts: false }
+    }
+
+    const fn with_values(self, bytes: usize) -> Self {
+        Self { value: Some(bytes), ..self }
+    }
+
+    /// Whether the column can't use the short strings that the server is filled with, or would change their kind.
+    fn needs_own_keys(&self) -> bool {
+        self.value.is_some()
+            || !matches!(self.request, Request::Get | Request::GetWithMisses | Request::GetMany(_) | Request::Set)
+    }
+
+    /// `number` counts the columns of a comparison from 1.
+    fn workload(&self, setup: Setup, number: u64) -> Workload {
+        let mut workload = setup.workload(self.request, self.pipeline);
+        if self.evicts {
+            workload = Workload { keys: Keys::First(20 * KEYS), limit: SCARCE_MEMORY, ..workload };
+        }
+        if let Some(value) = self.value {
+            workload = Workload { value, connections: LONG_VALUES_CONNECTIONS, ..workload };
+        }
+        if self.needs_own_keys() {
+            let count = self.value.map_or(KEYS as usize, |value| LONG_VALUES_BYTES / value);
+            workload.keys = Keys::Chosen((number * KEYS..).take(count).collect());
+        }
+        workload
+    }
 }
 
 /// A running setup.
@@ -145,13 +211,13 @@ impl Contender {
         let server = if let Some(other) = others.iter().find(|other| other.setup.has_same_server(setup)) {
             Rc::clone(&other.server)
         } else {
-            let strings = setup.workload(Request::Set, 1);
+            let strings = Column { evicts: columns[0].evicts, ..SET }.workload(setup, 0);
             let server = run.start(setup.kind, &strings).await?;
             fill(&connect(&server, setup, &strings).await?).await?;
             Rc::new(server)
         };
         let mut measurements = Vec::new();
-        for column in columns {
+        for (column, number) in columns.iter().zip(1..) {
             // Redis Cluster refuses an MGET whose keys are in several hash slots. And only the keys that exist are
             // assigned to their primaries.
             if setup.client == Client::Cluster && matches!(column.request, Request::GetMany(_) | Request::GetWithMisses)
@@ -159,16 +225,12 @@ impl Contender {
                 measurements.push(None);
                 continue;
             }
-            let mut workload = setup.workload(column.request, column.pipeline);
-            let needs_own_keys = matches!(column.request, Request::Collection(_));
-            if needs_own_keys {
-                workload.keys = Keys::Chosen((KEYS..2 * KEYS).collect());
-            }
+            let workload = column.workload(setup, number);
             let clients = connect(&server, setup, &workload).await?;
-            if needs_own_keys {
+            if column.needs_own_keys() {
                 fill(&clients).await?;
             }
-            let keys_per_command = workload.keys_of_request();
+            let keys_per_command = if let Request::GetMany(keys) = column.request { keys as u64 } else { 1 };
             measurements.push(Some(Measurement { clients, keys_per_command, costs: Vec::new() }));
         }
         Ok(Self { setup, server, measurements })

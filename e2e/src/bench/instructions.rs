@@ -1,13 +1,14 @@
-//! Instructions per command on all nodes together, counted by valgrind's callgrind. Unlike CPU time, the count hardly
-//! depends on the machine. It doesn't include the kernel.
+//! Instructions on all nodes together, counted by valgrind's callgrind. Unlike CPU time, the count hardly depends on
+//! the machine. It doesn't include the kernel.
 //!
-//! A node is about 50 times slower under callgrind, but its timers fire as often as usual, so they would outweigh the
-//! commands. The functions in [`PERIODIC_WORK`] are not counted. The remaining instructions of an idle second are
-//! counted first, and subtracted for each second of a measurement.
+//! A node is about 50 times slower under callgrind, but its timers fire as often as usual. So a measurement has a fixed
+//! number of ticks and of round trips, which one client makes at a fixed pace: neither the share of periodic work nor
+//! the size of batches depends on the machine's speed. The connection threads are counted per command, less what they
+//! do without a client. All other threads are the background, and are counted per tick.
 
 use super::clients::Clients;
 use super::deployment::Deployment;
-use super::report::Cell;
+use super::report::{Cell, format_number};
 use super::run::Run;
 use super::server::Server;
 use super::server_kind::ServerKind;
@@ -17,8 +18,9 @@ use super::workload::{CLUSTER, Keys, Request, Workload};
 use crate::testbed::program::run_successfully;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -26,17 +28,22 @@ use tokio::time::sleep;
 
 /// Fewer keys than in other measurements, because writes are slow under callgrind.
 const KEYS: Keys = Keys::First(20_000);
+/// The interval of a node's timers.
+const TICK: Duration = Duration::from_millis(20);
+/// Whole seconds, in which the slower timers fire equally often.
+const LENGTH: Duration = Duration::from_secs(10);
+/// Round trips in a measurement. They meet the ticks in every phase.
+const ROUND_TRIPS: u32 = 337;
 /// Valgrind translates code when it first runs, which slows the node down even more.
-const WARM_UP: Duration = Duration::from_secs(1);
-const IDLE_TIME: Duration = Duration::from_secs(3);
-/// A measurement runs in steps of this length until it has enough requests, so a busy machine only makes it longer.
-const STEP: Duration = Duration::from_secs(2);
-/// A measurement ends after this many round trips or keys.
-const MIN_ROUND_TRIPS: u64 = 4_000;
-const MIN_KEYS: u64 = 30_000;
-/// Patterns of function names. Valgrind's own memory is far below the node's limit, but it looks like fragmentation, so
-/// defragmentation runs too.
-const PERIODIC_WORK: [&str; 3] = ["*Engine::tick_data", "*Engine::tick_control", "*Defrag::run_slice"];
+const WARM_UP_ROUND_TRIPS: u32 = 70;
+/// Valgrind's own memory looks like fragmentation to the node, so these functions are not counted.
+const LEFT_OUT: &str = "*::defragment";
+/// The counts that a build is compared with, by row and column.
+const BASELINE: &str = "e2e/instructions.json";
+/// A count fails from this multiple of its baseline on.
+const MAX_GROWTH: f64 = 1.05;
+const COLUMNS: [&str; 2] = ["per command", "background, per tick"];
+const IDLE: &str = "no client";
 /// Callgrind counts each byte of `rep movsb` and `rep stosb` as an instruction, so glibc must not use them.
 const GLIBC_TUNABLES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=1000000000:glibc.cpu.x86_rep_stosb_threshold=1000000000";
@@ -87,28 +94,90 @@ impl Case {
     }
 }
 
-/// Measures the cases that the options select, with one column for each build of the node.
+/// Measures the cases that the options select, with [`COLUMNS`] for each build of the node.
 pub(super) async fn measure(run: &Run<'_>) -> Result<Table> {
     let cases: Vec<&Case> = CASES.iter().filter(|case| run.wants(&case.label())).collect();
-    let row = |case: &&Case| TableRow {
-        label: case.label(),
-        setup: Setup::plain(ServerKind::Mizuya, case.nodes),
-        cells: Vec::new(),
-    };
-    let mut rows: Vec<TableRow> = cases.iter().map(row).collect();
+    let row = |label, nodes| TableRow { label, setup: Setup::plain(ServerKind::Mizuya, nodes), cells: Vec::new() };
+    let mut rows: Vec<TableRow> = cases.iter().map(|case| row(case.label(), case.nodes)).collect();
+    let mut idle = row(IDLE.to_owned(), CLUSTER);
     let mut columns = Vec::new();
     for kind in [ServerKind::Mizuya, ServerKind::MizuyaBefore].into_iter().filter(|kind| run.servers.contains(kind)) {
-        columns.push(kind.title());
+        let build = if kind == ServerKind::MizuyaBefore { " (before)" } else { "" };
+        columns.extend(COLUMNS.map(|column| format!("{column}{build}")));
+        let cell = |count| Some(Cell::new(kind, vec![count]));
         for nodes in [1, CLUSTER].into_iter().filter(|nodes| cases.iter().any(|case| case.nodes == *nodes)) {
             let profiler = Profiler::start(run, Setup::plain(kind, nodes)).await?;
             for (case, row) in cases.iter().zip(&mut rows).filter(|(case, _)| case.nodes == nodes) {
-                let count = profiler.count(case, run.options.profiles.as_deref()).await;
-                let count = count.with_context(|| format!("{} failed with {kind}", case.label()))?;
-                row.cells.push(Some(Cell::new(kind, vec![count])));
+                let counts = profiler.count(case, run.options.profiles.as_deref()).await;
+                row.cells.extend(counts.with_context(|| format!("{} failed with {kind}", case.label()))?.map(cell));
+            }
+            if nodes == CLUSTER {
+                idle.cells.extend([None, cell(profiler.idle.background_per_tick())]);
             }
         }
     }
-    Ok(Table { name: "instructions", unit: "instructions per command", columns, rows, ratios: Vec::new() })
+    rows.extend(Some(idle).filter(|idle| !idle.cells.is_empty()));
+    Ok(Table { name: "instructions", unit: "instructions", columns, rows, ratios: Vec::new() })
+}
+
+/// The counts of the current build, by row and column.
+pub(super) struct Counts(BTreeMap<String, u64>);
+
+impl Counts {
+    pub(super) fn of(table: &Table) -> Self {
+        let cells = table.rows.iter().flat_map(|row| {
+            let named = COLUMNS.iter().map(|column| format!("{}: {column}", row.label)).zip(&row.cells);
+            named.filter_map(|(name, cell)| Some((name, cell.as_ref()?.median() as u64)))
+        });
+        Self(cells.collect())
+    }
+
+    fn baseline() -> Result<Self> {
+        let text = fs::read(crate::source_tree().join(BASELINE)).with_context(|| format!("can't read {BASELINE}"))?;
+        Ok(Self(serde_json::from_slice(&text).with_context(|| format!("can't read {BASELINE}"))?))
+    }
+
+    /// Replaces these counts in the baseline, and keeps the others.
+    pub(super) fn record(self) -> Result<()> {
+        let mut baseline = Self::baseline()?.0;
+        baseline.extend(self.0);
+        Ok(fs::write(crate::source_tree().join(BASELINE), serde_json::to_string_pretty(&baseline)? + "\n")?)
+    }
+
+    /// Fails if a count has grown by [`MAX_GROWTH`], or has no baseline.
+    pub(super) fn check(&self) -> Result<()> {
+        let grown = self.grown_since(&Self::baseline()?).join("\n  ");
+        ensure!(
+            grown.is_empty(),
+            "these counts are 5 % or more above {BASELINE}:\n  {grown}\nFind the cause with PROFILES=folder, or accept \
+             them with UPDATE=1"
+        );
+        Ok(())
+    }
+
+    fn grown_since(&self, baseline: &Self) -> Vec<String> {
+        let grown = self.0.iter().filter_map(|(name, count)| {
+            let (count, former) = (*count as f64, baseline.0.get(name).copied().unwrap_or_default() as f64);
+            let text = format!("{name}: {} instead of {}", format_number(count), format_number(former));
+            (count >= former * MAX_GROWTH).then_some(text)
+        });
+        grown.collect()
+    }
+}
+
+/// Instructions of all nodes in one measurement.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    connections: f64,
+    background: f64,
+    /// A few more than [`LENGTH`] has, because valgrind takes a moment to answer.
+    ticks: f64,
+}
+
+impl Totals {
+    fn background_per_tick(self) -> f64 {
+        self.background / self.ticks
+    }
 }
 
 /// Nodes that run under callgrind.
@@ -117,8 +186,9 @@ struct Profiler {
     server: Server,
     /// Holds the profiles, and the pipes through which `vgdb` reaches valgrind.
     folder: TempDir,
-    /// Instructions per second of all nodes without clients.
-    idle_rate: f64,
+    /// Valgrind's number for the connection thread of each node.
+    connection_threads: Vec<u32>,
+    idle: Totals,
 }
 
 impl Profiler {
@@ -129,36 +199,32 @@ impl Profiler {
         for (node, command) in deployment.commands.iter_mut().enumerate() {
             *command = under_callgrind(command, folder.path(), node);
         }
-        let server = Run::launch(deployment, &run.cores).await?;
+        let server = Run::launch(deployment, &run.cores[..1]).await?;
         Clients::connect(&server.addresses, setup.kind, &workload).await?.fill().await?;
-        let mut profiler = Self { setup, server, folder, idle_rate: 0.0 };
+        let mut profiler = Self { setup, server, folder, connection_threads: Vec::new(), idle: Totals::default() };
+        let threads = profiler.tell_all(&["v.info", "scheduler"]).await?;
+        let found = profiler.server.process_ids().zip(threads).map(|(id, threads)| connection_thread(id, &threads));
+        profiler.connection_threads = found.collect::<Option<_>>().context("a node has no connection thread")?;
         profiler.tell_all(&["instrumentation", "on"]).await?;
-        sleep(2 * WARM_UP).await;
+        // The node also finishes the work that the writes have left.
+        sleep(LENGTH).await;
         let since = profiler.reset().await?;
-        sleep(IDLE_TIME).await;
-        profiler.idle_rate = profiler.dump().await? / since.elapsed().as_secs_f64();
+        sleep(LENGTH).await;
+        profiler.idle = profiler.dump(since, run.options.profiles.as_deref(), IDLE).await?;
         Ok(profiler)
     }
 
-    /// Returns the instructions per command. Copies the profile of each node to the folder `keep`.
-    async fn count(&self, case: &Case, keep: Option<&Path>) -> Result<f64> {
-        let workload =
-            Workload { keys: self.keys(case.primary).await?, ..self.setup.workload(case.request, case.pipeline) };
+    /// Returns the [`COLUMNS`]. Copies the profiles to the folder `keep`.
+    async fn count(&self, case: &Case, keep: Option<&Path>) -> Result<[f64; 2]> {
+        let keys = self.keys(case.primary).await?;
+        let workload = Workload { keys, connections: 1, ..self.setup.workload(case.request, case.pipeline) };
         let clients = Clients::connect(&self.server.addresses[..1], self.setup.kind, &workload).await?;
-        clients.run_for(WARM_UP).await?;
+        clients.run_paced(WARM_UP_ROUND_TRIPS, LENGTH / ROUND_TRIPS).await?;
         let since = self.reset().await?;
-        let keys_per_round_trip = workload.keys_of_request() * case.pipeline as u64;
-        let mut keys = 0;
-        while keys < MIN_KEYS.min(MIN_ROUND_TRIPS * keys_per_round_trip) {
-            keys += clients.run_for(STEP).await?;
-        }
-        let commands = keys / workload.keys_of_request();
-        let instructions = self.dump().await? - self.idle_rate * since.elapsed().as_secs_f64();
-        eprintln!("  {}, {}: {commands} commands", self.setup.kind, case.label());
-        if let Some(folder) = keep {
-            self.keep_profiles(case, folder).with_context(|| format!("can't write to {}", folder.display()))?;
-        }
-        Ok(instructions / commands as f64)
+        clients.run_paced(ROUND_TRIPS, LENGTH / ROUND_TRIPS).await?;
+        let totals = self.dump(since, keep, &case.label()).await?;
+        let for_commands = totals.connections - self.idle.connections / self.idle.ticks * totals.ticks;
+        Ok([for_commands / (f64::from(ROUND_TRIPS) * case.pipeline as f64), totals.background_per_tick()])
     }
 
     async fn keys(&self, primary: Primary) -> Result<Keys> {
@@ -175,51 +241,45 @@ impl Profiler {
         Ok(Keys::Chosen(numbers.into()))
     }
 
-    /// Sets the counters to zero, and returns when that happened.
+    /// Sets the counters to zero, and returns when that was asked for.
     async fn reset(&self) -> Result<Instant> {
-        self.tell_all(&["zero"]).await?;
-        Ok(Instant::now())
+        let since = Instant::now();
+        self.tell_all(&["zero"]).await.map(|_| since)
     }
 
-    /// Writes the profile of each node, and returns the instructions of all nodes since the last reset.
-    async fn dump(&self) -> Result<f64> {
+    /// Returns the instructions since the last reset. Keeps a profile of each thread in `keep`, named after `label`.
+    async fn dump(&self, since: Instant, keep: Option<&Path>, label: &str) -> Result<Totals> {
+        let mut totals = Totals { ticks: since.elapsed().div_duration_f64(TICK), ..Totals::default() };
         self.tell_all(&["dump"]).await?;
-        let mut sum = 0;
-        for node in 0..self.setup.nodes {
-            // Callgrind numbers its dump files. The previous dump was renamed, so only the new one matches.
-            let prefix = format!("{}.", output_name(node));
-            let mut files = fs::read_dir(self.folder.path())?.flatten();
-            let dump = files.find(|file| file.file_name().to_string_lossy().starts_with(&prefix));
-            fs::rename(dump.context("callgrind wrote no profile")?.path(), self.last_profile(node))?;
-            let profile = fs::read_to_string(self.last_profile(node))?;
-            ensure!(
-                profile.contains("mizuya_node::"),
-                "the node has no symbols, so its periodic work can't be excluded: build it with \
-                 CARGO_PROFILE_RELEASE_STRIP=false"
-            );
-            let total = profile.lines().find_map(|line| line.strip_prefix("totals:"));
-            sum += total.context("callgrind's profile has no totals")?.trim().parse::<u64>()?;
-        }
-        ensure!(sum > 0, "callgrind counted no instructions");
-        Ok(sum as f64)
-    }
-
-    fn last_profile(&self, node: usize) -> PathBuf {
-        self.folder.path().join(format!("last-{node}"))
-    }
-
-    fn keep_profiles(&self, case: &Case, folder: &Path) -> Result<()> {
-        fs::create_dir_all(folder)?;
         let build = if self.setup.kind == ServerKind::MizuyaBefore { ".before" } else { "" };
-        let name = case.label().to_lowercase().replace(',', "").replace(' ', "-");
-        for node in 0..self.setup.nodes {
-            fs::copy(self.last_profile(node), folder.join(format!("{name}{build}.node{}", node + 1)))?;
+        let name = label.to_lowercase().replace(',', "").replace(' ', "-") + build;
+        for (node, connection_thread) in self.connection_threads.iter().enumerate() {
+            // Each thread's file ends with the numbers of the dump and of the thread.
+            let prefix = format!("{}.", output_name(node));
+            let files = fs::read_dir(self.folder.path())?.flatten();
+            for path in files.filter(|file| file.file_name().to_string_lossy().starts_with(&prefix)).map(|it| it.path())
+            {
+                let profile = fs::read_to_string(&path)?;
+                fs::remove_file(path)?;
+                let number = |field| profile.lines().find_map(|line| line.strip_prefix(field)?.trim().parse().ok());
+                let (thread, total): (f64, f64) =
+                    number("thread:").zip(number("totals:")).context("callgrind's profile has no totals")?;
+                let is_background = thread as u32 != *connection_thread;
+                *if is_background { &mut totals.background } else { &mut totals.connections } += total;
+                if let Some(folder) = keep {
+                    let part = if is_background { format!(".thread{thread}") } else { String::new() };
+                    fs::create_dir_all(folder)
+                        .and_then(|()| fs::write(folder.join(format!("{name}.node{}{part}", node + 1)), profile))
+                        .with_context(|| format!("can't write to {}", folder.display()))?;
+                }
+            }
         }
-        Ok(())
+        ensure!(totals.connections > 0.0 && totals.background > 0.0, "callgrind counted no instructions");
+        Ok(totals)
     }
 
-    /// Sends a monitor command to the valgrind of every node.
-    async fn tell_all(&self, words: &[&str]) -> Result<()> {
+    /// Sends a monitor command to the valgrind of every node, and returns their answers.
+    async fn tell_all(&self, words: &[&str]) -> Result<Vec<String>> {
         let tell = |process_id| {
             let mut vgdb = tokio::process::Command::new("vgdb");
             // The timers wake a node often enough, so vgdb needn't interrupt it with ptrace.
@@ -227,19 +287,28 @@ impl Profiler {
             vgdb.args(words);
             run_successfully(vgdb, "")
         };
-        try_join_all(self.server.process_ids().map(tell)).await.map(drop)
+        try_join_all(self.server.process_ids().map(tell)).await
     }
+}
+
+/// Finds the connection thread in valgrind's list, which has lines such as `Thread 4: status = … (lwpid 1234)`.
+fn connection_thread(process_id: impl std::fmt::Display, threads: &str) -> Option<u32> {
+    threads.lines().find_map(|line| {
+        let (number, rest) = line.strip_prefix("Thread ")?.split_once(':')?;
+        let task = rest.rsplit_once("(lwpid ")?.1.strip_suffix(')')?;
+        let name = fs::read_to_string(format!("/proc/{process_id}/task/{task}/comm")).ok()?;
+        name.starts_with("connections-").then(|| number.parse().ok())?
+    })
 }
 
 fn under_callgrind(node_command: &Command, folder: &Path, node: usize) -> Command {
     let mut command = Command::new("valgrind");
     command.env("GLIBC_TUNABLES", GLIBC_TUNABLES);
     command.envs(node_command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    command.args(["--tool=callgrind", "--instr-atstart=no", &vgdb_prefix(folder)]);
+    command.args(["--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes", &vgdb_prefix(folder)]);
     command.arg(format!("--callgrind-out-file={}", folder.join(output_name(node)).display()));
-    command.args(PERIODIC_WORK.map(|function| format!("--toggle-collect={function}")));
-    // This has to follow `--toggle-collect`, which implies the opposite.
-    command.arg("--collect-atstart=yes");
+    // `--toggle-collect` implies the opposite of the option after it.
+    command.args([&format!("--toggle-collect={LEFT_OUT}"), "--collect-atstart=yes"]);
     command.arg(node_command.get_program()).args(node_command.get_args());
     // With the usual timeouts, nodes this slow would declare each other failed.
     command.args(["--environment", "wan", "--threads", "1"]);
@@ -252,4 +321,25 @@ fn output_name(node: usize) -> String {
 
 fn vgdb_prefix(folder: &Path) -> String {
     format!("--vgdb-prefix={}", folder.join("vgdb").display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_fails_from_five_percent_more_or_without_a_baseline() {
+        let counts = |all: &[(&str, u64)]| Counts(all.iter().map(|(name, it)| ((*name).to_owned(), *it)).collect());
+        let baseline = counts(&[("a", 1000), ("b", 1000), ("c", 1000)]);
+        let grown = counts(&[("a", 1049), ("b", 1050), ("c", 500), ("d", 700)]).grown_since(&baseline);
+        assert_eq!(grown, ["b: 1,050 instead of 1,000", "d: 700 instead of 0.00"]);
+    }
+
+    #[test]
+    fn the_baseline_has_every_case() {
+        let baseline = Counts::baseline().unwrap().0;
+        for case in &CASES {
+            assert!(COLUMNS.iter().all(|column| baseline.contains_key(&format!("{}: {column}", case.label()))));
+        }
+    }
 }

@@ -30,6 +30,7 @@ mod workload;
 mod zones;
 
 use self::clients::Clients;
+use self::instructions::Counts;
 use self::report::{BYTES, CPU, Cell, Row};
 use self::run::{Run, in_turn, pin};
 use self::server_kind::ServerKind;
@@ -40,7 +41,7 @@ use std::fs;
 use std::path::Path;
 
 pub use self::baseline::Baseline;
-pub use self::run::{Mode, Options};
+pub use self::run::{BaselineUse, Mode, Options};
 pub use self::zones::sandbox;
 
 /// Entry counts at which the memory per entry is measured.
@@ -61,10 +62,15 @@ pub async fn run(options: &Options) -> Result<()> {
         tables.push(table);
     };
     let mut rows = Vec::new();
+    let mut counts = None;
     match options.mode {
         Mode::Pods => publish(pods::measure(&run).await?),
         Mode::Zones => zones::measure(&run, publish).await?,
-        Mode::Instructions => publish(instructions::measure(&run).await?),
+        Mode::Instructions => {
+            let table = instructions::measure(&run).await?;
+            counts = Some(Counts::of(&table));
+            publish(table);
+        }
         Mode::Processes => {
             for comparison in selected {
                 eprintln!("{}", comparison.name);
@@ -89,7 +95,11 @@ pub async fn run(options: &Options) -> Result<()> {
     } else if !rows.is_empty() {
         println!("{}", report::table(&rows, &run.servers));
     }
-    Ok(())
+    match (counts, options.baseline) {
+        (Some(counts), Some(BaselineUse::Check)) => counts.check(),
+        (Some(counts), Some(BaselineUse::Update)) => counts.record(),
+        _ => Ok(()),
+    }
 }
 
 fn write_chart(table: &Table, path: &Path) -> Result<()> {

@@ -33,6 +33,15 @@ pub enum Mode {
     Zones,
 }
 
+/// What happens with the instruction counts that the repository has recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum BaselineUse {
+    /// Fail if a count is 5 % higher.
+    Check,
+    /// Replace the counts.
+    Update,
+}
+
 /// Selects the measurements, and their number and duration.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -55,6 +64,7 @@ pub struct Options {
     pub plot: Option<PathBuf>,
     /// The folder in which callgrind's profiles are kept.
     pub profiles: Option<PathBuf>,
+    pub baseline: Option<BaselineUse>,
 }
 
 /// How often, and for how long, each server is measured with each workload.

@@ -16,6 +16,8 @@ const LONG_VALUE_BYTES: usize = 1 << 20;
 /// Number of keys in most workloads.
 pub(super) const KEYS: u64 = 100_000;
 const KEYS_PER_MISS: u64 = 10;
+const FIRST_COUNT: &str = "1000000000";
+const MANY_KEYS: usize = 20;
 /// No workload writes a key with this number or a higher one.
 const FIRST_MISSING_KEY: u64 = 100_000_000_000;
 /// Number of nodes of a usual cluster.
@@ -27,7 +29,7 @@ pub(super) const CLUSTER_CONNECTIONS: usize = 48;
 /// Memory for all keys.
 const AMPLE_MEMORY: u64 = 4 << 30;
 /// Memory for at most a fifth of the keys, so that most writes evict.
-const SCARCE_MEMORY: u64 = 64 << 20;
+pub(super) const SCARCE_MEMORY: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
@@ -35,8 +37,15 @@ pub(super) enum Request {
     /// One in [`KEYS_PER_MISS`] asks for a key that doesn't exist. Only for servers that speak RESP.
     GetWithMisses,
     Set,
+    SetWithTtl,
+    /// The counters begin at [`FIRST_COUNT`], so that all replies have the same length.
+    Incr,
     /// Reads this many keys with one command.
     GetMany(usize),
+    /// Writes [`MANY_KEYS`] keys with one command. With `deletes`, a second command deletes them.
+    SetMany {
+        deletes: bool,
+    },
     Collection(CollectionRequest),
     /// Reads the first of two keys and writes both. With `is_hot`, all clients use the same first key.
     TwoKeys {
@@ -221,7 +230,7 @@ impl Workload {
         match self.request {
             Request::GetMany(keys) => keys as u64,
             Request::Collection(request) => request.commands() as u64,
-            Request::Get | Request::GetWithMisses | Request::Set | Request::TwoKeys { .. } => 1,
+            _ => 1,
         }
     }
 
@@ -239,6 +248,10 @@ impl Workload {
     pub(super) fn write_fill(&self, kind: ServerKind, number: u64, out: &mut Vec<u8>) -> usize {
         match self.request {
             Request::Collection(request) => request.write_fill(&key(number), out),
+            Request::Incr => {
+                command(out, &[b"SET", &key(number), FIRST_COUNT.as_bytes()]);
+                b"+OK\r\n".len()
+            }
             _ => self.write(kind, Request::Set, &mut || number, out),
         }
     }
@@ -267,6 +280,15 @@ impl Workload {
                 command(out, &[b"SET", &key(any()), &value]);
                 b"+OK\r\n".len()
             }
+            (true, Request::SetWithTtl) => {
+                command(out, &[b"SET", &key(any()), &value, b"EX", b"3600"]);
+                b"+OK\r\n".len()
+            }
+            (true, Request::Incr) => {
+                command(out, &[b"INCR", &key(any())]);
+                b":\r\n".len() + FIRST_COUNT.len()
+            }
+            (true, Request::SetMany { deletes }) => write_many(deletes, any, &value, out),
             (true, Request::GetMany(count)) => {
                 let keys: Vec<Vec<u8>> = (0..count).map(|_| key(any())).collect();
                 let args: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
@@ -294,6 +316,19 @@ impl Workload {
             }
         }
     }
+}
+
+/// Appends an `MSET`, with `deletes` also a `DEL` of its keys, and returns the length of their replies.
+fn write_many(deletes: bool, any: &mut impl FnMut() -> u64, value: &[u8], out: &mut Vec<u8>) -> usize {
+    let keys: Vec<Vec<u8>> = (0..MANY_KEYS).map(|_| key(any())).collect();
+    let pairs = keys.iter().flat_map(|key| [key, value]);
+    command(out, &[&b"MSET"[..]].into_iter().chain(pairs).collect::<Vec<_>>());
+    if !deletes {
+        return "+OK\r\n".len();
+    }
+    command(out, &[&b"DEL"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect::<Vec<_>>());
+    // Another client rarely deletes one of the keys first, and never ten of them.
+    "+OK\r\n:20\r\n".len()
 }
 
 /// Appends a request that reads the first key and writes both, and returns the length of its replies.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use mizuya_e2e::bench::{self, Baseline, Mode, Options, sandbox};
+use mizuya_e2e::bench::{self, Baseline, BaselineUse, Mode, Options, sandbox};
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,6 +44,9 @@ struct Arguments {
     /// Keep callgrind's profiles in this folder.
     #[arg(long, requires = "instructions")]
     profiles: Option<PathBuf>,
+    /// What to do with the counts in e2e/instructions.json, which are those of a release build on x86-64.
+    #[arg(long, requires = "instructions")]
+    baseline: Option<BaselineUse>,
     /// The path of an earlier build of mizuya-node, which is measured in the same rounds.
     #[arg(long)]
     before: Option<PathBuf>,
@@ -94,6 +97,7 @@ async fn main() -> Result<ExitCode> {
         json: arguments.json,
         plot: arguments.plot,
         profiles: arguments.profiles,
+        baseline: arguments.baseline,
     };
     bench::run(&options).await.map(|()| ExitCode::SUCCESS)
 }

@@ -120,14 +120,12 @@ impl Engine {
     }
 
     /// Runs the timers of heartbeats, leases and votes. Called every 20 ms.
-    #[inline(never)] // `make bench-instructions` excludes it by name
     pub fn tick_control(&self) {
         self.call(Node::tick_control);
         self.last_control_tick.store(self.clock().now.0, Ordering::Relaxed);
     }
 
     /// Runs the timers of partitions and requests. Called every 20 ms.
-    #[inline(never)] // `make bench-instructions` excludes it by name
     pub fn tick_data(&self) {
         self.call(Node::tick_data);
         self.last_data_tick.store(self.clock().now.0, Ordering::Relaxed);
