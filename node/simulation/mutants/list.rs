@@ -627,6 +627,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("maps_share_their_keys", no_foreign_value::NAME),
     // L1, L2: leaving
     mutant(
+        "restart_ignores_the_read_quorum",
+        "scenarios::planned_changes::a_restart_leaves_enough_copies_for_either_quorum",
+    ),
+    mutant(
         "leaving_member_counts_while_another_is_away",
         "scenarios::planned_changes::a_member_that_leaves_while_another_is_away_hands_over_its_only_copies",
     ),

@@ -459,3 +459,20 @@ fn a_node_whose_drain_is_cancelled_as_it_exits_gets_no_partitions_back() {
     assert!(topology.named(&name_of(3)).is_none_or(|member| !member.state.is_live()), "{:?}", topology.members);
     assert!(topology.partitions.iter().all(|assignment| topology.is_held(assignment)));
 }
+
+/// Rule L1, leaving. Random histories excuse quorum errors, because their quorums may need all members.
+#[test]
+fn a_restart_leaves_enough_copies_for_either_quorum() {
+    for (read_quorum, write_quorum) in [(2, 1), (1, 2)] {
+        let mut cluster = Cluster::healthy(ClusterSpec { read_quorum, write_quorum, ..ClusterSpec::THREE_NODES }, 1);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.begin_leave(2, Intent::Restart);
+        cluster.run_for(3000);
+        cluster.finish_leave(2);
+        cluster.run_for(1000);
+        for key in 0..30 {
+            assert_eq!(cluster.ask(0, &format!("SET key{key} 1")), Reply::OK);
+            assert_eq!(cluster.ask(0, &format!("GET key{key}")), Reply::text("1"));
+        }
+    }
+}

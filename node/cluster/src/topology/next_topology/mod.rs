@@ -252,11 +252,12 @@ pub fn drained(topology: &Topology, id: MemberId) -> bool {
 }
 
 /// Returns how many in-sync copies a partition needs on staying members before a leaving member may drop its own: the
-/// write quorum, capped by the number of staying members.
+/// larger quorum, capped by the number of staying members.
 fn copies_to_stay(topology: &Topology) -> usize {
     let staying =
         topology.members.iter().filter(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned)).count();
-    (topology.live.write_quorum as usize).min(staying).max(1)
+    let read_quorum = mutant!("restart_ignores_the_read_quorum", topology.live.read_quorum, 1);
+    (topology.live.write_quorum.max(read_quorum) as usize).min(staying).max(1)
 }
 
 impl Next<'_> {
