@@ -4,10 +4,11 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::{Bytes, BytesMut};
+use mizuya_settings::Isolation;
 use mizuya_store::resp::Reply;
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::{Caller, Cluster, sockets::Socket};
+use super::{Caller, Cluster};
 use crate::{
     invariants::{
         linearizable, one_topology, planned_changes_lose_nothing, planned_changes_refuse_nothing, strictly_serializable,
@@ -31,6 +32,8 @@ const MAX_SHORT_PAUSE: u64 = 15;
 const TIMEOUTS: Range<u64> = 150..1000;
 /// Pauses of a node after which its input is late, but which the cluster overlooks.
 const SHORT_PAUSES: Range<u64> = 260..360;
+/// Bytes that a node can write to a slow reader at a time.
+const SMALL_WINDOWS: Range<usize> = 8..60;
 /// A delay in milliseconds that costs no lease.
 const SLOW_LINK: u64 = 60;
 /// How long clients may wait for their last replies, in milliseconds.
@@ -117,10 +120,8 @@ impl Cluster {
     /// up while some parts are executed and others are queued (rule C8, not executed).
     fn write_across_a_cut(&mut self, to: usize, all: &mut RoughClients) {
         let now = self.world.now;
-        let is_suitable =
-            |socket: &Socket| socket.host != to && socket.is_usable() && socket.kernel.closed_by_client.is_none();
-        let is_idle = |client: &&mut Client| client.requests.is_empty() && is_suitable(self.sockets.get(client.socket));
-        let Some(client) = all.clients.iter_mut().flatten().find(is_idle) else { return };
+        let is_suitable = |client: &&mut Client| self.is_idle(client) && self.sockets.get(client.socket).host != to;
+        let Some(client) = all.clients.iter_mut().flatten().find(is_suitable) else { return };
         let from = self.sockets.get(client.socket).host;
         self.world.network.block(from, to, Cut::Streams);
         self.break_stream(from, to);
@@ -129,6 +130,16 @@ impl Cluster {
         self.send_bytes(client.socket, &client.unsent.split());
         client.timeout = Some(SHORT_PAUSES.start);
         client.reads_on = true;
+    }
+
+    /// Lets the idle clients of `host` write each key in a pipeline, and those of other hosts read each key. They see a
+    /// write that overtakes a slow one (rule X11, levels).
+    fn write_and_read_each_key(&mut self, host: usize, all: &mut RoughClients) {
+        for client in all.clients.iter_mut().flatten().filter(|client| self.is_idle(client)) {
+            let writes = self.sockets.get(client.socket).host == host;
+            let requests = all.load.use_each_key(writes, client.socket, self.world.now, &mut client.unsent);
+            client.requests.extend(requests.into_iter().map(Some));
+        }
     }
 
     /// Ends the slow link and the cut, if they last no longer than `until`.
@@ -163,6 +174,9 @@ impl Cluster {
                 };
                 self.world.network.extra_delay[host][to] += SLOW_LINK;
                 all.slow_link = Some((host, to, now + 10 * SLOW_LINK));
+                if self.isolation == Isolation::Strict {
+                    self.write_and_read_each_key(host, all);
+                }
             }
             4 if self.fault_model == FaultModel::Linearizable && all.cut.is_none() && self.is_calm() => {
                 self.write_across_a_cut(host, all)
@@ -186,7 +200,7 @@ impl Cluster {
             }
         }
         // A small window makes a slow reader, whose replies are cut at any byte.
-        let window = if rng.random_ratio(1, 3) { rng.random_range(8..60) } else { 1 << 20 };
+        let window = if rng.random_ratio(1, 3) { rng.random_range(SMALL_WINDOWS) } else { 1 << 20 };
         Some(Client {
             socket: self.open_socket(host, window),
             requests,
@@ -201,10 +215,22 @@ impl Cluster {
         })
     }
 
+    fn is_closing(&self, client: &Client) -> bool {
+        self.nodes.process(self.sockets.get(client.socket).host).is_some_and(|process| process.is_port_closed)
+    }
+
+    fn is_idle(&self, client: &Client) -> bool {
+        let socket = self.sockets.get(client.socket);
+        client.requests.is_empty() && socket.is_usable() && socket.kernel.closed_by_client.is_none()
+    }
+
     fn begin_burst(&mut self, client: &mut Client, load: &mut SessionLoad) {
         let now = self.world.now;
-        let host = self.sockets.get(client.socket).host;
-        if self.nodes.process(host).is_some_and(|process| process.is_port_closed) {
+        if self.is_closing(client) {
+            // Only a client that waits for its replies is promised one for each command (rule L3, closed connections).
+            if client.socket.is_multiple_of(2) && !client.requests.is_empty() {
+                return;
+            }
             client.next_burst = client.next_burst.min(now + self.world.rng.random_range(0..MAX_SHORT_PAUSE));
         }
         if now < client.next_burst || client.requests.len() > MAX_BURST {
@@ -222,8 +248,10 @@ impl Cluster {
     /// Sends all, some or none of the unsent bytes.
     fn send_some(&mut self, client: &mut Client) {
         let all = client.unsent.len();
+        // The end of the stream may arrive between a client's check of its connection and its command.
+        let chance = if self.is_closing(client) { 0.3 } else { 0.8 };
         let rng = &mut self.world.rng;
-        if all > 0 && rng.random_bool(0.8) {
+        if all > 0 && rng.random_bool(chance) {
             let bytes = client.unsent.split_to(if rng.random_bool(0.5) { all } else { rng.random_range(1..=all) });
             self.world.log(|| {
                 format!("#{} sends {:?}", client.socket, String::from_utf8_lossy(&bytes[..bytes.len().min(500)]))
@@ -252,7 +280,8 @@ impl Cluster {
         left.push(socket);
     }
 
-    /// A broken stream may fail a script that is under way, and nobody reads its error.
+    /// A broken stream may fail a script that is under way, and so may a second delay on a slow link (rule X8, leases).
+    /// Nobody reads its error.
     pub(super) fn excuse_unfinished_pipelines(&mut self) {
         if let Some(all) = &mut self.rough_clients {
             all.left.retain(|socket| !self.sockets.contains(*socket));
@@ -278,6 +307,8 @@ impl Cluster {
         while let Some(reply) = take_reply(&mut client.received) {
             self.world.log(|| format!("#{} receives from node-{host}: {:.300}", client.socket, format!("{reply:?}")));
             if let Reply::Push(items) = &reply {
+                // The end of the stream follows the last push, which may not fit into the window of the last reply.
+                client.is_owed_a_reply &= self.sockets.get(client.socket).kernel.window >= SMALL_WINDOWS.end;
                 let read = load.hear(items, client.socket, now, &mut client.unsent);
                 client.requests.extend(read.map(Some));
                 continue;

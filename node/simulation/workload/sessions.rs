@@ -125,6 +125,15 @@ impl SessionLoad {
         self.send(Form::List, &operations, connection, now, out)
     }
 
+    /// Returns a `SET` or a `GET` for each key but the pair, and appends their bytes to `out`.
+    pub(crate) fn use_each_key(&mut self, writes: bool, connection: u64, now: u64, out: &mut BytesMut) -> Vec<Request> {
+        let send = |key| {
+            let command = if writes { Command::Set(self.next_value()) } else { Command::Get };
+            self.send(Form::Single, &[(key, command)], connection, now, out)
+        };
+        (0..KEYS).map(send).collect()
+    }
+
     /// Records a push. A subscriber answers a message with a read of its key, whose bytes are appended to `out`.
     pub(crate) fn hear(&mut self, push: &[Reply], connection: u64, now: u64, out: &mut BytesMut) -> Option<Request> {
         let [_, _, Reply::Bulk(message)] = push else { return None };

@@ -145,6 +145,7 @@ impl Cluster {
         }
         let time = rng.random_range(200..2500);
         self.slow_down(links, delay, time);
+        self.excuse_unfinished_pipelines();
         true
     }
 
