@@ -8,6 +8,7 @@ use mizuya_store::{
     entries::Discarded,
     resp::{Obstacle, Reply},
 };
+use smallvec::SmallVec;
 
 use crate::{
     membership::member::MemberName,
@@ -18,6 +19,8 @@ use crate::{
 /// Work, in nanoseconds, after which the thread yields to its other clients.
 pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
 
+type Peers = SmallVec<[MemberName; 2]>;
+
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Replies to write to clients.
@@ -26,10 +29,10 @@ pub struct Effects {
     pub long_replies: Vec<(RequestId, LongReply)>,
     /// Peers that have messages waiting: see [`PeersApi::take_messages`](crate::api::PeersApi::take_messages). Call
     /// [`PeersApi::wake_relays`](crate::api::PeersApi::wake_relays) before reading this field or the next.
-    pub wake: Vec<MemberName>,
+    pub wake: Peers,
     /// Peers that have messages of the control lane waiting: see
     /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
-    pub wake_control: Vec<MemberName>,
+    pub wake_control: Peers,
     /// Peers whose streams deliver nothing. The server must close them, as if they had timed out (rule T15, relays).
     pub close_streams: Vec<MemberName>,
     /// Events, a gap or a confirmed interest are ready for this member's clients: see
@@ -77,7 +80,7 @@ impl Effects {
     }
 }
 
-fn add_once(peers: &mut Vec<MemberName>, peer: &MemberName) {
+fn add_once(peers: &mut Peers, peer: &MemberName) {
     if !peers.contains(peer) {
         peers.push(peer.clone());
     }

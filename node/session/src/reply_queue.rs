@@ -357,15 +357,16 @@ impl ReplyQueue {
 
     /// Stores the state of a fully answered request, and writes the replies that no longer wait for earlier ones.
     fn complete(&mut self, index: usize, mut state: ReplyState, stats: &CommandStats) {
+        let entry = &mut self.queue[index];
         if let ReplyState::Ready(reply) = &mut state {
             if reply.is_error() {
-                *reply = self.queue[index].scope.restrict(std::mem::replace(reply, Reply::Nil));
+                *reply = entry.scope.restrict(std::mem::replace(reply, Reply::Nil));
             }
             stats.count_reply(reply);
-            self.partial_bytes -= std::mem::take(&mut self.queue[index].partial_bytes);
+            self.partial_bytes -= std::mem::take(&mut entry.partial_bytes);
             self.waiting_bytes += reply.size_hint();
         }
-        self.queue[index].state = state;
+        entry.state = state;
         while let Some(PendingReply { request_bytes, state: ReplyState::Ready(_) | ReplyState::Long(_), .. }) =
             self.queue.get(self.answered as usize)
         {
@@ -524,12 +525,12 @@ mod tests {
         let mut queue = ReplyQueue::default();
         queue.push_single(one(1), 5);
         queue.push_single(one(1), 5);
-        assert!(queue.awaited().may_send(Partition(1), 5));
-        assert!(!queue.awaited().may_send(Partition(1), 6));
-        assert!(queue.awaited().may_send(Partition(2), 6));
+        assert!(queue.awaited().may_send(Partition(1), || 5));
+        assert!(!queue.awaited().may_send(Partition(1), || 6));
+        assert!(queue.awaited().may_send(Partition(2), || 6));
         queue.receive(request_id(0, 0), PartReply::Here(Reply::OK), &STATS);
-        assert!(!queue.awaited().may_send(Partition(1), 6));
+        assert!(!queue.awaited().may_send(Partition(1), || 6));
         queue.receive(request_id(1, 0), PartReply::Here(Reply::OK), &STATS);
-        assert!(queue.awaited().may_send(Partition(1), 6));
+        assert!(queue.awaited().may_send(Partition(1), || 6));
     }
 }

@@ -302,6 +302,7 @@ impl Session {
                 break;
             }
             group.prefetch(&self.port.backend);
+            batch.context.expect(group.commands.len());
             for parsed in &group.commands {
                 if !self.accepts_commands() || batch.effects.exceeds_time_slice() {
                     // The rest of the group is parsed again later.

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_store::{clock::Clock, commands::request::Request};
-use smallvec::SmallVec;
+use mizuya_store::clock::Clock;
 
 use super::{receiving, sending};
 use crate::{
@@ -12,8 +11,7 @@ use crate::{
     control::{Sender, reachability::Verdict},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName},
-    protocol::message::{Forward, Lane, Message, Path, Relayed},
-    requests::MIN_PREFETCH_BATCH,
+    protocol::message::{Lane, Message, Path, Relayed},
 };
 
 /// A view of a [`Node`], returned by [`Node::peers`].
@@ -107,23 +105,6 @@ impl PeersApi<'_> {
         for name in names.into_iter().filter(|name| topology.named(name).is_none()) {
             control.handshakes.remove_peer(name, clock.now);
         }
-    }
-
-    /// Prefetches the entries that forwarded commands in `messages` will look up.
-    pub fn prefetch_for(self, messages: &[Message]) {
-        if messages.len() < MIN_PREFETCH_BATCH {
-            return;
-        }
-        let partitions = &self.node.shared.partitions;
-        // Most commands name one key of the default map, in their first argument; a wrong guess costs little.
-        let asked = messages.iter().filter_map(|message| match message {
-            Message::Forward(Forward { partition, body: Request::Command(args), .. }) if partitions.has(*partition) => {
-                Some((*partition, partitions.hint(args.get(1)?)))
-            }
-            _ => None,
-        });
-        let mut places: SmallVec<[_; 32]> = asked.collect();
-        partitions.prefetch(&mut places, |(partition, hint)| Some((*partition, hint)));
     }
 
     /// Handles a peer's message. If that exceeds the time slice, returns the rest of the message: the caller yields,

@@ -37,7 +37,8 @@ impl RequestsApi<'_> {
     }
 
     /// Executes or forwards one command of a batch. `None` means that the reply comes later, in [`Effects::replies`].
-    /// A command for another primary waits in `batch` for [`Self::send_forwards`].
+    /// A command for another primary waits in `batch` for [`Self::send_forwards`]. An `MGET` counts as a part, whose
+    /// reply has to be [merged](mizuya_store::commands::ReplyMerge).
     #[inline]
     pub fn submit_in_batch(
         self,

@@ -17,6 +17,8 @@ use mizuya_store::clock::Millis;
 const CUT_ABOVE: u64 = 85;
 /// Percent of the limit below which the budget is restored.
 const GIVE_BELOW: u64 = 80;
+/// Percent of the limit above which even moderate fragmentation is removed.
+const DEFRAGMENT_ABOVE: u64 = 70;
 /// Minimum free memory for enabling huge pages.
 const FREE_FOR_HUGE_PAGES: u64 = 64 << 20;
 /// Percent of the limit above which heavy writers are throttled.
@@ -117,10 +119,12 @@ impl Headroom {
         resident > entries / 2 * 3 + OTHERS
     }
 
-    /// Whether resident memory exceeds the entries' bytes by enough to justify scanning for sparse pages.
-    pub fn may_be_fragmented(resident: u64, entries: u64) -> bool {
+    /// Whether resident memory exceeds the entries' bytes by enough to justify scanning for sparse pages. A process
+    /// that is far from its limit can afford more waste.
+    pub fn may_be_fragmented(&self, resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 24 << 20;
-        resident > entries + entries / 8 + OTHERS
+        Self::has_much_spare(resident, entries)
+            || resident > self.percent(DEFRAGMENT_ABOVE).max(entries + entries / 8 + OTHERS)
     }
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.

@@ -212,6 +212,12 @@ impl Outbox {
         fits
     }
 
+    /// Takes the short replies that wait, so that a batch can add its own without a copy. They return with
+    /// [`Outbox::push_replies`].
+    pub(crate) fn take_replies(&self) -> ReplyBatchWriter {
+        std::mem::take(&mut self.inner.lock().replies)
+    }
+
     /// Queues replies. Returns false if they were dropped, like [`Outbox::push`].
     pub(crate) fn push_replies(&self, replies: ReplyBatchWriter) -> bool {
         let mut inner = self.inner.lock();

@@ -24,9 +24,7 @@ pub(crate) const FULL_BATCH_BYTES: usize = 32 << 10;
 const LENGTH_BYTES: usize = size_of::<u16>();
 /// Maximum bytes of a [`ReplyBatch`]. A second batch may be appended to an almost full one.
 pub const MAX_REPLY_BATCH_BYTES: usize = 4 * FULL_BATCH_BYTES;
-/// Initial buffer capacities. The command buffer is small, because a batch of a single command keeps it until the reply
-/// arrives.
-const INITIAL_COMMAND_BYTES: usize = 256;
+const HEADER_BYTES: usize = 12;
 const INITIAL_REPLY_BYTES: usize = 1 << 10;
 
 /// Commands of one connection for one primary. Equivalent to one [`Forward`](super::message::Forward) per command, with
@@ -75,15 +73,21 @@ impl<'a> BatchedCommand<'a> {
 /// Whether a command is short enough for a batch.
 #[inline]
 pub(crate) fn fits_in_batch(args: &Args<'_>) -> bool {
-    args.iter().map(|arg| LENGTH_BYTES + arg.len()).sum::<usize>() <= MAX_ITEM_BYTES
+    encoded_size(args) <= MAX_ITEM_BYTES
+}
+
+#[inline]
+fn encoded_size(args: &Args<'_>) -> usize {
+    args.iter().map(|arg| LENGTH_BYTES + arg.len()).sum()
 }
 
 /// Builds [`ForwardBatch::commands`].
 pub(crate) struct CommandWriter(Vec<u8>);
 
 impl CommandWriter {
-    pub(crate) fn new() -> Self {
-        Self(Vec::with_capacity(INITIAL_COMMAND_BYTES))
+    /// Creates a writer with room for this many commands of the size of `args`.
+    pub(crate) fn expecting(commands: usize, args: &Args<'_>) -> Self {
+        Self(Vec::with_capacity(FULL_BATCH_BYTES.min(commands * (HEADER_BYTES + encoded_size(args)))))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -94,7 +98,7 @@ impl CommandWriter {
     #[inline]
     pub(crate) fn push(&mut self, partition: Partition, request: u64, args: &Args<'_>) {
         debug_assert!(fits_in_batch(args));
-        let mut header = [0; 12];
+        let mut header = [0; HEADER_BYTES];
         header[..2].copy_from_slice(&partition.0.to_le_bytes());
         header[2..10].copy_from_slice(&request.to_le_bytes());
         header[10..].copy_from_slice(&(args.len() as u16).to_le_bytes());
@@ -168,9 +172,7 @@ impl ReplyBatchWriter {
 
     #[inline]
     fn begin_reply(&mut self, id: u64, length: usize) {
-        if self.0.capacity() == 0 {
-            self.0.reserve(INITIAL_REPLY_BYTES);
-        }
+        self.reserve(size_of::<u64>() + LENGTH_BYTES + length);
         self.0.extend_from_slice(&id.to_le_bytes());
         self.0.extend_from_slice(&(length as u16).to_le_bytes());
     }
@@ -180,12 +182,18 @@ impl ReplyBatchWriter {
             *self = later;
             return;
         }
-        let needed = self.len() + later.len();
+        self.reserve(later.len());
+        self.0.extend_from_slice(&later.0);
+    }
+
+    #[inline]
+    fn reserve(&mut self, bytes: usize) {
+        let needed = self.len() + bytes;
         if needed > self.0.capacity() {
             // More replies are likely to follow, and each growth would copy all replies.
-            self.0.reserve((8 * needed).min(FULL_BATCH_BYTES + later.len()).max(needed) - self.len());
+            let wanted = (8 * needed).clamp(INITIAL_REPLY_BYTES, FULL_BATCH_BYTES + INITIAL_REPLY_BYTES + bytes);
+            self.0.reserve(wanted.max(needed) - self.len());
         }
-        self.0.extend_from_slice(&later.0);
     }
 
     pub(crate) fn finish(self) -> ReplyBatch {
@@ -223,7 +231,7 @@ mod tests {
             commands in vec((any::<u16>(), any::<u64>(), vec(vec(any::<u8>(), 0..40), 1..8)), 0..6),
             cut in 0..400_usize,
         ) {
-            let mut writer = CommandWriter::new();
+            let mut writer = CommandWriter::expecting(0, &[]);
             for (partition, request, args) in &commands {
                 writer.push(Partition(*partition), *request, &borrow_args(args));
             }

@@ -45,10 +45,10 @@ impl AwaitedPartitions {
     /// Returns false while a request for this partition that was sent under another topology is in flight, because it
     /// may still be on its way to another primary.
     #[inline]
-    pub fn may_send(&self, partition: Partition, epoch: u64) -> bool {
+    pub fn may_send(&self, partition: Partition, epoch: impl FnOnce() -> u64) -> bool {
         let entry = self.entry(partition);
         entry.unanswered == 0
-            || entry.epoch == epoch as u16
+            || entry.epoch == epoch() as u16
             || mutant!("pipeline_does_not_wait_when_the_topology_changes")
     }
 
@@ -76,7 +76,7 @@ impl AwaitedPartitions {
     #[inline]
     pub fn sent(&mut self, partition: Partition, epoch: u64) {
         debug_assert!(
-            self.may_send(partition, epoch),
+            self.may_send(partition, || epoch),
             "rule F2: topology {epoch} overtakes a request in {partition:?}"
         );
         if self.is_empty() {
@@ -109,15 +109,15 @@ mod tests {
     fn after_a_topology_change_a_command_waits_for_all_earlier_ones_of_its_partition() {
         let mut awaited = AwaitedPartitions::default();
         for _ in 0..2 {
-            assert!(awaited.may_send(Partition(0), 1));
+            assert!(awaited.may_send(Partition(0), || 1));
             awaited.sent(Partition(0), 1);
         }
-        assert!(awaited.may_send(Partition(1), 2));
+        assert!(awaited.may_send(Partition(1), || 2));
         for _ in 0..2 {
-            assert!(!awaited.may_send(Partition(0), 2));
+            assert!(!awaited.may_send(Partition(0), || 2));
             awaited.answered(Partition(0));
         }
-        assert!(awaited.may_send(Partition(0), 2));
+        assert!(awaited.may_send(Partition(0), || 2));
     }
 
     #[test]

@@ -1,12 +1,16 @@
 //! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
 
-use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
+use mizuya_store::{
+    commands::{command_table::CommandId, request::Request},
+    partition::Partition,
+    resp::Reply,
+};
 use smallvec::SmallVec;
 
 use super::{
     Envelope, Requests,
     execute::batch::BatchRun,
-    forward::{MAX_HOPS, outcomes::unreadable_reply},
+    forward::{MAX_HOPS, outcomes::unreadable_reply, table::CommandEntry},
 };
 use crate::{
     call::CallContext,
@@ -14,7 +18,7 @@ use crate::{
     protocol::{
         forward_batch::{ForwardBatch, ReplyBatch},
         message::{Forward, Forwarded, Message},
-        origin::{Origin, RequestId},
+        origin::Origin,
     },
     replica::errors::not_begun,
 };
@@ -117,11 +121,14 @@ impl Requests {
         // Writes are answered by partition. In the order of their ids, the replies for one connection are together.
         in_order.sort_unstable_by_key(|(id, _)| *id);
         // Decode the replies after the forward table is unlocked, because every thread needs that lock.
-        let mut batched: SmallVec<[Option<(RequestId, Partition)>; 64]> = SmallVec::with_capacity(in_order.len());
+        let mut batched: SmallVec<[Option<CommandEntry>; 64]> = SmallVec::with_capacity(in_order.len());
         self.outcomes().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
         for (&(id, encoded), &batched) in in_order.iter().zip(&batched) {
-            if let Some((request_id, partition)) = batched {
+            if let Some(CommandEntry { request_id, command, partition, .. }) = batched {
+                // See `ResponsePolicy::InOrder`.
+                let encoded =
+                    encoded.strip_prefix(b"*1\r\n").filter(|_| command.id == CommandId::Mget).unwrap_or(encoded);
                 let reply = Reply::from_resp3_in(&replies.0, encoded).unwrap_or_else(unreadable_reply);
                 cx.effects.replies.push((request_id, reply));
                 self.forward_ended(partition, cx);

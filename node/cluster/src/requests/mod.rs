@@ -280,6 +280,11 @@ impl BatchContext {
         self.clock
     }
 
+    /// Announces the number of commands or parts that follow, so that their batches get the right capacity.
+    pub fn expect(&mut self, commands: usize) {
+        self.unsent.expected = commands;
+    }
+
     /// Whether this member will probably execute the command on its own copy, so that prefetching its key pays.
     #[inline]
     pub fn executes_here(&self, command: &Command, partition: Partition) -> bool {
@@ -417,7 +422,7 @@ impl Requests {
     /// Sends all collected commands.
     #[inline]
     pub(crate) fn send_forwards(&self, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
-        while let Some(unsent) = batch.unsent.pop() {
+        for unsent in std::mem::take(&mut batch.unsent.batches) {
             self.send_batch(unsent, batch, shared, effects);
         }
     }

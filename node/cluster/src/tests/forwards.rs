@@ -15,7 +15,6 @@ use crate::{
         origin::{FencingToken, RequestId, RequestOptions},
         replication::{Append, Appends, AppendsWriter, Confirms, write_record},
     },
-    requests::MIN_PREFETCH_BATCH,
 };
 
 impl Net {
@@ -432,7 +431,7 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
     let mut record = Vec::new();
     write_record(&mut record, Version::default(), Version::default(), &mut op.change());
     let mut appends = AppendsWriter::default();
-    for _ in 0..MIN_PREFETCH_BATCH {
+    for _ in 0..2 {
         appends.push(&Append { partition, epoch: PartitionEpoch(1), records: 1, ..Append::default() }, &record, []);
     }
     let args = vec![Bytes::from_static(b"GET"), key];
@@ -449,9 +448,7 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         reply_credit: u32::MAX,
         request: 1,
     };
-    let both = [Message::Appends(appends.finish(net.clock.now).unwrap()), Message::Forward(forward)];
-    let messages: Vec<Message> = std::iter::repeat_n(both, MIN_PREFETCH_BATCH).flatten().collect();
-    node.peers().prefetch_for(&messages);
+    let messages = [Message::Appends(appends.finish(net.clock.now).unwrap()), Message::Forward(forward)];
     let bytes = node.memory().bytes();
     for message in messages {
         node.peers().receive(name, generation, message, net.clock, 1, &mut Effects::default());

@@ -30,8 +30,10 @@ pub struct Routing {
     pub is_receiving_copies: bool,
     /// This member has a copy that it could drop.
     pub(crate) has_stand_ins: bool,
-    /// By partition. Each command needs its role, and the topology's assignments rarely stay in the CPU's cache.
+    /// By partition. Each command needs its role or its primary, and the topology's assignments rarely stay in the
+    /// CPU's cache.
     roles: Box<[LocalRole]>,
+    pub(crate) primaries: Box<[Option<MemberId>]>,
 }
 
 /// Whether a node was declared down while its input waited (rule C10, late writes).
@@ -78,6 +80,7 @@ impl Routing {
             epoch: topology.ballot.counter,
             reads_from_replicas,
             roles,
+            primaries: topology.partitions.iter().map(Assignment::primary).collect(),
             topology: Some(topology),
             ..Self::default()
         }

@@ -10,8 +10,8 @@ use std::{
 };
 
 use bytes::{Buf, BufMut};
-use futures::{FutureExt, StreamExt, channel::mpsc};
-use mizuya_session::{Connection, Ends, Job, LateInput, LateReplies, Step, Transport, Wait};
+use futures::FutureExt;
+use mizuya_session::{Connection, Ends, Job, LateInput, Step, Transport, Wait};
 use mizuya_store::resp::Reply;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -26,6 +26,7 @@ use super::{
     port::PortContext,
     stream::{ClientSocket, Stream},
 };
+use crate::engine::reply_router::Inbox;
 
 /// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
 /// against the container's limit.
@@ -83,7 +84,7 @@ async fn begin_tls(stream: TcpStream, peer: SocketAddr, context: Arc<PortContext
 struct Driver {
     connection: Connection,
     /// Replies that were not ready immediately.
-    late_replies: mpsc::UnboundedReceiver<LateReplies>,
+    inbox: Arc<Inbox>,
     /// The connection's loads and queries, which are aborted when it closes.
     jobs: Option<Box<JoinSet<()>>>,
     socket: ClientSocket,
@@ -116,11 +117,10 @@ impl Driver {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let ends =
             Ends { peer: canonical(peer), local: canonical(socket.local_addr()?), transport: stream.transport() };
-        let (sender, late_replies) = mpsc::unbounded();
-        let id = context.engine.replies().open(sender);
+        let (id, inbox) = context.engine.replies().open();
         Ok(Self {
             connection: Connection::new(context.port.clone(), id, ends, late),
-            late_replies,
+            inbox,
             jobs: None,
             socket: ClientSocket { stream, throttle: context.throttle.clone(), unthrottled_bytes: 0 },
             has_failed: false,
@@ -183,11 +183,7 @@ impl Driver {
                 return Poll::Ready(Ok(()));
             }
             self.flush(cx)?;
-            let mut has_replies = false;
-            while let Poll::Ready(Some(replies)) = self.late_replies.poll_next_unpin(cx) {
-                self.connection.receive_replies(replies);
-                has_replies = true;
-            }
+            let has_replies = self.inbox.poll(cx).map(|replies| self.connection.receive_replies(replies)).is_ready();
             if throttle.take_if(|throttle| throttle.poll_unpin(cx).is_ready()).is_some() {
                 self.socket.unthrottled_bytes = 0;
             }

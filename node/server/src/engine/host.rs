@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use mizuya_cluster::{
     Node,
     effects::{Effects, Level, Notice, Restart},
-    protocol::message::Lane,
+    protocol::{message::Lane, origin::RequestId},
 };
 use mizuya_session::{Host, LateReply};
 use mizuya_store::{clock::Clock, entries::Discarded};
@@ -51,12 +51,18 @@ impl Host for ServerHost {
     }
 
     fn signal(&self, connection: u64, signal: LateReply) {
-        self.replies.signal(connection, signal);
+        self.replies.send(RequestId { connection, request: 0, part: 0 }, signal);
     }
 
     fn apply(&self, node: &Node, mut effects: Effects) {
-        for connection in self.replies.deliver(&mut effects) {
-            node.requests().connection_closed(connection, &mut effects);
+        if !effects.replies.is_empty() {
+            self.replies.deliver(&mut effects);
+        }
+        for (id, reply) in std::mem::take(&mut effects.long_replies) {
+            if !self.replies.send(id, LateReply::Long(reply)) {
+                // Another member still buffers a reply for it.
+                node.requests().connection_closed(id.connection, &mut effects);
+            }
         }
         node.peers().wake_relays(&mut effects);
         if !effects.wake.is_empty() {

@@ -7,10 +7,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -65,20 +62,18 @@ pub struct Link {
     pub(crate) peer_is_alive: Notify,
     /// Ends the streams that are open now.
     pub(crate) must_close: Notify,
-    up: AtomicBool,
     datagrams: Mutex<VecDeque<Bytes>>,
     state: Mutex<LinkState>,
 }
 
 impl Link {
-    /// Returns a copy of the state. Senders use [`Link::is_up`], which takes no lock.
     pub fn state(&self) -> LinkState {
         self.state.lock().clone()
     }
 
     /// Whether messages can be sent.
     pub fn is_up(&self) -> bool {
-        self.up.load(Ordering::Acquire)
+        self.state.lock().address.is_some()
     }
 
     /// Sends a gossip datagram over the stream, if it is up.
@@ -102,14 +97,12 @@ impl Link {
 
     pub(crate) fn set_up(&self, address: SocketAddr, calls_itself: Option<MemberName>) {
         *self.state.lock() = LinkState { address: Some(address), calls_itself, ..LinkState::default() };
-        self.up.store(true, Ordering::Release);
     }
 
     /// Marks the link as down, and drops its queued datagrams. Returns whether it was up.
     pub(crate) fn set_down(&self, error: Option<LinkError>, now: Millis) -> bool {
-        let was_up = self.up.swap(false, Ordering::AcqRel);
         let mut state = self.state.lock();
-        state.address = None;
+        let was_up = state.address.take().is_some();
         state.down_since.get_or_insert(now);
         state.error = error;
         drop(state);

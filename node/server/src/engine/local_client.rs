@@ -11,13 +11,13 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, channel::mpsc, future::join_all};
+use futures::{StreamExt, future::join_all, stream};
 use mizuya_cluster::{
     ReadSource, RoutedCommand,
     effects::LongReply,
     protocol::origin::{RequestId, RequestOptions},
 };
-use mizuya_session::{LateReplies, LateReply};
+use mizuya_session::LateReply;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
@@ -29,6 +29,7 @@ use mizuya_store::{
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::{sync::oneshot, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Engine;
 
@@ -72,18 +73,18 @@ pub struct LocalClient {
     connection: u64,
     requests: AtomicU64,
     waiting: Waiting,
+    _receiver: AbortOnDropHandle<()>,
 }
 
 impl LocalClient {
     /// Must be called in a Tokio runtime.
     pub fn new(engine: Arc<Engine>) -> Self {
-        let (sender, replies) = mpsc::unbounded::<LateReplies>();
-        let mut replies = replies.flat_map(futures::stream::iter);
+        let (connection, inbox) = engine.replies().open();
+        let mut replies = stream::poll_fn(move |cx| inbox.poll(cx).map(Some)).flat_map(stream::iter);
         let waiting = Waiting::default();
         let calls = waiting.clone();
         let answering = engine.clone();
-        // Ends when the connection is closed, which drops the sender.
-        tokio::spawn(async move {
+        let receiver = tokio::spawn(async move {
             while let Some((id, reply)) = replies.next().await {
                 // Also for a call that has timed out, or the other member would keep the reply.
                 if let LateReply::Long(LongReply::Remote { id, bytes }) = reply {
@@ -97,8 +98,7 @@ impl LocalClient {
                 }
             }
         });
-        let connection = engine.replies().open(sender);
-        Self { engine, connection, requests: AtomicU64::new(0), waiting }
+        Self { engine, connection, requests: AtomicU64::new(0), waiting, _receiver: AbortOnDropHandle::new(receiver) }
     }
 
     /// Executes a command. `args` excludes the command's name, and must begin with the key that selects the partition.

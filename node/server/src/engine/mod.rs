@@ -17,7 +17,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use mizuya_cluster::{Node, config::Config, effects::Restart};
@@ -29,7 +29,10 @@ use mizuya_store::{
     rules::Rules,
 };
 use mizuya_wire::admin;
-use nix::time::{ClockId, clock_gettime};
+use nix::{
+    sys::time::TimeValLike,
+    time::{ClockId, clock_gettime},
+};
 use tokio::sync::{Notify, watch};
 
 use self::{host::ServerHost, links::Links, problems::Problems, reply_router::ReplyRouter, volume_queue::VolumeQueue};
@@ -180,21 +183,20 @@ fn set_rules(node: &Node, settings: &Settings, default_map: &str) {
 /// Time since boot, which also passes while the machine sleeps, and wall time.
 pub fn read_clock() -> nix::Result<Clock> {
     /// Nanoseconds by which the monotonic clock is read ahead.
-    static PHASE: OnceLock<u128> = OnceLock::new();
-    const MILLISECOND: u128 = 1_000_000;
+    static PHASE: OnceLock<u64> = OnceLock::new();
+    const MILLISECOND: u64 = 1_000_000;
     #[cfg(target_os = "linux")]
     const SINCE_BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
     // On macOS, this clock includes sleep.
     #[cfg(not(target_os = "linux"))]
     const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
-    let boot = Duration::from(clock_gettime(SINCE_BOOT)?).as_nanos();
-    let wall = since_unix_epoch().as_nanos();
+    let (boot, wall) = (nanos(SINCE_BOOT)?, nanos(ClockId::CLOCK_REALTIME)?);
     // Align the millisecond boundaries of the two clocks. Otherwise an expiry that was given as a Unix time could be
     // read back a millisecond off.
     let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);
-    let now = (boot / MILLISECOND) as u64;
+    let now = boot / MILLISECOND;
     let offset = (wall.saturating_sub(boot) + MILLISECOND / 2) / MILLISECOND;
-    Ok(Clock { now: Millis(now), wall: now + offset as u64 })
+    Ok(Clock { now: Millis(now), wall: now + offset })
 }
 
 /// Time since boot.
@@ -204,9 +206,10 @@ pub(crate) fn now() -> Millis {
 
 /// Unix time in microseconds.
 pub(crate) fn unix_micros() -> u64 {
-    since_unix_epoch().as_micros() as u64
+    nanos(ClockId::CLOCK_REALTIME).unwrap_or_default() / 1000
 }
 
-fn since_unix_epoch() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+/// Returns 0 for a time before 1970.
+fn nanos(clock: ClockId) -> nix::Result<u64> {
+    Ok(u64::try_from(clock_gettime(clock)?.num_nanoseconds()).unwrap_or_default())
 }

@@ -1,32 +1,53 @@
 //! Delivers late replies, which had to wait for another member or a replica, to their connections.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker},
+};
 
-use futures::channel::mpsc::UnboundedSender;
 use hashbrown::HashMap;
 use mizuya_cluster::{effects::Effects, protocol::origin::RequestId};
 use mizuya_session::{LateReplies, LateReply};
-use parking_lot::RwLock;
-use smallvec::smallvec;
+use parking_lot::{Mutex, RwLock};
 
-/// The channel for one connection's late replies. It is unbounded, because `MAX_IN_FLIGHT` already limits a
-/// connection's unanswered requests, and so that an idle connection preallocates no capacity.
-pub type ReplySender = UnboundedSender<LateReplies>;
+/// One connection's late replies. `MAX_IN_FLIGHT` limits their number. Unlike a channel, an inbox allocates nothing for
+/// a single reply, and hands over all replies at once.
+#[derive(Default)]
+pub struct Inbox(Mutex<(LateReplies, Option<Waker>)>);
+
+impl Inbox {
+    /// Takes all replies, if there are any. Only the last caller is woken.
+    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<LateReplies> {
+        let (replies, waker) = &mut *self.0.lock();
+        waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        if replies.is_empty() { Poll::Pending } else { Poll::Ready(std::mem::take(replies)) }
+    }
+
+    fn add(&self, new: impl IntoIterator<Item = (RequestId, LateReply)>) {
+        let (replies, waker) = &mut *self.0.lock();
+        if let Some(waker) = waker.as_ref().filter(|_| replies.is_empty()) {
+            waker.wake_by_ref();
+        }
+        replies.extend(new);
+    }
+}
 
 /// The open connections by number.
 #[derive(Default)]
 pub struct ReplyRouter {
-    connections: RwLock<HashMap<u64, ReplySender>>,
+    connections: RwLock<HashMap<u64, Arc<Inbox>>>,
     /// The most recently assigned connection number.
     last: AtomicU64,
 }
 
 impl ReplyRouter {
     /// Registers a connection and returns its number, which its [`RequestId`]s carry.
-    pub fn open(&self, replies: ReplySender) -> u64 {
+    pub fn open(&self) -> (u64, Arc<Inbox>) {
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.connections.write().insert(id, replies);
-        id
+        (id, self.connections.write().entry(id).or_default().clone())
     }
 
     /// Forgets a connection. Replies for it are dropped from now on.
@@ -34,33 +55,22 @@ impl ReplyRouter {
         self.connections.write().remove(&id);
     }
 
-    pub(super) fn signal(&self, id: u64, signal: LateReply) {
-        if let Some(connection) = self.connections.read().get(&id) {
-            // Fails only if the connection is already closing.
-            let _ = connection.unbounded_send(smallvec![(RequestId { connection: id, request: 0, part: 0 }, signal)]);
-        }
+    /// Returns false if the connection is closed.
+    pub(super) fn send(&self, id: RequestId, reply: LateReply) -> bool {
+        self.connections.read().get(&id.connection).map(|inbox| inbox.add([(id, reply)])).is_some()
     }
 
-    /// Takes the replies out of `effects` and sends them to their connections. Returns the closed connections for which
-    /// another member still buffers a reply.
-    pub(super) fn deliver(&self, effects: &mut Effects) -> Vec<u64> {
-        if effects.replies.is_empty() && effects.long_replies.is_empty() {
-            return Vec::new();
-        }
+    /// Takes the complete replies out of `effects`, and sends them to their connections.
+    pub(super) fn deliver(&self, effects: &mut Effects) {
         let connections = self.connections.read();
-        // Fails if the connection is closing, and so no longer needs the replies.
-        let send = |connection: u64, replies: LateReplies| connections.get(&connection)?.unbounded_send(replies).ok();
         let mut replies = effects.replies.drain(..);
         while let Some(connection) = replies.as_slice().first().map(|(request_id, _)| request_id.connection) {
             let count = replies.as_slice().iter().take_while(|(id, _)| id.connection == connection).count();
-            send(connection, replies.by_ref().take(count).map(|(id, reply)| (id, LateReply::Whole(reply))).collect());
-        }
-        let mut closed = Vec::new();
-        for (request_id, reply) in effects.long_replies.drain(..) {
-            if send(request_id.connection, smallvec![(request_id, LateReply::Long(reply))]).is_none() {
-                closed.push(request_id.connection);
+            let own = replies.by_ref().take(count).map(|(id, reply)| (id, LateReply::Whole(reply)));
+            match connections.get(&connection) {
+                Some(inbox) => inbox.add(own),
+                None => own.for_each(drop),
             }
         }
-        closed
     }
 }

@@ -55,7 +55,7 @@ impl Defrag {
         let change = resident.saturating_sub(self.scanned_at[0]) + entries.abs_diff(self.scanned_at[1]);
         let may_find_more = change >= min_waste(entries) / 2 || headroom.is_short(resident);
         let is_due = self.round.is_none() && Instant::now() >= self.paused_until;
-        if is_due && may_find_more && Headroom::may_be_fragmented(resident, entries) {
+        if is_due && may_find_more && headroom.may_be_fragmented(resident, entries) {
             self.round = Some(Round::default());
             self.scanned_at = [resident, entries];
         }

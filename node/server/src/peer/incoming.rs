@@ -38,8 +38,6 @@ use crate::engine::Engine;
 
 /// Streams that other members may have open to this one.
 const MAX_STREAMS: usize = 2048;
-/// This many messages are decoded before the first is applied, so that their memory is prefetched together.
-const PREFETCH: usize = 32;
 
 pub(super) struct IncomingStreams {
     port: PeerPort,
@@ -155,38 +153,22 @@ async fn apply_messages(
     let mut effects = Effects::default();
     let mut clock = engine.clock();
     let received = clock.now;
-    let random = rand::random::<u64>();
-    let mut messages = messages.into_iter().filter_map(|message| decode(message, from, received));
-    let mut number = 0;
+    let mut random = rand::random::<u64>();
     let mut has_entries = false;
-    loop {
-        let next: Vec<Message> = messages.by_ref().take(PREFETCH).collect();
-        if next.is_empty() {
-            break;
+    for mut message in messages.into_iter().filter_map(|message| decode(message, from, received)) {
+        has_entries |= matches!(message, Message::Chunk(_));
+        if let Message::Appends(Appends { sent, .. }) = &mut message {
+            // The time since the frame arrived must not prolong TTLs (rule W9, time left).
+            sent.0 = sent.0.wrapping_add(clock.now.since(received));
         }
-        has_entries |= next.iter().any(|message| matches!(message, Message::Chunk(_)));
-        engine.node().peers().prefetch_for(&next);
-        for mut message in next {
-            if let Message::Appends(Appends { sent, .. }) = &mut message {
-                // The time since the frame arrived must not prolong TTLs (rule W9, time left).
-                sent.0 = sent.0.wrapping_add(clock.now.since(received));
-            }
-            let mut rest = Some(message);
-            while let Some(message) = rest {
-                number += 1;
-                rest = engine.node().peers().receive(
-                    from,
-                    generation,
-                    message,
-                    clock,
-                    random.wrapping_add(number),
-                    &mut effects,
-                );
-                if effects.exceeds_time_slice() {
-                    engine.apply(std::mem::take(&mut effects));
-                    yield_now().await;
-                    clock = engine.clock();
-                }
+        let mut rest = Some(message);
+        while let Some(message) = rest {
+            random = random.wrapping_add(1);
+            rest = engine.node().peers().receive(from, generation, message, clock, random, &mut effects);
+            if effects.exceeds_time_slice() {
+                engine.apply(std::mem::take(&mut effects));
+                yield_now().await;
+                clock = engine.clock();
             }
         }
     }

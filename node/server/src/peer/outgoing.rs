@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, panic::AssertUnwindSafe, p
 
 use futures::{
     FutureExt, SinkExt, StreamExt,
-    stream::{SplitSink, SplitStream},
+    stream::{FuturesUnordered, SplitSink, SplitStream},
 };
 use mizuya_cluster::{
     POLL_INTERVAL,
@@ -60,6 +60,8 @@ enum StreamError {
     Refused(String),
     #[error("the stream ended: {0}")]
     Ended(String),
+    #[error("the stream is no longer needed")]
+    Stopped,
 }
 
 /// Keeps a stream to every member and configured peer, until `stop`.
@@ -104,13 +106,9 @@ struct PeerStreams {
 
 impl PeerStreams {
     async fn keep_open(self, stop: CancellationToken) {
-        let not_wanted = || StreamError::Ended("the stream is no longer needed".to_owned());
         let mut backoff = MIN_BACKOFF;
         while !stop.is_cancelled() {
-            let error = tokio::select! {
-                error = unless_it_panics(self.use_streams(&mut backoff)) => error,
-                () = stop.cancelled() => not_wanted(),
-            };
+            let error = unless_it_panics(self.use_streams(&mut backoff, &stop)).await;
             self.report_down(&error);
             let is_own_address = matches!(error, StreamError::Ourselves);
             let pause = if is_own_address { OWN_ADDRESS_PAUSE } else { backoff.mul_f64(rand::random_range(0.5..1.5)) };
@@ -121,23 +119,31 @@ impl PeerStreams {
                 () = stop.cancelled() => {}
             }
         }
-        self.report_down(&not_wanted());
+        self.report_down(&StreamError::Stopped);
         self.port.engine.links().remove(&self.name, &self.link);
     }
 
     /// Opens both streams, and sends on them until one ends.
-    async fn use_streams(&self, backoff: &mut Duration) -> StreamError {
-        let (frames, control) = match self.open().await {
-            Ok(opened) => opened,
-            Err(error) => return error,
+    async fn use_streams(&self, backoff: &mut Duration, stop: &CancellationToken) -> StreamError {
+        let (frames, control) = match stop.run_until_cancelled(self.open()).await {
+            Some(Ok(opened)) => opened,
+            Some(Err(error)) => return error,
+            None => return StreamError::Stopped,
         };
         *backoff = MIN_BACKOFF;
         let (sender, receiver) = frames.split();
+        let is_unheard = |()| StreamError::Ended("only other members hear the peer".to_owned());
+        // These are polled only when they are woken, and not for each frame.
+        let mut ends = FuturesUnordered::from_iter([
+            until_closed(receiver).boxed(),
+            control.ended().boxed(),
+            self.link.must_close.notified().map(is_unheard).boxed(),
+            stop.cancelled().map(|()| StreamError::Stopped).boxed(),
+        ]);
         tokio::select! {
+            biased;
+            Some(error) = ends.next() => error,
             error = self.send_messages(sender) => error,
-            error = until_closed(receiver) => error,
-            error = control.ended() => error,
-            () = self.link.must_close.notified() => StreamError::Ended("only other members hear the peer".to_owned()),
         }
     }
 
@@ -290,11 +296,13 @@ impl PeerStreams {
     /// Waits until there may be something to send: the engine has signalled messages and no more are being added, or
     /// the poll interval has passed while full-sync chunks wait for the rate limit.
     async fn until_woken(&self) {
-        let node = self.port.engine.node();
-        tokio::select! {
-            () = self.link.has_messages.notified() => self.until_quiet().await,
-            () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {}
+        let woken = self.link.has_messages.notified();
+        if self.port.engine.node().peers().is_building_copies_for(&self.name) {
+            _ = timeout(POLL_INTERVAL, woken).await;
+        } else {
+            woken.await;
         }
+        self.until_quiet().await;
     }
 
     /// Yields until other connections add no more messages, so that one frame batches them all. A frame costs more than

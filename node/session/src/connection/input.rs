@@ -107,6 +107,8 @@ impl Input {
             bytes.clear();
             // A larger buffer is freed, because other connections don't need that much.
             if !bytes.try_reclaim(2 * *READ_BYTES.end()) {
+                // The next read begins at the start again, which is in the cache.
+                _ = bytes.try_reclaim(bytes.capacity() + 1);
                 READ_BUFFER.set(Some(bytes));
             }
         }

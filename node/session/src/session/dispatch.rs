@@ -21,6 +21,7 @@ use mizuya_store::{
     partition::Partition,
     resp::{ProtocolError, Reply},
 };
+use smallvec::SmallVec;
 
 use super::{
     Dispatch, Session,
@@ -350,7 +351,7 @@ impl Session {
         {
             return false;
         }
-        partitions.iter().all(|partition| awaited.may_send(*partition, node.epoch()))
+        partitions.iter().all(|partition| awaited.may_send(*partition, || node.epoch()))
     }
 
     /// Submits a command for one partition to the backend, which executes, forwards or queues it. Answers the command
@@ -435,30 +436,29 @@ impl Session {
         }
         let requests = self.port.backend.node().requests();
         let options = self.request_options();
-        let routed = |(partition, args)| {
+        let hint = |(partition, args)| {
             let is_local = options.database.is_default() && batch.context.executes_here(command, partition);
-            RoutedCommand {
-                hint: command.key_of_default_map(args).filter(|_| is_local).map(|key| requests.lookup_hint(key)),
-                source: self.outbox.queue.awaited().read_source(partition, ReadSource::Replica),
-                ..RoutedCommand::new(command, partition, options, args)
-            }
+            (partition, command.key_of_default_map(args).filter(|_| is_local).map(|key| requests.lookup_hint(key)))
         };
-        let mut parts: Vec<_> = split.parts().map(routed).collect();
-        if parts.len() >= MIN_PREFETCH_BATCH {
-            requests.prefetch(&mut parts, |part| Some((part.partition, part.hint.as_mut()?)));
+        let mut hints: SmallVec<[_; 64]> = split.parts().map(hint).collect();
+        if hints.len() >= MIN_PREFETCH_BATCH {
+            requests.prefetch(&mut hints, |(partition, hint)| Some((*partition, hint.as_mut()?)));
         }
-        let mut replies = Vec::with_capacity(parts.len());
+        batch.context.expect(hints.len());
+        let mut replies = Vec::with_capacity(hints.len());
         let mut misses = Vec::new();
         let mut request_bytes = 0_u32;
-        for (request, part) in parts.into_iter().zip(0..) {
+        for (((partition, args), &(_, hint)), part) in split.parts().zip(&hints).zip(0..) {
             let request_id = self.request_id(part);
+            let source = self.outbox.queue.awaited().read_source(partition, ReadSource::Replica);
+            let request = RoutedCommand { command, partition, options, args, hint, source };
             let mut reply = self.read_or_submit(batch, request_id, request);
             misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (request_id, miss)));
             if reply.is_none() && batch.has_loads {
-                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, request.args);
+                self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args);
             }
             replies.push(reply.map(PartReply::Here));
-            request_bytes = request_bytes.saturating_add(size_of_args(request.args) as u32);
+            request_bytes = request_bytes.saturating_add(size_of_args(args) as u32);
         }
         self.outbox.queue.push_parts(
             Parts { partitions, replies, merge: split.merge, request_bytes },

@@ -19,7 +19,8 @@ pub enum ResponsePolicy {
     AllOk,
     /// `RANDOMKEY`: each part is a drawn number and a value, or nil. The lowest number wins.
     Lowest,
-    /// `MGET`: one item for each key, in the order of the request.
+    /// `MGET`: one item for each key, in the order of the request. Most parts have one key, and may be its value
+    /// without a list around it.
     InOrder,
     /// As [`ResponsePolicy::InOrder`], for the next items of a list that the client is reading already.
     NextItems,
@@ -54,8 +55,8 @@ impl ReplyMerge {
             Sum | SumOfChanges => parts.iter().try_fold(0_i64, add).map(Reply::Integer),
             AllOk => Some(Reply::OK),
             Lowest => Some(lowest(&parts)),
-            InOrder => in_order(&self.order, parts).map(Reply::Array),
-            NextItems => in_order(&self.order, parts).map(Reply::NextItems),
+            InOrder => Some(Reply::Array(in_order(&self.order, parts))),
+            NextItems => Some(Reply::NextItems(in_order(&self.order, parts))),
         };
         merged.unwrap_or_else(|| Reply::error("ERR the partitions sent replies of unexpected types"))
     }
@@ -73,8 +74,12 @@ fn lowest(parts: &[Reply]) -> Reply {
     pairs.min_by(|one, other| one.0.total_cmp(other.0)).map_or(Reply::Nil, |(_, value)| value.clone())
 }
 
-fn in_order(order: &[usize], parts: Vec<Reply>) -> Option<Vec<Reply>> {
-    let items = |part| if let Reply::Array(items) = part { Some(items.into_iter()) } else { None };
-    let mut parts: Vec<_> = parts.into_iter().map(items).collect::<Option<_>>()?;
-    Some(order.iter().map(|part| parts[*part].next().unwrap_or(Reply::Nil)).collect())
+fn in_order(order: &[usize], mut parts: Vec<Reply>) -> Vec<Reply> {
+    let take_last = |part: &usize| match &mut parts[*part] {
+        Reply::Array(values) => values.pop().unwrap_or(Reply::Nil),
+        value => std::mem::replace(value, Reply::Nil),
+    };
+    let mut values: Vec<Reply> = order.iter().rev().map(take_last).collect();
+    values.reverse();
+    values
 }

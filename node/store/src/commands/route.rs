@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use super::{
     Args, MAX_VALUE_BYTES,
     command_table::{BY_COUNT, Command, CommandId, CrossSlot, RequestPolicy},
@@ -164,7 +166,7 @@ pub fn split<'a>(
         return Err(errors::arity(command.name));
     }
     // One number for each key, which sorts fastest: its partition, whether it is apart, and its position in 32 bits.
-    let mut placed = Vec::with_capacity(groups.len());
+    let mut placed = SmallVec::<[u64; 64]>::with_capacity(groups.len());
     for (group, position) in groups.zip(0..) {
         let place = u64::from(partition(group[0], partitions)?.0) << 1 | u64::from(is_apart(group[0]));
         placed.push(place << 32 | position);
@@ -175,7 +177,7 @@ pub fn split<'a>(
     let mut parts: Vec<(Partition, Range<usize>)> = Vec::with_capacity(most_parts);
     let mut order = vec![0; if policy == ResponsePolicy::InOrder { placed.len() } else { 0 }];
     let (mut last_place, mut keys, mut bytes) = (None, 0, 0);
-    for (place, position) in placed.into_iter().map(|key| (key >> 32, key as u32 as usize)) {
+    for (place, position) in placed.iter().map(|key| (key >> 32, *key as u32 as usize)) {
         let group = &keyed[position * command.keys.step..][..command.keys.step];
         let size = size_of_args(group);
         if last_place.replace(place) != Some(place) || keys == MAX_KEYS_AT_ONCE || bytes + size > MAX_BYTES_AT_ONCE {

@@ -42,10 +42,6 @@ impl Reply {
         if let Some(value) = single_value(bytes) {
             return Ok(Self::Bulk(buffer.slice_ref(value)));
         }
-        // Most parts of an `MGET` have one key.
-        if let Some(value) = bytes.strip_prefix(b"*1\r\n").and_then(single_value) {
-            return Ok(Self::Array(vec![Self::Bulk(buffer.slice_ref(value))]));
-        }
         match bytes {
             b"+OK\r\n" => return Ok(Self::OK),
             b"_\r\n" => return Ok(Self::Nil),

@@ -228,10 +228,13 @@ impl ValueWriter for ReplyWriter<'_> {
     }
 }
 
-/// Builds a reply that has to wait for earlier ones. Start with [`Reply::Nil`].
+/// Builds a reply that has to wait for earlier ones. Start with [`Reply::Nil`]. An array of one value becomes that
+/// value, as [`ResponsePolicy::InOrder`](crate::commands::ResponsePolicy::InOrder) allows.
 impl ValueWriter for Reply {
     fn array(&mut self, length: usize) {
-        *self = Self::Array(Vec::with_capacity(length));
+        if length != 1 {
+            *self = Self::Array(Vec::with_capacity(length));
+        }
     }
 
     fn bulk(&mut self, value: &[u8]) {

@@ -71,10 +71,10 @@ impl<'a> BatchRun<'a> {
             queues,
             near_cache,
             context: BatchContext::new(cx.shared, cx.clock, cx.random),
+            encoded: OutputBuffer::for_peer(SMALL_REPLY),
+            replies: cx.shared.outboxes.outbox(from).take_replies(),
             shared: cx.shared,
             effects: cx.effects,
-            encoded: OutputBuffer::for_peer(SMALL_REPLY),
-            replies: ReplyBatchWriter::default(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! batches after the last command that was read, and before any other request is forwarded or queued for their
 //! partitions. So nothing overtakes a collected command. No timer delays a batch.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::{
     FORWARD_TIMEOUT, Forwarder, MAX_FORWARDS,
@@ -25,14 +25,14 @@ use crate::{
 
 /// Maximum number of commands in a batch. The forward table stays locked while they are registered.
 const MAX_COMMANDS: usize = 256;
-/// The initial capacity of a batch: one node's share of a typical pipeline.
-const TYPICAL_COMMANDS: usize = 6;
 
 /// The commands that are collected and not sent yet.
 #[derive(Default)]
 pub(crate) struct UnsentBatches {
     /// Oldest first. Only the last one for a primary takes more commands.
-    batches: VecDeque<UnsentBatch>,
+    pub(crate) batches: Vec<UnsentBatch>,
+    /// How many commands or parts the connection is submitting, for all members together.
+    pub(crate) expected: usize,
 }
 
 impl UnsentBatches {
@@ -46,29 +46,25 @@ impl UnsentBatches {
         shared: &Shared,
     ) -> Option<()> {
         let RoutedCommand { command, partition, options, args, .. } = routed;
-        let topology = routing.topology.as_ref().filter(|_| fits_in_batch(args))?;
-        let assignment = topology.assignment(partition);
-        let since = assignment.epoch;
-        let member = assignment.primary().filter(|primary| Some(*primary) != routing.me)?;
+        let primary = *routing.primaries.get(partition.index())?;
+        let member = primary.filter(|_| primary != routing.me && fits_in_batch(args))?;
         let session = Session { connection: request_id.connection, options };
         let last = self.batches.iter().rposition(|unsent| unsent.member == member);
         let usable = last.filter(|index| self.batches[*index].session == session && !self.batches[*index].is_full());
         if usable.is_none() {
+            let topology = routing.topology.as_ref()?;
             let primary = topology.member(member).filter(|member| member.state.is_live())?.name.clone();
-            let entries = Vec::with_capacity(TYPICAL_COMMANDS);
-            self.batches.push_back(UnsentBatch { member, primary, session, encoded: CommandWriter::new(), entries });
+            // Twice a member's share, because growing would copy the batch.
+            let commands = (2 * self.expected / topology.members.len()).clamp(1, MAX_COMMANDS);
+            let (encoded, entries) = (CommandWriter::expecting(commands, args), Vec::with_capacity(commands));
+            self.batches.push(UnsentBatch { member, primary, session, encoded, entries });
         }
         let index = usable.unwrap_or(self.batches.len() - 1);
         let UnsentBatch { encoded, entries, .. } = &mut self.batches[index];
         let offset = encoded.len() as u32;
-        entries.push(CommandEntry { request_id, command, partition, since, offset, has_left_batch: false });
+        entries.push(CommandEntry { request_id, command, partition, offset, has_left_batch: false });
         encoded.push(partition, Origin::Client(request_id).request(shared.config.identity.generation), args);
         Some(())
-    }
-
-    #[inline]
-    pub(crate) fn pop(&mut self) -> Option<UnsentBatch> {
-        self.batches.pop_front()
     }
 }
 
@@ -139,7 +135,7 @@ impl UnsentBatch {
         let open = OpenBatch {
             unanswered: entries.len(),
             commands,
-            first_number: forwarder.near_cache.is_on().then(|| forwards.sent() + 1),
+            near_cache: forwarder.near_cache.is_on().then(|| (forwards.sent() + 1, Arc::clone(&batch.routing))),
             sent: batch.clock.now,
             deadline: batch.clock + FORWARD_TIMEOUT,
             reply_credit,

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use super::{
     fences::Fences,
     long_replies::RemoteReply,
-    table::{Forwards, OpenForward},
+    table::{CommandEntry, Forwards, OpenForward},
 };
 use crate::{
     Shared,
     call::CallContext,
     effects::LongReply,
     membership::member::{MemberName, MemberState},
-    protocol::origin::{Origin, RequestId},
+    protocol::origin::Origin,
     replica::errors::{not_begun, outcome_unknown, stream_broke},
     requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, quorum_error},
 };
@@ -118,7 +118,7 @@ impl OutcomeHandler<'_> {
         &self,
         ids: impl Iterator<Item = u64>,
         shared: &Shared,
-        mut each: impl FnMut(Option<(RequestId, Partition)>),
+        mut each: impl FnMut(Option<CommandEntry>),
     ) {
         self.forwards.lock().remove_batched(ids, self.may_hold(shared), |found| {
             each(found.map(|(batch, index)| {
@@ -126,7 +126,7 @@ impl OutcomeHandler<'_> {
                 if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.id == CommandId::Get) {
                     self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
                 }
-                (entry.request_id, entry.partition)
+                *entry
             }));
         });
     }

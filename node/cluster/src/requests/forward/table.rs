@@ -4,7 +4,7 @@
 //! *unbatched*: it becomes an [`OpenForward`] like any other. So only ordinary replies need code that knows
 //! about batches.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -15,7 +15,6 @@ use mizuya_store::{
         request::Request,
     },
     partition::Partition,
-    version::PartitionEpoch,
 };
 
 use super::{
@@ -32,6 +31,7 @@ use crate::{
         Envelope,
         near_cache::{ForwardedRead, NearCache},
     },
+    topology::Routing,
 };
 
 pub(crate) struct Forwards {
@@ -73,12 +73,11 @@ pub(crate) struct Commands {
 }
 
 /// The sender's metadata for a batched command, so that routing its reply needs no decoding.
+#[derive(Clone, Copy)]
 pub(crate) struct CommandEntry {
     pub(crate) request_id: RequestId,
     pub(crate) command: &'static Command,
     pub(crate) partition: Partition,
-    /// The partition's epoch in the topology that chose the primary.
-    pub(crate) since: PartitionEpoch,
     /// Where the command begins in [`Commands::encoded`].
     pub(super) offset: u32,
     /// The command was answered, or became a single forward.
@@ -88,8 +87,9 @@ pub(crate) struct CommandEntry {
 /// A batch that was sent to its primary, and still has unanswered commands.
 pub(crate) struct OpenBatch {
     pub(crate) commands: Commands,
-    /// The number of its first command among all forwards of this member, or `None` if the near cache is off.
-    pub(super) first_number: Option<u64>,
+    /// The number of its first command among all forwards of this member, and the topology that chose the primary.
+    /// `None` if the near cache is off.
+    pub(super) near_cache: Option<(u64, Arc<Routing>)>,
     pub(crate) sent: Millis,
     pub(crate) deadline: Millis,
     /// Bytes that are reserved for each reply that can be fetched in pieces.
@@ -122,8 +122,9 @@ impl Commands {
 impl OpenBatch {
     /// Returns a command's metadata for the near cache, or `None` if the near cache is off.
     pub(super) fn for_near_cache(&self, index: usize) -> Option<ForwardedRead> {
-        let number = self.first_number? + index as u64;
-        Some(ForwardedRead { number, at: self.sent, epoch: self.commands.entries[index].since })
+        let (first, routing) = self.near_cache.as_ref()?;
+        let epoch = routing.topology.as_ref()?.assignment(self.commands.entries[index].partition).epoch;
+        Some(ForwardedRead { number: first + index as u64, at: self.sent, epoch })
     }
 
     /// Invalidates the cached values that the commands may change.
