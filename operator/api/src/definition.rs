@@ -51,9 +51,8 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     // Flux and Helm treat an object without a status as healthy. This default marks it as not yet reconciled.
     field_at(root, "status")?["default"] = json!({ "observedGeneration": -1 });
     for rule in RULES {
-        add_rule(root, rule.path, rule)?;
+        add_rule(root, rule)?;
     }
-    merge_conditions_by_type(root)?;
     Ok(serde_json::from_value(crd)?)
 }
 
@@ -67,25 +66,17 @@ fn field_at<'a>(root: &'a mut Value, path: &str) -> Result<&'a mut Value, Schema
     Ok(field)
 }
 
-fn add_rule(root: &mut Value, path: &str, rule: &Rule) -> Result<(), SchemaError> {
-    let field = field_at(root, path)?;
+fn add_rule(root: &mut Value, rule: &Rule) -> Result<(), SchemaError> {
+    let field = field_at(root, rule.path)?;
     let mut entry = json!({ "rule": rule.rule, "message": rule.message });
     if !rule.field.is_empty() {
         entry["fieldPath"] = json!(rule.field);
     }
-    let object = field.as_object_mut().ok_or_else(|| SchemaError::NoSuchField(path.to_owned()))?;
+    let object = field.as_object_mut().ok_or_else(|| SchemaError::NoSuchField(rule.path.to_owned()))?;
     let list = object.entry("x-kubernetes-validations").or_insert_with(|| json!([]));
     if let Some(list) = list.as_array_mut() {
         list.push(entry);
     }
-    Ok(())
-}
-
-/// Makes `conditions` a map keyed by type, so that several field managers can each apply their own condition.
-fn merge_conditions_by_type(root: &mut Value) -> Result<(), SchemaError> {
-    let conditions = field_at(root, "status.conditions")?;
-    conditions["x-kubernetes-list-type"] = json!("map");
-    conditions["x-kubernetes-list-map-keys"] = json!(["type"]);
     Ok(())
 }
 

@@ -31,20 +31,6 @@ pub(super) fn size(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// A PEM bundle, large enough for all CA certificates of a company.
-pub(super) fn certificates(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "type": "string", "maxLength": 65_536 })
-}
-
-/// Names of HTTP headers, each of which may end with `*`.
-pub(super) fn header_names(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({
-        "type": "array",
-        "maxItems": 64,
-        "items": { "type": "string", "maxLength": 128, "pattern": r"^[A-Za-z0-9._-]+\*?$" },
-    })
-}
-
 /// A map from names to positive integers.
 pub(super) fn rates(_: &mut SchemaGenerator) -> Schema {
     json_schema!({

@@ -23,13 +23,20 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-const KEY_RULE: &str = "spec.rules[]";
+/// Builds a rule whose `self` is the whole spec.
+const fn spec_rule(field: &'static str, rule: &'static str, message: &'static str) -> Rule {
+    Rule { path: "spec", rule, message, field }
+}
+
+/// Builds a rule whose `self` is one item of `spec.rules`.
+const fn key_rule(field: &'static str, rule: &'static str, message: &'static str) -> Rule {
+    Rule { path: "spec.rules[]", rule, message, field }
+}
 
 /// Builds the rule for a field that is immutable while the cache runs or has volumes.
 macro_rules! fixed_while_running {
     ($field:literal, $is_unchanged:literal, $what:literal) => {
-        rule(
-            "spec",
+        spec_rule(
             $field,
             concat!("(", $is_unchanged, ") || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)"),
             concat!(
@@ -68,49 +75,38 @@ pub const RULES: &[Rule] = &[
         "metadata.name becomes the name of a Service: use lower-case letters, digits and '-', begin with a letter and \
          end with a letter or digit",
     ),
-    rule("spec", ".replicas", "self.replicas >= 0", "replicas must be at least 0, which stops the cache"),
-    rule(
-        "spec",
-        ".replicas",
-        "self.replicas <= 256",
-        "replicas must be at most 256; use several CacheClusters for more",
-    ),
-    rule(
-        "spec",
+    spec_rule(".replicas", "self.replicas >= 0", "replicas must be at least 0, which stops the cache"),
+    spec_rule(".replicas", "self.replicas <= 256", "replicas must be at most 256; use several CacheClusters for more"),
+    spec_rule(
         ".partitions",
         "self.partitions >= self.replicas && self.partitions <= 16384",
         "partitions must be between replicas and 16384; leave it out for 256",
     ),
     // 3 is allowed because the default cannot be told apart from an explicit 3.
-    rule(
-        "spec",
+    spec_rule(
         ".replicas",
         "self.mode != 'single' || self.replicas in [0, 1, 3]",
         "mode single runs one node: leave replicas out or set it to 1, or set mode to ha",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication",
         "self.mode != 'single' || self.replication.readQuorum == 1 && self.replication.writeQuorum == 1 && \
          type(self.replication.memberCountQuorum) != int",
         "mode single has no quorums: leave them out, or set mode to ha",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".autoscaling",
         "!has(self.autoscaling) || self.mode == 'ha'",
         "autoscaling needs mode ha: leave it out, or set mode to ha",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".autoscaling.minReplicas",
         "!has(self.autoscaling) || self.autoscaling.minReplicas >= self.replication.factor && \
          (type(self.replication.memberCountQuorum) != int || self.autoscaling.minReplicas >= self.replication.memberCountQuorum)",
         "autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise \
          it",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".autoscaling.maxReplicas",
         "!has(self.autoscaling) || self.autoscaling.maxReplicas >= self.autoscaling.minReplicas && \
          self.autoscaling.maxReplicas <= 256 && self.autoscaling.maxReplicas <= self.partitions",
@@ -145,27 +141,23 @@ pub const RULES: &[Rule] = &[
         "self.readQuorum >= 1 && self.readQuorum <= self.factor",
         "replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication.readFrom",
         "self.replication.readFrom == 'primary' || self.mode != 'single' && self.replication.factor > 1",
         "replication.readFrom: nearest needs replicas: use mode ha with a replication.factor above 1",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication.readFrom",
         "self.replication.readFrom == 'primary' || self.replication.readQuorum == 1 && !has(self.hotKeys.nearCacheTtl)",
         "replication.readFrom: nearest can't be combined with a readQuorum above 1 or with hotKeys.nearCacheTtl: \
          delete one of them",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication.writeQuorum",
         "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.writeQuorum <= self.replicas",
         "replication.writeQuorum is above replicas, so no write could succeed: lower it or raise replicas",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication.readQuorum",
         "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.readQuorum <= self.replicas",
         "replication.readQuorum is above replicas, so no read could succeed: lower it or raise replicas",
@@ -176,8 +168,7 @@ pub const RULES: &[Rule] = &[
         "type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == 'auto'",
         "replication.memberCountQuorum must be auto or a number of at least 1",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".replication.memberCountQuorum",
         "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || \
          self.replication.memberCountQuorum <= self.replicas",
@@ -224,22 +215,19 @@ pub const RULES: &[Rule] = &[
         "self.placement.perNode == oldSelf.placement.perNode",
         "placement.perNode cannot be changed while the cache runs"
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".placement.perNode",
         "!self.placement.perNode || self.mode == 'single' && !has(self.storage)",
         "placement.perNode runs independent caches without volumes: set mode to single, and leave storage out",
     ),
     // 2 is allowed because the default cannot be told apart from an explicit 2.
-    rule(
-        "spec",
+    spec_rule(
         ".replication.factor",
         "!self.placement.perNode || self.replication.factor <= 2",
         "placement.perNode keeps one copy of each key: leave replication.factor out or set it to 1, or use mode ha for \
          copies",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".service.port",
         "!has(self.service.port) || self.service.port >= 1 && self.service.port <= 65535 && \
          (!has(self.origins) || self.origins.all(origin, origin.port != self.service.port))",
@@ -260,8 +248,7 @@ pub const RULES: &[Rule] = &[
         "service.podNetworks has no effect while the cache looks like a single Redis: leave it out, or set \
          service.redisCluster to true",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".service.trafficDistribution",
         "!self.placement.perNode || !has(self.service.trafficDistribution)",
         "service.trafficDistribution has no effect with placement.perNode, which already routes each client to its own \
@@ -303,8 +290,7 @@ pub const RULES: &[Rule] = &[
         "network.egress.rules needs network.policy and network.egress.enabled: delete the rules, or write your own \
          NetworkPolicy",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".service.type",
         "self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || \
          !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || \
@@ -312,8 +298,7 @@ pub const RULES: &[Rule] = &[
         "service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, \
          so they need sourceRanges",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".service.sourceRanges",
         "self.network.policy || self.service.type != 'NodePort' || !has(self.service.sourceRanges)",
         "only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true",
@@ -330,8 +315,7 @@ pub const RULES: &[Rule] = &[
         "!has(self.defaultMap) || self.defaultMap.matches('^[A-Za-z0-9._:-]{1,64}$')",
         "olric.defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".image",
         "!has(self.image) || self.image.matches('^[^ \\t\\n]{1,512}$')",
         "image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the \
@@ -392,14 +376,12 @@ pub const RULES: &[Rule] = &[
         "self.maxConnections >= 1",
         "clientLimits.maxConnections must be at least 1; leave it out for 10000",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".maxConcurrentFills",
         "!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000",
         "maxConcurrentFills must be between 1 and 10000; leave it out for no limit",
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         ".database",
         "!has(self.database) || self.database >= 0 && self.database <= 15",
         "database must be between 0 and 15; leave it out for all databases",
@@ -409,21 +391,18 @@ pub const RULES: &[Rule] = &[
         [" >= duration('1ms')", " <= duration('1h')"],
         "fillTimeout must be a duration from 1ms to 1h, such as 45s"
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         ".jitterPercent",
         "!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90",
         "jitterPercent must be between 0 and 90",
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         "",
         "(!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && \
          (!has(self.compareOneIn) || self.compareOneIn >= 1)",
         "enabledPercent must be between 0 and 100, and compareOneIn at least 1",
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         ".drill",
         "!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && \
          (!has(self.drill.maxMissesPerSecond) || self.drill.maxMissesPerSecond >= 1)",
@@ -434,22 +413,19 @@ pub const RULES: &[Rule] = &[
         [" >= duration('1ms')", " <= duration('10s')"],
         "drill: delay must be between 1ms and 10s"
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         ".drill",
         "!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxMissesPerSecond)",
         "drill: maxMissesPerSecond has no effect with delay, which causes no misses: leave it out",
     ),
-    rule(
-        KEY_RULE,
+    key_rule(
         ".map",
         "!has(self.map) || !has(self.database) && !has(self.serveStale) && !has(self.fillWindow) && \
          !has(self.fillTimeout) && (!has(self.drill) || !has(self.drill.delay))",
         "database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or \
          leave out map",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".rules",
         "!has(self.rules) || self.rules.all(rule, !has(rule.map) || !rule.map.matches('^(db([1-9]|1[0-5]))?$') && \
          rule.map != (has(self.olric.defaultMap) ? self.olric.defaultMap : 'cc-relay'))",
@@ -462,8 +438,7 @@ pub const RULES: &[Rule] = &[
          map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
         "olric.maps: this name is reserved for the keys of Redis clients: use spec.defaultTtl for them",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".origins",
         "!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && \
          !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && \
@@ -471,16 +446,14 @@ pub const RULES: &[Rule] = &[
         "origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, \
          the gossip port (client + 2) and ports.http",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".origins",
         "!has(self.origins) || self.origins.all(origin, (!has(origin.maxConcurrentRequests) || origin.maxConcurrentRequests >= 1) && \
          (!has(origin.compareOneIn) || origin.compareOneIn >= 1))",
         "origins: maxConcurrentRequests and compareOneIn must be at least 1; leave them out for no limit and no \
          comparisons",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".origins",
         "!has(self.origins) || self.origins.all(origin, !has(origin.caCertificate) || origin.caCertificate.startsWith('-----BEGIN CERTIFICATE-----'))",
         "origins: caCertificate must be in PEM format: it begins with -----BEGIN CERTIFICATE-----",
@@ -500,21 +473,18 @@ pub const RULES: &[Rule] = &[
         [".getMilliseconds() % 1000 == 0", " <= duration('5m')"],
         "origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m"
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".origins",
         "!has(self.origins) || self.origins.all(origin, !has(origin.warmCaches) || origin.warmCaches.all(url, url.matches('^https?://.+$')))",
         "origins: warmCaches must be addresses such as https://cache.eu.example.com",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".origins",
         "!has(self.origins) || self.origins.all(origin, origin.name.matches('^[a-z0-9-]{1,40}$') && origin.url.matches('^https?://.+$'))",
         "origins: name must be lower-case letters, digits or '-', and url an address such as \
          http://catalog.default.svc:8080",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".postgres",
         "!has(self.postgres) || self.mode == 'ha'",
         "postgres works in mode ha only: leave it out, or set mode to ha",
@@ -544,8 +514,7 @@ pub const RULES: &[Rule] = &[
         "self.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches('^[^{*](.*[^*])?$')))",
         "invalidation: tags must begin with a literal prefix and can't end with *, such as category:{id}",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".postgres.loads",
         "!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || \
          has(self.auth) && !self.auth.allowAnonymous",
@@ -561,8 +530,7 @@ pub const RULES: &[Rule] = &[
          loads, use a Secret with a user who may only SELECT",
     ),
     // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
-    rule(
-        "spec",
+    spec_rule(
         ".postgres.loads.maxAge",
         "!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || \
          (type(self.replication.memberCountQuorum) == int ? \
@@ -608,14 +576,12 @@ pub const RULES: &[Rule] = &[
         [" >= duration('1ms')"],
         "loads: ttl must be a duration above zero, such as 1h"
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".storage",
         "self.mode != 'disabled' || !has(self.storage)",
         "mode disabled stores nothing: leave storage out, or set mode to ha",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".memory.maxMemory",
         "!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || \
          (has(self.resources) && has(self.resources.limits) && 'memory' in self.resources.limits ? \
@@ -626,15 +592,13 @@ pub const RULES: &[Rule] = &[
         "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node \
          needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".resources",
         "!has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || \
          quantity(string(self.resources.limits['memory'])).compareTo(quantity('64Mi')) >= 0",
         "resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi",
     ),
-    rule(
-        "spec",
+    spec_rule(
         ".resources",
         "!has(self.resources) || !has(self.resources.requests) || !('memory' in self.resources.requests) || \
          (has(self.resources.limits) && 'memory' in self.resources.limits) || \
@@ -643,8 +607,7 @@ pub const RULES: &[Rule] = &[
          512Mi",
     ),
     // A loop over all requests exceeds the cost budget of Kubernetes 1.30.
-    rule(
-        "spec",
+    spec_rule(
         ".resources",
         "!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || \
          ['cpu', 'memory', 'ephemeral-storage'].all(k, !(k in self.resources.requests) || \

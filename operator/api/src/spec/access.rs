@@ -9,39 +9,36 @@ use crate::{duration::Duration, field_schemas};
 
 /// Client authentication and ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Auth {
     /// Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is
     /// a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret
     /// with the keys `username` and `password` defines a single user. If unset, the operator generates a password for
     /// the user `default`, in the Secret NAME-password.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
     /// Accepts clients without a password, as the user `default`. Use it while you roll out passwords.
-    #[serde(default)]
     pub allow_anonymous: bool,
     /// Redis ACL rules by user name. `~app:* +@read +set` allows reads and `SET` on keys with the prefix `app:`.
     /// Pub/sub needs a channel rule, such as `&app:*`. If unset, every user has all permissions; otherwise users
     /// without an entry have none.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub permissions: BTreeMap<String, String>,
 }
 
 /// TLS of the client port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Tls {
     /// Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for
     /// the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc. If unset,
     /// the operator issues and renews a certificate. Clients find its CA in the Secret NAME-connection.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
     /// `required` rejects plaintext connections. `optional` accepts both, for migrating clients to TLS.
-    #[serde(default)]
     pub mode: TlsMode,
     /// Requires mutual TLS: clients must present a certificate signed by a CA in the Secret's `ca.crt`. With
     /// `mode: optional`, plaintext clients are still accepted.
-    #[serde(default)]
     pub require_client_certificate: bool,
 }
 

@@ -50,6 +50,7 @@ pub use storage::{Restore, Retention, RetentionPolicy, Storage};
     namespaced,
     doc = "A partitioned, replicated in-memory cache for Redis clients.",
     status = "CacheClusterStatus",
+    derive = "Default",
     derive = "PartialEq",
     scale(
         spec_replicas_path = ".spec.replicas",

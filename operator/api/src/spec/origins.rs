@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{duration::Duration, field_schemas};
+use crate::duration::Duration;
 
 /// An HTTP service whose responses are cached as their `Cache-Control` headers allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ pub struct Origin {
     /// bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients
     /// share the responses, including clients without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "field_schemas::header_names")]
+    #[schemars(length(max = 64), inner(length(max = 128), regex(pattern = r"^[A-Za-z0-9._-]+\*?$")))]
     pub ignore_headers: Vec<String>,
     /// Enables caching of `POST` requests with a JSON body, such as prompts to a language model. Event streams are
     /// never cached.
@@ -47,7 +47,7 @@ pub struct Origin {
     pub request_bodies: Option<RequestBodies>,
     /// PEM bundle of the CAs that are trusted for `url` and `warmCaches`. The default is the public CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "field_schemas::certificates")]
+    #[schemars(length(max = 65_536))] // enough for all CA certificates of a company
     pub ca_certificate: Option<String>,
     /// Measures cache accuracy: one in this many hits is also requested from the origin and compared.
     /// `status.statistics.accuracy` counts the mismatches. If unset, nothing is compared.

@@ -99,6 +99,8 @@ pub struct CacheClusterStatus {
     /// `Available`: every key is served. `Ready`: the cache matches its spec. `Reconciling`: the operator is working on
     /// that. `Stalled`: a user has to fix something first. `kubectl describe` shows these and others with reasons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    // A map keyed by type, so that several field managers can each apply their own condition.
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
     /// The operator's bookkeeping between reconciles. Not covered by the compatibility promise: any release may change
     /// it, so don't read it in scripts or health checks.
