@@ -37,10 +37,9 @@ pub fn changed(change: SecretChange, present: &Contents, id: &Identity, now: i64
     match change {
         SecretChange::Generate => {
             let authority = Authority::generate(now)?;
-            let mut files = Files::from([(CA_KEY.to_owned(), authority.key_pem().into_bytes())]);
-            Trust { authorities: vec![authority.certificate().clone()], keys: vec![gossip::generate()] }
-                .write(&mut files);
-            with_new_certificate(files)
+            let files = Files::from([(CA_KEY.to_owned(), authority.key_pem().into_bytes())]);
+            let trust = Trust { authorities: vec![authority.certificate().clone()], keys: vec![gossip::generate()] };
+            with_new_certificate(trust.added_to(files))
         }
         SecretChange::Recover => select(&present.nodes, &NODE_FILES),
         SecretChange::Renew => with_new_certificate(operator.clone()),
@@ -51,24 +50,20 @@ pub fn changed(change: SecretChange, present: &Contents, id: &Identity, now: i64
             let mut trust = Trust::read(operator)?;
             trust.authorities.push(authority.certificate().clone());
             trust.keys.push(gossip::generate());
-            trust.write(&mut files);
-            Ok(files)
+            Ok(trust.added_to(files))
         }
         SecretChange::Switch => {
-            let mut files = Files::from([(CA_KEY.to_owned(), file(operator, NEXT_CA_KEY)?.to_vec())]);
+            let files = Files::from([(CA_KEY.to_owned(), file(operator, NEXT_CA_KEY)?.to_vec())]);
             let mut trust = Trust::read(operator)?;
             trust.authorities.rotate_right(1);
             trust.keys.rotate_right(1);
-            trust.write(&mut files);
-            with_new_certificate(files)
+            with_new_certificate(trust.added_to(files))
         }
         SecretChange::Retire => {
-            let mut files = operator.clone();
             let mut trust = Trust::read(operator)?;
             trust.authorities.truncate(1);
             trust.keys.truncate(1);
-            trust.write(&mut files);
-            Ok(files)
+            Ok(trust.added_to(operator.clone()))
         }
         SecretChange::Derive => {
             let mut files = select(operator, &[CA_CERTIFICATE, GOSSIP_KEY])?;
@@ -119,12 +114,11 @@ impl Trust {
         Ok(Self { authorities, keys: gossip::parse(file(files, GOSSIP_KEY)?)? })
     }
 
-    fn write(self, files: &mut Files) {
-        files.insert(
-            CA_CERTIFICATE.to_owned(),
-            self.authorities.into_iter().flat_map(|it| it.pem.into_bytes()).collect(),
-        );
+    fn added_to(self, mut files: Files) -> Files {
+        let authorities = self.authorities.into_iter().flat_map(|it| it.pem.into_bytes());
+        files.insert(CA_CERTIFICATE.to_owned(), authorities.collect());
         files.insert(GOSSIP_KEY.to_owned(), gossip::encode(&self.keys));
+        files
     }
 }
 

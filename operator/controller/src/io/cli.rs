@@ -121,52 +121,45 @@ struct Manifests {
 
 /// Runs the given command. Without one, runs the operator.
 pub fn main(arguments: Arguments) -> anyhow::Result<()> {
-    match arguments.command {
-        None => run(arguments.run),
-        Some(Command::Run(run_arguments)) => run(run_arguments),
-        Some(Command::Crd) => {
-            print!("{}", install::to_yaml("mizuya-operator crd", &[serde_json::to_value(crd::crd()?)?])?);
-            Ok(())
-        }
-        Some(Command::Manifests(manifests)) => {
+    let definition = || anyhow::Ok(serde_json::to_value(crd::crd()?)?);
+    match arguments.command.unwrap_or(Command::Run(arguments.run)) {
+        Command::Run(arguments) => run(arguments)?,
+        Command::Crd => print!("{}", install::to_yaml("mizuya-operator crd", &[definition()?])?),
+        Command::Manifests(manifests) => {
             let install = Install {
                 namespace: manifests.namespace,
+                name: MANAGER.to_owned(),
+                service_account: MANAGER.to_owned(),
                 image: manifests.image,
                 node_image: manifests.node_image,
                 watch_namespace: manifests.watch_namespace,
-                ..Install::default()
             };
             let mut objects = install::objects(&install);
             let mut command = "mizuya-operator manifests --without-crd";
             if !manifests.without_crd {
-                objects.insert(1, serde_json::to_value(crd::crd()?)?);
+                objects.insert(1, definition()?);
                 command = "mizuya-operator manifests";
             }
             print!("{}", install::to_yaml(command, &objects)?);
-            Ok(())
         }
-        Some(Command::Reference) => {
-            print!("{}", crd::reference::markdown(&serde_json::to_value(crd::crd()?)?));
-            Ok(())
-        }
-        Some(Command::Monitoring { namespace }) => {
+        Command::Reference => print!("{}", crd::reference::markdown(&definition()?)),
+        Command::Monitoring { namespace } => {
             print!("{}", install::to_yaml("mizuya-operator monitoring", &monitoring::objects(&namespace))?);
-            Ok(())
         }
-        Some(Command::AlertTable { page }) => {
+        Command::AlertTable { page } => {
             let text = std::fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
             let text = monitoring::with_alert_table(&text)
                 .with_context(|| format!("{} lacks the comments around the table: restore them", page.display()))?;
-            std::fs::write(&page, text).with_context(|| format!("cannot write {}", page.display()))
+            std::fs::write(&page, text).with_context(|| format!("cannot write {}", page.display()))?;
         }
-        Some(Command::Chart { folder }) => {
-            for (name, text) in install::chart::files(serde_json::to_value(crd::crd()?)?)? {
+        Command::Chart { folder } => {
+            for (name, text) in install::chart::files(definition()?)? {
                 let file = folder.join(name);
                 std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             }
-            Ok(())
         }
     }
+    Ok(())
 }
 
 fn run(mut arguments: RunArguments) -> anyhow::Result<()> {
@@ -201,7 +194,7 @@ async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
     };
     let identity = arguments.identity.clone().unwrap_or_else(|| format!("{MANAGER}-{:08x}", rand::random::<u32>()));
     let leases: Api<Lease> = Api::namespaced(client.clone(), &arguments.own_namespace);
-    let mut election = Election::new(leases, MANAGER, identity.clone());
+    let mut election = Election::new(leases, identity.clone());
     health.set_ready();
 
     let mut stopped = Box::pin(stopped()?);

@@ -19,7 +19,7 @@ use kube::{Client, runtime::events::Recorder};
 use tracing::warn;
 
 use super::{
-    apply::{Applier, PlanAborted, kubernetes_writes::KubernetesWriter, node_calls::NodeCaller},
+    apply::{Applier, PlanAborted, node_calls::NodeCaller},
     error_status::write_error,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
@@ -84,16 +84,10 @@ impl Reconciler {
     ) -> Self {
         let observer = Observer::new(client.clone(), caches, NodeClient::Direct, operator);
         let written = observer.written.clone();
-        let kubernetes = KubernetesWriter {
-            client: client.clone(),
-            stored: observer.stored.clone(),
-            secrets: observer.secrets.clone(),
-            client_secrets: observer.client_secrets.clone(),
-        };
         let nodes = NodeCaller { client: NodeClient::Direct, delivered_reports: ExpiringCache::new(REPORT_MAX_AGE) };
         Self {
             observer,
-            applier: Applier { kubernetes, nodes, metrics: metrics.clone() },
+            applier: Applier { nodes, metrics: metrics.clone() },
             conflicts: ExpiringCache::new(FAILURE_MAX_AGE),
             status_writer: StatusWriter { client: client.clone(), events, written, metrics: metrics.clone() },
             failing_since: ExpiringCache::new(FAILURE_MAX_AGE),
@@ -128,13 +122,13 @@ impl Reconciler {
     async fn reconcile_steps(&self, cluster: &CacheCluster) -> Result<ReconcileResult, ReconcileError> {
         let Some((observed, plan)) = self.decide(cluster).await? else { return Ok(requeue_with_backoff(&"deleted")) };
         let uid = observed.id().uid;
-        let outcome = match self.applier.apply(&observed, &plan).await {
+        let outcome = match self.applier.apply(&self.observer, &observed, &plan).await {
             Ok(outcome) => {
-                self.conflicts.remove(&uid, ()).await;
+                self.conflicts.remove(&uid, ());
                 outcome
             }
             Err(aborted @ PlanAborted::NamespaceTerminating) => return Ok(requeue_with_backoff(&aborted)),
-            Err(PlanAborted::Conflict(error)) => match self.persistent_conflict(&uid, error.to_string()).await {
+            Err(PlanAborted::Conflict(error)) => match self.persistent_conflict(&uid, error.to_string()) {
                 Some(failure) => ApplyOutcome { done: Vec::new(), failure: Some(failure) },
                 None => return Ok(requeue_with_backoff(&error)),
             },
@@ -154,10 +148,10 @@ impl Reconciler {
 
     /// Returns a failure once the same conflict has lasted for `TOLERATED_CONFLICT`, which a webhook can cause, and
     /// `None` until then. A normal conflict ends with the next observation.
-    async fn persistent_conflict(&self, uid: &str, message: String) -> Option<Failure> {
-        let known = self.conflicts.get(uid, ()).await.filter(|(known, _)| *known == message);
+    fn persistent_conflict(&self, uid: &str, message: String) -> Option<Failure> {
+        let known = self.conflicts.get(uid, ()).filter(|(known, _)| *known == message);
         let since = known.map_or_else(Instant::now, |(_, since)| since);
-        self.conflicts.insert(uid, (), (message.clone(), since)).await;
+        self.conflicts.insert(uid, (), (message.clone(), since));
         (since.elapsed() >= TOLERATED_CONFLICT).then_some(Failure { message, kind: FailureKind::Persistent })
     }
 
@@ -184,11 +178,11 @@ impl Reconciler {
     async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ObserveError>) {
         let id = Identity::of(cluster);
         let Some(error) = error else {
-            return self.failing_since.remove(&id.uid, ()).await;
+            return self.failing_since.remove(&id.uid, ());
         };
         let tolerated = if error.needs_user_action() { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
-        match self.failing_since.get(&id.uid, ()).await {
-            None => self.failing_since.insert(&id.uid, (), Instant::now()).await,
+        match self.failing_since.get(&id.uid, ()) {
+            None => self.failing_since.insert(&id.uid, (), Instant::now()),
             Some(since) if since.elapsed() < tolerated => {}
             Some(_) => write_error(&self.observer.client, &id.namespace, &id.name, &error.to_string()).await,
         }
@@ -315,7 +309,7 @@ mod tests {
         let Setup { cluster, reconciler, .. } = &setup;
         let error = reconciler.decide(cluster).await.unwrap_err();
         for (lasted, writes) in [(TOLERATED_REFUSAL, 0), (TOLERATED_FAILURE, 1)] {
-            reconciler.failing_since.insert("1", (), Instant::now().checked_sub(lasted).unwrap()).await;
+            reconciler.failing_since.insert("1", (), Instant::now().checked_sub(lasted).unwrap());
             reconciler.report_failure(cluster, Some(&error)).await;
             assert_eq!(setup.requests_with("InternalServerError"), writes, "after {lasted:?}");
         }

@@ -2,23 +2,17 @@
 //! look healthy.
 
 use k8s_openapi::jiff::Timestamp;
-use kube::{
-    Api, Client,
-    api::{GetParams, Patch, PatchParams},
-    core::Request,
-};
+use kube::{Api, Client, api::GetParams, core::Request};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::warn;
 
 use super::{
     bounded::{Bounded, Identifiers},
-    kubernetes_error::KubernetesError,
+    kubernetes_error::{During, KubernetesError},
+    status_writer::apply_status,
 };
-use crate::{
-    crd::{API_VERSION, CacheCluster, KIND},
-    logic::{names::MANAGER, report::unreadable::with_error},
-};
+use crate::{crd::CacheCluster, logic::report::unreadable::with_error};
 
 /// Writes `error` to the status. Best effort: a failure is only logged.
 pub async fn write_error(client: &Client, namespace: &str, name: &str, error: &str) {
@@ -37,21 +31,14 @@ async fn try_write(client: &Client, namespace: &str, name: &str, error: &str) ->
     }
 
     let api: Api<Bounded<CacheCluster>> = Api::namespaced(client.clone(), namespace);
-    let reading = || KubernetesError::during(format!("read CacheCluster {name}"));
+    let reading = format!("read CacheCluster {name}");
     let request = Request::new(api.resource_url()).get(name, &GetParams::default());
-    let cluster: WithoutSpec =
-        match client.request(request.map_err(kube::Error::BuildRequest).map_err(reading())?).await {
-            Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
-            found => found.map_err(reading())?,
-        };
+    let cluster: WithoutSpec = match client.request(request.map_err(kube::Error::BuildRequest).during(&reading)?).await
+    {
+        Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
+        found => found.during(reading)?,
+    };
     let status = with_error(&cluster.status, cluster.metadata.generation, error, Timestamp::now());
     let Some(status) = status else { return Ok(()) };
-    let patch = json!({
-        "apiVersion": API_VERSION,
-        "kind": KIND,
-        "metadata": { "name": name, "uid": cluster.metadata.uid },
-        "status": status,
-    });
-    let written = api.patch_status(name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(patch)).await;
-    written.map(drop).map_err(KubernetesError::during(format!("write the status of {name}")))
+    apply_status(client, namespace, name, cluster.metadata.uid.as_deref(), &status).await.map(drop)
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
 
 /// A TTL cache keyed by the UID of a CacheCluster and a key of type `K`.
 pub struct ExpiringCache<K, V> {
@@ -24,19 +24,19 @@ impl<K: Eq + Hash, V: Clone> ExpiringCache<K, V> {
     }
 
     /// Returns the value, unless it is missing or expired.
-    pub async fn get(&self, cluster_uid: &str, key: K) -> Option<V> {
-        let entries = self.entries.lock().await;
+    pub fn get(&self, cluster_uid: &str, key: K) -> Option<V> {
+        let entries = self.entries.lock();
         let entry = entries.get(&(cluster_uid.to_owned(), key));
         entry.filter(|(since, _)| since.elapsed() < self.max_age).map(|(_, value)| value.clone())
     }
 
-    pub async fn remove(&self, cluster_uid: &str, key: K) {
-        self.entries.lock().await.remove(&(cluster_uid.to_owned(), key));
+    pub fn remove(&self, cluster_uid: &str, key: K) {
+        self.entries.lock().remove(&(cluster_uid.to_owned(), key));
     }
 
     /// Stores a value, and drops all expired entries.
-    pub async fn insert(&self, cluster_uid: &str, key: K, value: V) {
-        let mut entries = self.entries.lock().await;
+    pub fn insert(&self, cluster_uid: &str, key: K, value: V) {
+        let mut entries = self.entries.lock();
         let now = Instant::now();
         entries.retain(|_, (since, _)| now.duration_since(*since) < self.max_age);
         entries.insert((cluster_uid.to_owned(), key), (now, value));

@@ -10,13 +10,19 @@ pub struct KubernetesError {
     source: Box<kube::Error>,
 }
 
-impl KubernetesError {
-    /// Returns a closure for `map_err`. `action` completes "cannot …", such as `evict pod quickstart-2`.
-    pub fn during(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
-        let action = action.into();
-        move |error| Self { action, source: Box::new(error) }
-    }
+/// Adds the purpose of an API server call to its error.
+pub trait During<T> {
+    /// `action` completes "cannot …", such as `evict pod quickstart-2`.
+    fn during(self, action: impl Into<String>) -> Result<T, KubernetesError>;
+}
 
+impl<T> During<T> for kube::Result<T> {
+    fn during(self, action: impl Into<String>) -> Result<T, KubernetesError> {
+        self.map_err(|error| KubernetesError { action: action.into(), source: Box::new(error) })
+    }
+}
+
+impl KubernetesError {
     /// Whether the object is gone (404) or has changed (409) since it was observed, or the API server is throttling
     /// (429). This is harmless: the next reconcile observes again.
     pub fn is_conflict(&self) -> bool {
@@ -81,7 +87,7 @@ mod tests {
     #[test]
     fn the_message_of_the_api_server_is_repeated_as_it_is() {
         let refused = Status::failure("secrets \"users\" is forbidden", "Forbidden").with_code(403).boxed();
-        let error = KubernetesError::during("read Secret users")(kube::Error::Api(refused));
+        let error = Err::<(), _>(kube::Error::Api(refused)).during("read Secret users").unwrap_err();
         assert!(error.is_forbidden());
         assert_eq!(error.to_string(), "cannot read Secret users: secrets \"users\" is forbidden");
     }

@@ -12,18 +12,18 @@ use kube::{Api, api::PostParams};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::logic::leader_election::{
-    DURATION, Decision, READ_EVERY, RENEW_EVERY, Record, STOP_AFTER, STOP_AT_THE_LATEST, decide,
+use crate::logic::{
+    leader_election::{DURATION, Decision, READ_EVERY, RENEW_EVERY, Record, STOP_AFTER, STOP_AT_THE_LATEST, decide},
+    names::MANAGER,
 };
 
 /// Timeout of one call. It is short, so that a leader notices in time that it cannot renew.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One candidate in the leader election.
+/// One candidate in the leader election. The Lease is named [`MANAGER`].
 #[derive(Clone)]
 pub struct Election {
     api: Api<Lease>,
-    name: String,
     identity: String,
     /// The last observed state of the Lease, and when this process first saw that state.
     seen: Option<(Record, Instant)>,
@@ -31,13 +31,13 @@ pub struct Election {
 
 impl Election {
     /// Creates a candidate. `identity` must be unique among operator processes.
-    pub fn new(api: Api<Lease>, name: &str, identity: String) -> Self {
-        Self { api, name: name.to_owned(), identity, seen: None }
+    pub fn new(api: Api<Lease>, identity: String) -> Self {
+        Self { api, identity, seen: None }
     }
 
     /// Waits until this process is the leader.
     pub async fn win(&mut self) {
-        info!(lease = %self.name, identity = %self.identity, "waiting for the lease");
+        info!(lease = %MANAGER, identity = %self.identity, "waiting for the lease");
         loop {
             match self.read_and_renew().await {
                 Ok(true) => return,
@@ -73,18 +73,18 @@ impl Election {
 
     /// Releases the Lease, so that the next leader need not wait until it expires.
     pub async fn release(&self) {
-        let Ok(Ok(Some(mut lease))) = timeout(CALL_TIMEOUT, self.api.get_opt(&self.name)).await else { return };
+        let Ok(Ok(Some(mut lease))) = timeout(CALL_TIMEOUT, self.api.get_opt(MANAGER)).await else { return };
         let Some(spec) = lease.spec.as_mut() else { return };
         if spec.holder_identity.as_deref() != Some(self.identity.as_str()) {
             return;
         }
         spec.holder_identity = Some(String::new());
-        let _ = timeout(CALL_TIMEOUT, self.api.replace(&self.name, &PostParams::default(), &lease)).await;
+        let _ = timeout(CALL_TIMEOUT, self.api.replace(MANAGER, &PostParams::default(), &lease)).await;
     }
 
     /// Reads the Lease, and writes it if this process is or can become the leader. Returns whether it is the leader.
     async fn read_and_renew(&mut self) -> Result<bool, String> {
-        let found = timeout(CALL_TIMEOUT, self.api.get_opt(&self.name)).await;
+        let found = timeout(CALL_TIMEOUT, self.api.get_opt(MANAGER)).await;
         let lease = found.map_err(|_| "timed out".to_owned())?.map_err(|e| e.to_string())?;
         let record = lease.as_ref().map(record);
         let unchanged = self.unchanged_for(record.clone());
@@ -96,7 +96,7 @@ impl Election {
         let params = PostParams::default();
         let written = match lease {
             None => timeout(CALL_TIMEOUT, self.api.create(&params, &next)).await,
-            Some(_) => timeout(CALL_TIMEOUT, self.api.replace(&self.name, &params, &next)).await,
+            Some(_) => timeout(CALL_TIMEOUT, self.api.replace(MANAGER, &params, &next)).await,
         };
         match written.map_err(|_| "timed out".to_owned())? {
             Ok(_) => Ok(true),
@@ -120,7 +120,7 @@ impl Election {
 
     fn next(&self, lease: Option<Lease>, decision: Decision) -> Lease {
         let mut lease = lease.unwrap_or_else(|| Lease {
-            metadata: ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() },
+            metadata: ObjectMeta { name: Some(MANAGER.to_owned()), ..ObjectMeta::default() },
             spec: None,
         });
         let now = MicroTime(Timestamp::now());

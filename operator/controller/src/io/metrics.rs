@@ -17,11 +17,11 @@ use crate::{
 /// The registry and its metrics. Those about the operator itself have the prefix `mizuya_operator`.
 pub struct Metrics {
     registry: Registry,
-    reconciles: Family<ResultLabel, Counter>,
+    reconciles: Family<Label, Counter>,
     reconcile_seconds: Histogram,
-    steps: Family<StepLabel, Counter>,
+    steps: Family<Label, Counter>,
     status_writes: Counter,
-    requests: Family<MethodLabel, Counter>,
+    requests: Family<Label<String>, Counter>,
     leader: Gauge,
     /// In the order of [`CACHE_GAUGES`].
     caches: [Family<CacheLabels, Gauge>; CACHE_GAUGES.len()],
@@ -90,20 +90,8 @@ struct CacheLabels {
     cache: String,
 }
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ResultLabel {
-    result: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StepLabel {
-    step: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct MethodLabel {
-    method: String,
-}
+/// The name and value of a metric's only label.
+type Label<V = &'static str> = [(&'static str, V); 1];
 
 impl Default for Metrics {
     fn default() -> Self {
@@ -134,12 +122,12 @@ impl Metrics {
     /// Records the duration and result of a finished reconcile.
     pub fn reconciled(&self, duration: Duration, is_ok: bool) {
         self.reconcile_seconds.observe(duration.as_secs_f64());
-        self.reconciles.get_or_create(&ResultLabel { result: if is_ok { "ok" } else { "error" } }).inc();
+        self.reconciles.get_or_create(&[("result", if is_ok { "ok" } else { "error" })]).inc();
     }
 
     /// Counts a step, whether it succeeds or not.
     pub fn step_started(&self, step: &Step) {
-        self.steps.get_or_create(&StepLabel { step: step.metric_label() }).inc();
+        self.steps.get_or_create(&[("step", step.metric_label())]).inc();
     }
 
     pub fn set_cache(&self, cluster: &ClusterName, gauges: &CacheGauges) {
@@ -160,7 +148,7 @@ impl Metrics {
 
     /// Counts a request to the API server.
     pub fn request_sent(&self, method: &Method) {
-        self.requests.get_or_create(&MethodLabel { method: method.to_string() }).inc();
+        self.requests.get_or_create(&[("method", method.to_string())]).inc();
     }
 
     /// Sets the leader gauge. It is never reset, because a process that loses the Lease exits.

@@ -13,17 +13,17 @@ use std::{
 
 use futures::future::join_all;
 use k8s_openapi::{
-    NamespaceResourceScope,
+    ByteString, NamespaceResourceScope,
     api::{
         apps::v1::ControllerRevision,
         core::v1::{Namespace, Node, Pod, Secret},
     },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
 use kube::{Api, Client, Resource, ResourceExt, api::ListParams};
+use mizuya_pki::Files;
 use mizuya_wire::admin::{StatusReply, StatusRequest};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -31,7 +31,7 @@ use super::{
     bounded::{Bounded, if_readable, unreadable},
     child_api::child_api,
     expiring_cache::ExpiringCache,
-    kubernetes_error::KubernetesError,
+    kubernetes_error::{During, KubernetesError},
     node_client::{NodeAddress, NodeClient, NodeError},
     status_writer::WrittenVersions,
     watch_store::QUOTA,
@@ -54,7 +54,7 @@ use crate::{
             resize::Revision,
             secrets::OwnSecret,
         },
-        plan::volume_changes::claims_to_create,
+        plan::{adoption::metadata_of, volume_changes::claims_to_create},
         volumes::Claim,
     },
 };
@@ -115,6 +115,7 @@ pub enum Source<'a> {
 }
 
 /// The objects of one CacheCluster as they were read.
+#[derive(Default)]
 struct Objects {
     cluster: CacheCluster,
     children: BTreeMap<Child, Value>,
@@ -129,13 +130,13 @@ pub struct Observer {
     pub client: Client,
     pub caches: WatchCaches,
     /// Each cluster's own two Secrets. A write invalidates the entry.
-    pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
+    pub secrets: ExpiringCache<Child, OwnSecret>,
     /// Each cluster's Secrets for clients. A write invalidates the entry.
-    pub client_secrets: Arc<ExpiringCache<Child, NamedSecret>>,
+    pub client_secrets: ExpiringCache<Child, NamedSecret>,
     /// User-provided Secrets, by name.
     pub named_secrets: ExpiringCache<String, NamedSecret>,
     /// The stored form (JSON text) of children that a mutating webhook changed when they were applied.
-    pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
+    pub stored: ExpiringCache<Child, Arc<str>>,
     /// When each Kubernetes node stopped being ready, by name.
     pub lost_nodes: ExpiringCache<String, Option<Timestamp>>,
     /// Revisions of pod templates, by name.
@@ -155,10 +156,10 @@ impl Observer {
         Self {
             client,
             caches,
-            secrets: Arc::new(ExpiringCache::new(SECRET_MAX_AGE)),
-            client_secrets: Arc::new(ExpiringCache::new(SECRET_MAX_AGE)),
+            secrets: ExpiringCache::new(SECRET_MAX_AGE),
+            client_secrets: ExpiringCache::new(SECRET_MAX_AGE),
             named_secrets: ExpiringCache::new(NAMED_SECRET_MAX_AGE),
-            stored: Arc::new(ExpiringCache::new(STORED_MAX_AGE)),
+            stored: ExpiringCache::new(STORED_MAX_AGE),
             lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
             revisions: ExpiringCache::new(REVISION_MAX_AGE),
             node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
@@ -215,10 +216,8 @@ impl Observer {
             }
             let name = id.pod(incarnation.member);
             // The operator's role allows `list` on pods, but not `get`.
-            let found = self
-                .list(&id, &ListParams::default().fields(&format!("metadata.name={name}")), kept_fields::of_pod)
-                .await;
-            let found = found.map_err(KubernetesError::during(format!("read pod {name}")))?;
+            let found = self.list(&id, &with_name(&name), kept_fields::of_pod).await;
+            let found = found.during(format!("read pod {name}"))?;
             if exited_processes::cannot_have_a_process(found.first().map(PodState::of).as_ref()) {
                 exited.insert(incarnation);
             }
@@ -259,20 +258,20 @@ impl Observer {
         }
         let labels = kubernetes.cluster.spec.placement.node_selector.iter();
         let selector = labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(",");
-        if let Some(known) = self.node_sizes.get(ANY_CLUSTER, selector.clone()).await {
+        if let Some(known) = self.node_sizes.get(ANY_CLUSTER, selector.clone()) {
             return Ok(known);
         }
         let nodes: Api<Node> = Api::all(self.client.clone());
         let mut params = ListParams::default().labels(&selector).limit(NODES_PER_PAGE);
         loop {
-            let page = nodes.list(&params).await.map_err(KubernetesError::during("read the Kubernetes nodes"))?;
+            let page = nodes.list(&params).await.during("read the Kubernetes nodes")?;
             sizes.extend(page.items.iter().filter_map(Size::of_node));
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
                 break;
             }
         }
-        self.node_sizes.insert(ANY_CLUSTER, selector, sizes.clone()).await;
+        self.node_sizes.insert(ANY_CLUSTER, selector, sizes.clone());
         Ok(sizes)
     }
 
@@ -290,14 +289,14 @@ impl Observer {
     /// constantly, so it is read on demand and cached instead of watched.
     async fn lost_since(&self, node: &str, source: Source<'_>) -> Option<Timestamp> {
         if matches!(source, Source::WatchCaches)
-            && let Some(known) = self.lost_nodes.get(ANY_CLUSTER, node.to_owned()).await
+            && let Some(known) = self.lost_nodes.get(ANY_CLUSTER, node.to_owned())
         {
             return known;
         }
         let nodes: Api<Node> = Api::all(self.client.clone());
         let found = nodes.get_opt(node).await.inspect_err(|error| debug!(%error, "cannot read a node"));
         let since = found.ok().flatten().as_ref().and_then(diagnosis::lost_since);
-        self.lost_nodes.insert(ANY_CLUSTER, node.to_owned(), since).await;
+        self.lost_nodes.insert(ANY_CLUSTER, node.to_owned(), since);
         since
     }
 
@@ -313,23 +312,10 @@ impl Observer {
 
     /// Reads one of the Secrets for clients, if the spec needs it.
     async fn read_client_secret(&self, child: Child, objects: &mut Objects) -> Result<()> {
-        let id = Identity::of(&objects.cluster);
-        if !child.is_part_of(&objects.cluster.spec) {
-            return Ok(());
+        if child.is_part_of(&objects.cluster.spec) {
+            let found = self.read_own_secret(child, objects, &self.client_secrets, named).await?;
+            objects.client_secrets.extend(found.map(|found| (child, found)));
         }
-        let (metadata, found) = if let Some(known) = self.client_secrets.get(&id.uid, child).await {
-            (id.metadata(child), known)
-        } else {
-            let Some(secret) = self.secret(&id, &child.name(&id.name)).await? else { return Ok(()) };
-            let metadata = secret.metadata.clone();
-            let found = named(secret);
-            if id.controls(&metadata) {
-                self.client_secrets.insert(&id.uid, child, found.clone()).await;
-            }
-            (metadata, found)
-        };
-        objects.children.insert(child, json!({ "metadata": metadata }));
-        objects.client_secrets.insert(child, found);
         Ok(())
     }
 
@@ -354,12 +340,12 @@ impl Observer {
     /// Reads a user-provided Secret. Returns `None` if the spec names none or it does not exist.
     async fn named_secret(&self, id: &Identity, name: Option<&String>) -> Result<Option<NamedSecret>> {
         let Some(name) = name.filter(|name| is_secret_name(name)) else { return Ok(None) };
-        if let Some(found) = self.named_secrets.get(&id.uid, name.to_owned()).await {
+        if let Some(found) = self.named_secrets.get(&id.uid, name.to_owned()) {
             return Ok(Some(found));
         }
         let Some(secret) = self.secret(id, name).await? else { return Ok(None) };
         let found = named(secret);
-        self.named_secrets.insert(&id.uid, name.to_owned(), found.clone()).await;
+        self.named_secrets.insert(&id.uid, name.to_owned(), found.clone());
         Ok(Some(found))
     }
 
@@ -410,10 +396,8 @@ impl Observer {
             objects.children.extend(found?.map(|found| (child, found)));
         }
         for child in [Child::OperatorSecret, Child::SecuritySecret] {
-            if let Some((metadata, secret)) = self.read_secret(&id, child).await? {
-                objects.children.insert(child, json!({ "metadata": metadata }));
-                objects.secrets.insert(child, secret);
-            }
+            let found = self.read_own_secret(child, objects, &self.secrets, |secret| own(&id, secret)).await?;
+            objects.secrets.extend(found.map(|found| (child, found)));
         }
         Ok(())
     }
@@ -429,7 +413,7 @@ impl Observer {
         state.foreign_claim = self.foreign_claim(&state).await?;
         state.secrets = objects.secrets;
         for child in Child::ALL {
-            if let Some(stored) = self.stored.get(&id.uid, child).await {
+            if let Some(stored) = self.stored.get(&id.uid, child) {
                 state.stored.insert(child, Arc::new(serde_json::from_str(&stored)?));
             }
         }
@@ -443,17 +427,16 @@ impl Observer {
         let api: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &id.namespace);
         let mut revisions = BTreeMap::new();
         for name in kubernetes.revisions_to_read() {
-            if let Some(known) = self.revisions.get(&id.uid, name.clone()).await {
+            if let Some(known) = self.revisions.get(&id.uid, name.clone()) {
                 revisions.insert(name, known);
                 continue;
             }
-            let found = match api.get_opt(&name).await.map_err(KubernetesError::during(format!("read revision {name}")))
-            {
+            let found = match api.get_opt(&name).await.during(format!("read revision {name}")) {
                 Err(error) if error.is_forbidden() => None,
                 found => found?,
             };
             if let Some(revision) = found.and_then(|found| Revision::of(&found.data?.0)) {
-                self.revisions.insert(&id.uid, name.clone(), revision.clone()).await;
+                self.revisions.insert(&id.uid, name.clone(), revision.clone());
                 revisions.insert(name, revision);
             }
         }
@@ -468,14 +451,7 @@ impl Observer {
             children.extend(found.map(|found| (child, found)));
         }
         let claims = self.caches.claims(id).iter().map(|claim| Claim::of(claim)).collect();
-        Ok(Objects {
-            cluster: cluster.clone(),
-            children,
-            pods: self.caches.pods(id),
-            claims,
-            secrets: BTreeMap::new(),
-            client_secrets: BTreeMap::new(),
-        })
+        Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id), claims, ..Objects::default() })
     }
 
     /// Refreshes the objects that safety depends on, and the children in `changing`, with live reads. Returns false if
@@ -488,14 +464,14 @@ impl Observer {
         let budgets = child_api(&self.client, Child::DisruptionBudget, namespace);
         let (cluster, stateful_set, budget) =
             tokio::join!(clusters.get_opt(name), stateful_sets.get_opt(name), budgets.get_opt(name));
-        let reading = |what: &str| KubernetesError::during(format!("read {what} of {namespace}/{name}"));
-        match if_readable(cluster).map_err(reading("the CacheCluster"))? {
+        let reading = |what: &str| format!("read {what} of {namespace}/{name}");
+        match if_readable(cluster).during(reading("the CacheCluster"))? {
             Some(cluster) if cluster.metadata.uid.as_deref() == Some(&id.uid) => objects.cluster = cluster,
             _ => return Ok(false),
         }
         for (child, found) in [
-            (Child::StatefulSet, if_readable(stateful_set).map_err(reading("the StatefulSet"))?),
-            (Child::DisruptionBudget, if_readable(budget).map_err(reading("the PodDisruptionBudget"))?),
+            (Child::StatefulSet, if_readable(stateful_set).during(reading("the StatefulSet"))?),
+            (Child::DisruptionBudget, if_readable(budget).during(reading("the PodDisruptionBudget"))?),
         ] {
             objects.children.remove(&child);
             if let Some(found) = found {
@@ -513,8 +489,8 @@ impl Observer {
 
     async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
         let ours = ListParams::default().labels(&id.selector());
-        let reading = |what: &str| KubernetesError::during(format!("read {what} of {}", id.cluster_name()));
-        let pods = self.list(id, &ours, kept_fields::of_pod).await.map_err(reading("the pods"))?;
+        let reading = |what: &str| format!("read {what} of {}", id.cluster_name());
+        let pods = self.list(id, &ours, kept_fields::of_pod).await.during(reading("the pods"))?;
         objects.pods = pods.into_iter().map(Arc::new).collect();
         let stateful_set = objects.children.get(&Child::StatefulSet);
         let may_have_claims = objects.cluster.spec.storage.is_some()
@@ -522,7 +498,7 @@ impl Observer {
             || !objects.claims.is_empty()
             || self.caches.is_incomplete(&id.namespace);
         if may_have_claims {
-            let claims = self.list(id, &ours, kept_fields::of_claim).await.map_err(reading("the volume claims"))?;
+            let claims = self.list(id, &ours, kept_fields::of_claim).await.during(reading("the volume claims"))?;
             objects.claims = claims.iter().map(Claim::of).collect();
         }
         Ok(())
@@ -532,9 +508,8 @@ impl Observer {
     async fn foreign_claim(&self, kubernetes: &KubernetesState) -> Result<Option<String>> {
         let id = kubernetes.id();
         for name in claims_to_create(kubernetes) {
-            let named = ListParams::default().fields(&format!("metadata.name={name}"));
-            let found = self.list(&id, &named, kept_fields::of_claim).await;
-            let found = found.map_err(KubernetesError::during(format!("read the volume claim {name}")))?;
+            let found = self.list(&id, &with_name(&name), kept_fields::of_claim).await;
+            let found = found.during(format!("read the volume claim {name}"))?;
             if found.iter().any(|claim| !id.has_labelled(&claim.metadata)) {
                 return Ok(Some(name));
             }
@@ -572,7 +547,7 @@ impl Observer {
     /// Reads a Secret in a cluster's namespace, or returns `None` if it does not exist.
     async fn secret(&self, id: &Identity, name: &str) -> Result<Option<Secret>> {
         let secrets: Api<Bounded<Secret>> = Api::namespaced(self.client.clone(), &id.namespace);
-        Ok(if_readable(secrets.get_opt(name).await).map_err(KubernetesError::during(format!("read Secret {name}")))?)
+        Ok(if_readable(secrets.get_opt(name).await).during(format!("read Secret {name}"))?)
     }
 
     /// Whether the platform gives a cluster's pods their group, as OpenShift does (rule O38, user IDs). Only pods with
@@ -582,43 +557,50 @@ impl Observer {
             return Ok(false);
         }
         let id = Identity::of(cluster);
-        if let Some(known) = self.assigned_groups.get(&id.uid, ()).await {
+        if let Some(known) = self.assigned_groups.get(&id.uid, ()) {
             return Ok(known);
         }
         let namespaces: Api<Bounded<Namespace>> = Api::all(self.client.clone());
-        let reading = KubernetesError::during(format!("read namespace {}", id.namespace));
-        let found = match if_readable(namespaces.get_opt(&id.namespace).await).map_err(reading) {
+        let reading = format!("read namespace {}", id.namespace);
+        let found = match if_readable(namespaces.get_opt(&id.namespace).await).during(reading) {
             // The plugin's user may lack this permission.
             Err(error) if error.is_forbidden() => return Ok(false),
             found => found?,
         };
         let assigns = found.is_some_and(|namespace| namespace.annotations().contains_key(UID_RANGE_ANNOTATION));
-        self.assigned_groups.insert(&id.uid, (), assigns).await;
+        self.assigned_groups.insert(&id.uid, (), assigns);
         Ok(assigns)
     }
 
     /// Reads a child that the watch caches do not have, such as an object of another owner, which lacks our labels.
     async fn read_uncached(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
-        let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
+        let reading = format!("read {}", child.describe(&id.name));
         let found = child_api(&self.client, child, &id.namespace).get_opt(&child.name(&id.name)).await;
-        Ok(if_readable(found).map_err(reading)?.map(serde_json::to_value).transpose()?)
+        Ok(if_readable(found).during(reading)?.map(serde_json::to_value).transpose()?)
     }
 
-    /// Reads one of the cluster's own Secrets. Secrets are not watched, because the operator would receive all others
-    /// too.
-    async fn read_secret(&self, id: &Identity, child: Child) -> Result<Option<(ObjectMeta, OwnSecret)>> {
-        if let Some(known) = self.secrets.get(&id.uid, child).await {
-            return Ok(Some((id.metadata(child), known)));
+    /// Reads a child that is a Secret, adds its metadata to `objects`, and returns its summary. Secrets are not
+    /// watched, because the operator would receive all others too.
+    async fn read_own_secret<S: Clone>(
+        &self,
+        child: Child,
+        objects: &mut Objects,
+        cache: &ExpiringCache<Child, S>,
+        summarize: impl FnOnce(Secret) -> S,
+    ) -> Result<Option<S>> {
+        let id = Identity::of(&objects.cluster);
+        if let Some(known) = cache.get(&id.uid, child) {
+            objects.children.insert(child, json!({ "metadata": id.metadata(child) }));
+            return Ok(Some(known));
         }
-        let found = self.secret(id, &child.name(&id.name)).await?;
-        let Some(Secret { metadata, data, .. }) = found else { return Ok(None) };
-        let files = data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect();
-        let rotated_at = metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT_ANNOTATION)).cloned();
-        let secret = OwnSecret::new(id, &files, metadata.resource_version.clone().unwrap_or_default(), rotated_at);
-        if id.controls(&metadata) {
-            self.secrets.insert(&id.uid, child, secret.clone()).await;
+        let Some(secret) = self.secret(&id, &child.name(&id.name)).await? else { return Ok(None) };
+        objects.children.insert(child, json!({ "metadata": secret.metadata }));
+        let is_ours = id.controls(&secret.metadata);
+        let summary = summarize(secret);
+        if is_ours {
+            cache.insert(&id.uid, child, summary.clone());
         }
-        Ok(Some((metadata, secret)))
+        Ok(Some(summary))
     }
 
     /// Polls the given nodes concurrently.
@@ -640,12 +622,25 @@ impl Observer {
 
 fn named(secret: Secret) -> NamedSecret {
     let version = format!("{} {}", secret.name_any(), secret.metadata.resource_version.unwrap_or_default());
-    NamedSecret::new(version, secret.data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect())
+    NamedSecret::new(version, files_of(secret.data))
+}
+
+fn own(id: &Identity, secret: Secret) -> OwnSecret {
+    let rotated_at = secret.annotations().get(ROTATED_AT_ANNOTATION).cloned();
+    OwnSecret::new(id, &files_of(secret.data), secret.metadata.resource_version.unwrap_or_default(), rotated_at)
+}
+
+/// Converts the `data` of a Secret.
+pub fn files_of(data: Option<BTreeMap<String, ByteString>>) -> Files {
+    data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect()
+}
+
+fn with_name(name: &str) -> ListParams {
+    ListParams::default().fields(&format!("metadata.name={name}"))
 }
 
 /// Whether a found object matters to this cluster. The name of a child that the spec doesn't need may belong to another
 /// cache's object.
 fn is_relevant(cluster: &CacheCluster, child: Child, found: &Value) -> bool {
-    let is_ours = |metadata| Identity::of(cluster).controls(&metadata);
-    child.is_part_of(&cluster.spec) || ObjectMeta::deserialize(&found["metadata"]).is_ok_and(is_ours)
+    child.is_part_of(&cluster.spec) || Identity::of(cluster).controls(&metadata_of(found))
 }

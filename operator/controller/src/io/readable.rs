@@ -14,7 +14,7 @@ use super::{
     bounded::{Bounded, Unreadable},
     error_status::write_error,
 };
-use crate::crd::{CacheCluster, CacheClusterSpec};
+use crate::crd::CacheCluster;
 
 type Guarded = Bounded<CacheCluster>;
 
@@ -42,7 +42,7 @@ fn split(event: Event<Guarded>) -> Result<Event<CacheCluster>, Box<Unreadable>> 
 }
 
 fn placeholder(invalid: &Unreadable) -> CacheCluster {
-    CacheCluster { metadata: invalid.metadata.clone(), spec: CacheClusterSpec::default(), status: None }
+    CacheCluster { metadata: invalid.metadata.clone(), ..CacheCluster::default() }
 }
 
 async fn report(invalid: &Unreadable, client: &Client, events: &Recorder) {

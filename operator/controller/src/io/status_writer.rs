@@ -8,10 +8,15 @@ use kube::{
     runtime::events::{Event as KubernetesEvent, EventType, Recorder},
 };
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde_json::json;
 use tracing::warn;
 
-use super::{bounded::Bounded, kubernetes_error::KubernetesError, metrics::Metrics};
+use super::{
+    bounded::Bounded,
+    kubernetes_error::{During, KubernetesError},
+    metrics::Metrics,
+};
 use crate::{
     crd::{API_VERSION, CacheCluster, KIND},
     logic::{
@@ -58,16 +63,7 @@ impl StatusWriter {
         let id = observed.id();
         let cluster = &observed.kubernetes.cluster;
         if cluster.status.as_ref() != Some(&report.status) {
-            let api: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), &id.namespace);
-            let patch = json!({
-                "apiVersion": API_VERSION,
-                "kind": KIND,
-                "metadata": { "name": id.name, "uid": id.uid },
-                "status": report.status,
-            });
-            let params = PatchParams::apply(MANAGER).force();
-            let written = api.patch_status(&id.name, &params, &Patch::Apply(patch)).await;
-            let written = written.map_err(KubernetesError::during(format!("write the status of {}", id.name)))?;
+            let written = apply_status(&self.client, &id.namespace, &id.name, Some(&id.uid), &report.status).await?;
             if let Some(version) = written.meta().resource_version.as_ref().and_then(|version| version.parse().ok()) {
                 self.written.0.lock().insert(id.cluster(), version);
             }
@@ -95,4 +91,19 @@ impl StatusWriter {
             warn!(cluster = metadata.name.as_deref(), namespace = metadata.namespace.as_deref(), %error, "cannot publish an event");
         }
     }
+}
+
+/// Writes a status with server-side apply. Fails if the CacheCluster has another UID by now.
+pub async fn apply_status(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    uid: Option<&str>,
+    status: &impl Serialize,
+) -> Result<Bounded<CacheCluster>, KubernetesError> {
+    let api = Api::namespaced(client.clone(), namespace);
+    let metadata = json!({ "name": name, "uid": uid });
+    let patch = json!({ "apiVersion": API_VERSION, "kind": KIND, "metadata": metadata, "status": status });
+    let written = api.patch_status(name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(patch)).await;
+    written.during(format!("write the status of {name}"))
 }

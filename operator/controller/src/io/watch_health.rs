@@ -21,27 +21,21 @@ struct Failure {
 
 /// The watches that fail, by kind.
 #[derive(Default)]
-pub struct WatchHealth(Mutex<BTreeMap<&'static str, Failure>>);
+pub struct WatchHealth(Mutex<BTreeMap<String, Failure>>);
 
 impl WatchHealth {
     /// Records a watch error, or with `None` a successful event, which clears the failure. Returns whether this error
     /// starts a new run of failures.
-    pub fn seen(&self, kind: &'static str, error: Option<String>, now: Instant) -> bool {
+    pub fn seen(&self, kind: &str, error: Option<String>, now: Instant) -> bool {
         let mut failures = self.0.lock();
-        match error {
-            None => {
-                failures.remove(kind);
-                false
-            }
-            Some(error) => {
-                // A recovered watch may deliver no events, so only closely spaced errors count as one run.
-                let previous = failures.get(kind).filter(|known| now < known.last + LONGEST_BACKOFF);
-                let is_new = previous.is_none();
-                let since = previous.map_or(now, |known| known.since);
-                failures.insert(kind, Failure { since, last: now, error });
-                is_new
-            }
-        }
+        let Some(error) = error else {
+            failures.remove(kind);
+            return false;
+        };
+        // A recovered watch may deliver no events, so only closely spaced errors count as one run.
+        let since = failures.get(kind).filter(|known| now < known.last + LONGEST_BACKOFF).map(|known| known.since);
+        failures.insert(kind.to_owned(), Failure { since: since.unwrap_or(now), last: now, error });
+        since.is_none()
     }
 
     /// Describes the first watch that keeps failing, if any.

@@ -3,13 +3,12 @@
 use std::{borrow::Cow, sync::Arc};
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolumeClaim, Pod},
+    core::v1::{PersistentVolumeClaim, Pod},
     events::v1::Event,
 };
 use kube::{
     ResourceExt,
     api::{DynamicObject, TypeMeta},
-    core::PartialObjectMeta,
     discovery::ApiResource,
     runtime::reflector::Lookup,
 };
@@ -41,9 +40,6 @@ pub trait Watched: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {
 fn parsed_weight(object: &impl Serialize) -> usize {
     serde_json::to_vec(object).map_or(0, |json| json.len()) * 4
 }
-
-/// A Kubernetes node without its spec and status.
-pub type NodeMetadata = PartialObjectMeta<Node>;
 
 /// A child as JSON text: as parsed JSON it would take ten times as much memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,21 +192,5 @@ impl Watched for Event {
 
     fn weight(&self) -> usize {
         parsed_weight(self)
-    }
-}
-
-impl Watched for NodeMetadata {
-    /// A change of a Kubernetes node triggers no reconcile; changes of its pods do.
-    fn cluster(&self) -> Option<ClusterName> {
-        None
-    }
-
-    fn differs_from(&self, _before: &Self) -> bool {
-        false
-    }
-
-    /// No tenant can create Kubernetes nodes.
-    fn weight(&self) -> usize {
-        0
     }
 }

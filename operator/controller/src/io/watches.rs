@@ -16,16 +16,17 @@ use futures::{
 use k8s_openapi::{
     NamespaceResourceScope,
     api::{
-        core::v1::{PersistentVolumeClaim, Pod},
+        core::v1::{Node, PersistentVolumeClaim, Pod},
         events::v1::Event as KubernetesEvent,
     },
 };
 use kube::{
     Api, Client, Resource, ResourceExt,
+    core::PartialObjectMeta,
     runtime::{
         WatchStreamExt,
         events::Recorder,
-        reflector::{ObjectRef, Store},
+        reflector::{self, ObjectRef, Store},
         watcher::{self, Config, Event, watcher},
     },
 };
@@ -36,11 +37,10 @@ use tracing::warn;
 
 use super::{
     bounded::Bounded,
-    child_api::child_resource,
     readable::readable,
     watch_health::WatchHealth,
     watch_store::{Incomplete, WatchStore, watch_store},
-    watched_object::{NodeMetadata, StoredChild, Watched},
+    watched_object::{StoredChild, Watched},
 };
 use crate::{
     crd::CacheCluster,
@@ -71,11 +71,14 @@ const KINDS: [Child; 8] = [
     Child::DisruptionBudget,
 ];
 
+/// A Kubernetes node without its spec and status.
+type NodeMetadata = PartialObjectMeta<Node>;
+
 /// Local copies of the watched objects. They may be a moment behind the API server.
 pub struct WatchCaches {
     clusters: Store<CacheCluster>,
     /// By the plural name of their kind.
-    children: BTreeMap<&'static str, Store<StoredChild>>,
+    children: BTreeMap<String, Store<StoredChild>>,
     pods: WatchStore<Pod>,
     claims: WatchStore<PersistentVolumeClaim>,
     /// Warning events about `StatefulSet`s, the only source for why a pod can't be created.
@@ -124,7 +127,7 @@ impl WatchCaches {
 
     /// Returns a cached child, or `None` if it does not exist or lacks our labels. Secrets are never cached here.
     pub fn child(&self, child: Child, id: &Identity) -> Result<Option<Value>, serde_json::Error> {
-        let Some(store) = self.children.get(child.api_kind().plural) else { return Ok(None) };
+        let Some(store) = self.children.get(&child.resource().plural) else { return Ok(None) };
         let found = store.get(&ObjectRef::new(&child.name(&id.name)).within(&id.namespace));
         found.map(|child| child.parse()).transpose()
     }
@@ -169,30 +172,33 @@ pub fn watch(
         let reporter = reporter.clone();
         async move { readable(event, &reporter, &events).await }
     });
-    let clusters =
-        follow(clusters.map(|event| convert(event, kept_fields::of_cluster)), &incomplete, &mut changes).objects;
+    let clusters = follow(clusters, kept_fields::of_cluster, &incomplete, &mut changes).objects;
     let children = KINDS.map(|child| {
-        let kind = child_resource(child);
+        let kind = child.resource();
         let api = match namespace {
             Some(namespace) => Api::namespaced_with(client.clone(), namespace, &kind),
             None => Api::all_with(client.clone(), &kind),
         };
-        let objects = only_readable(with_health_tracking(health, child.api_kind().plural, watcher(api, ours())));
-        let stored = objects.map(move |event| convert(event, |object| StoredChild::new(object, &kind)));
-        (child.api_kind().plural, follow(stored, &incomplete, &mut changes).objects)
+        let plural = kind.plural.clone();
+        let objects = only_readable(with_health_tracking(health, &plural, watcher(api, ours())));
+        let store = follow(objects, move |object| StoredChild::new(object, &kind), &incomplete, &mut changes);
+        (plural, store.objects)
     });
     let pods = only_readable(with_health_tracking(health, "pods", watcher(scoped::<Pod>(client, namespace), ours())));
-    let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &incomplete, &mut changes);
+    let pods = follow(pods, kept_fields::of_pod, &incomplete, &mut changes);
     let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
     let claims = only_readable(with_health_tracking(health, "persistentvolumeclaims", claims));
-    let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &incomplete, &mut changes);
+    let claims = follow(claims, kept_fields::of_claim, &incomplete, &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
     let warnings = with_backoff(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
-    let warnings =
-        follow(only_readable(warnings).map(|event| convert(event, kept_fields::of_event)), &incomplete, &mut changes);
+    let warnings = follow(only_readable(warnings), kept_fields::of_event, &incomplete, &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
         let nodes = with_health_tracking(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
-        follow(nodes.map(|event| convert(event, only_labels)), &incomplete, &mut changes).objects
+        let (store, mut writer) = reflector::store();
+        let stored = nodes.map(move |event| writer.apply_watcher_event(&convert(event, only_labels)));
+        // A change of a Kubernetes node triggers no reconcile; changes of its pods do.
+        changes.push(stored.filter_map(|()| ready(None)).boxed());
+        store
     });
     (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes, incomplete }, changes)
 }
@@ -243,16 +249,17 @@ fn with_list_permit<K: Send + 'static>(
 /// Reports the watch's events and errors to `health`, and restarts a failed watch with backoff.
 fn with_health_tracking<K: Send + 'static>(
     health: &Arc<WatchHealth>,
-    kind: &'static str,
+    kind: &str,
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
 ) -> impl Stream<Item = Event<K>> + Send + 'static {
     let health = health.clone();
+    let kind = kind.to_owned();
     with_backoff(events.inspect(move |event| match event {
         // `Init` precedes every attempt, so it does not prove that the watch works.
         Ok(Event::Init) => {}
-        Ok(_) => drop(health.seen(kind, None, Instant::now())),
+        Ok(_) => drop(health.seen(&kind, None, Instant::now())),
         Err(error) => {
-            if health.seen(kind, Some(error.to_string()), Instant::now()) {
+            if health.seen(&kind, Some(error.to_string()), Instant::now()) {
                 warn!(kind, %error, "a watch failed; trying again");
             }
         }
@@ -294,13 +301,15 @@ fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
     node
 }
 
-/// Feeds a watch into a new store, and adds its relevant changes to `changes`.
-fn follow<K: Watched>(
-    events: impl Stream<Item = Event<K>> + Send + 'static,
+/// Feeds the `kept` parts of a watch's objects into a new store, and adds its relevant changes to `changes`.
+fn follow<O, K: Watched>(
+    events: impl Stream<Item = Event<O>> + Send + 'static,
+    kept: impl Fn(O) -> K + Send + 'static,
     incomplete: &Incomplete,
     changes: &mut WatchChanges,
 ) -> WatchStore<K> {
     let (store, mut writer) = watch_store(incomplete.clone());
+    let events = events.map(move |event| convert(event, &kept));
     let all = events.map(move |event| WatchChange { clusters: writer.apply(&event), trigger: K::TRIGGER });
     changes.push(all.filter(|change| ready(!change.clusters.is_empty())).boxed());
     store

@@ -5,7 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::{
+    api::{apps, core, networking, policy},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
+use kube::core::ApiResource;
+use serde_json::{Value, json};
 
 use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Tls};
 
@@ -103,19 +108,6 @@ pub enum Child {
     Invalidation,
 }
 
-/// The API group, version and names of a kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ApiKind {
-    /// API group, empty for the core group.
-    pub group: &'static str,
-    /// Such as `v1`.
-    pub version: &'static str,
-    /// Such as `StatefulSet`.
-    pub kind: &'static str,
-    /// As in URLs, such as `statefulsets`.
-    pub plural: &'static str,
-}
-
 impl Child {
     /// All children in creation order: dependencies of the pods come first.
     pub const ALL: [Self; 18] = [
@@ -158,31 +150,31 @@ impl Child {
         }
     }
 
-    pub fn api_kind(self) -> ApiKind {
-        let (group, version, kind, plural) = match self {
-            Self::ServiceAccount | Self::InvalidationAccount => ("", "v1", "ServiceAccount", "serviceaccounts"),
+    /// Returns the API group, version and names of the child's kind.
+    pub fn resource(self) -> ApiResource {
+        match self {
+            Self::ServiceAccount | Self::InvalidationAccount => ApiResource::erase::<core::v1::ServiceAccount>(&()),
             Self::OperatorSecret
             | Self::SecuritySecret
             | Self::Password
             | Self::ClientAuthority
             | Self::ClientCertificate
-            | Self::Connection => ("", "v1", "Secret", "secrets"),
-            Self::Settings => ("", "v1", "ConfigMap", "configmaps"),
-            Self::PeersService | Self::ClientService | Self::OriginsService => ("", "v1", "Service", "services"),
-            Self::NetworkPolicy | Self::InvalidationPolicy => {
-                ("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies")
+            | Self::Connection => ApiResource::erase::<core::v1::Secret>(&()),
+            Self::Settings => ApiResource::erase::<core::v1::ConfigMap>(&()),
+            Self::PeersService | Self::ClientService | Self::OriginsService => {
+                ApiResource::erase::<core::v1::Service>(&())
             }
-            Self::DisruptionBudget => ("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets"),
-            Self::StatefulSet => ("apps", "v1", "StatefulSet", "statefulsets"),
-            Self::DaemonSet => ("apps", "v1", "DaemonSet", "daemonsets"),
-            Self::Invalidation => ("apps", "v1", "Deployment", "deployments"),
-        };
-        ApiKind { group, version, kind, plural }
+            Self::NetworkPolicy | Self::InvalidationPolicy => ApiResource::erase::<networking::v1::NetworkPolicy>(&()),
+            Self::DisruptionBudget => ApiResource::erase::<policy::v1::PodDisruptionBudget>(&()),
+            Self::StatefulSet => ApiResource::erase::<apps::v1::StatefulSet>(&()),
+            Self::DaemonSet => ApiResource::erase::<apps::v1::DaemonSet>(&()),
+            Self::Invalidation => ApiResource::erase::<apps::v1::Deployment>(&()),
+        }
     }
 
     /// Kind and name for messages, such as `StatefulSet quickstart`.
     pub fn describe(self, cluster: &str) -> String {
-        format!("{} {}", self.api_kind().kind, self.name(cluster))
+        format!("{} {}", self.resource().kind, self.name(cluster))
     }
 
     /// Whether this spec needs the child. Always true for the disruption budget.
@@ -231,7 +223,7 @@ impl Child {
 }
 
 /// The namespace and name of a CacheCluster, which may no longer exist.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterName {
     pub namespace: String,
     pub name: String,
@@ -355,6 +347,12 @@ impl Identity {
             owner_references: Some(vec![self.owner()]),
             ..ObjectMeta::default()
         }
+    }
+
+    /// Builds the manifest of a child whose spec is untyped.
+    pub fn manifest(&self, child: Child, spec: &Value) -> Value {
+        let ApiResource { api_version, kind, .. } = child.resource();
+        json!({ "apiVersion": api_version, "kind": kind, "metadata": self.metadata(child), "spec": spec })
     }
 
     /// Whether this CacheCluster, and not another of the same name, controls the object.

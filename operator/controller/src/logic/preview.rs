@@ -123,7 +123,7 @@ impl Preview<'_> {
         // The planner would only check the scale-down after the new template is applied, so check it here.
         let (_, after) = self.cluster_sizes().filter(|(before, after)| after.nodes < before.nodes)?;
         let shortfall = capacity::check(self.observed, after).err()?;
-        Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {}", shortfall.remedy)))
+        Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}")))
     }
 
     /// Returns a child as it is and as the plan leaves it. Null stands for one that doesn't exist.
@@ -141,6 +141,12 @@ impl Preview<'_> {
     fn settings(&self) -> Diff<Option<Settings>> {
         let file = self.child(Child::Settings).map(|config_map| &config_map["data"][children::config_map::FILE]);
         file.map(|file| Some(Settings::load(file.as_str()?).ok()?.settings))
+    }
+
+    /// Returns the invalidation pod's settings as they are and as the plan leaves them.
+    fn invalidation(&self) -> Diff<Option<invalidation::Settings>> {
+        let file = self.child(Child::Settings).map(|config_map| &config_map["data"][children::invalidation::FILE]);
+        file.map(|file| serde_yaml_ng::from_str(file.as_str()?).ok())
     }
 
     /// Says that the preflight has yet to count the keys of a new rule, if they could block the change.
@@ -165,7 +171,6 @@ impl Preview<'_> {
     fn risks(&self, blocked: Option<&PlannedChange>) -> Risks {
         let kubernetes = &self.observed.kubernetes;
         let mut risks = Risks::default();
-        let files = self.child(Child::Settings).map(|config_map| &config_map["data"]);
         let settings = self.settings();
         // A new cache has nothing to lose.
         let Diff { old: Some(old), new: Some(new) } = &settings else { return risks };
@@ -173,7 +178,7 @@ impl Preview<'_> {
         access::of_settings(&mut risks, settings, &self.observed.credentials.users);
         keys::of_settings(&mut risks, settings);
         durability::of_settings(&mut risks, settings);
-        let streams = files.map(|files| serde_yaml_ng::from_str(files[children::invalidation::FILE].as_str()?).ok());
+        let streams = self.invalidation();
         if let Some(old) = &streams.old {
             keys::of_invalidation(&mut risks, old, streams.new.as_ref());
         }
@@ -250,11 +255,7 @@ impl Preview<'_> {
     /// Mentions the SQL that the invalidation pod's role is usually not allowed to run.
     fn database(&self) -> Option<PlannedChange> {
         let kubernetes = &self.observed.kubernetes;
-        let read = |config_map: &Value| {
-            let file = config_map["data"][children::invalidation::FILE].as_str()?;
-            serde_yaml_ng::from_str::<invalidation::Settings>(file).ok()
-        };
-        let before = kubernetes.children.get(&Child::Settings).and_then(read);
+        let before = self.invalidation().old;
         let Some(postgres) = &kubernetes.cluster.spec.postgres else {
             let message = format!(
                 "stops reading the publication {}; `kubectl mizuya sql --cleanup` with the previous manifest prints \

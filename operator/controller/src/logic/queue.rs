@@ -76,6 +76,7 @@ pub enum RequeuePolicy {
 }
 
 /// The queue of all clusters. Times are measured from the start of the process.
+#[derive(Default)]
 pub struct WorkQueue<C> {
     clusters: HashMap<C, QueuedCluster>,
     /// Waiting clusters by trigger, ordered by the time from which they may run.
@@ -98,12 +99,6 @@ enum QueueState {
     /// `woken_by` is the most urgent trigger that arrived during the reconcile. If it is set, another reconcile
     /// follows.
     Running { woken_by: Option<Trigger> },
-}
-
-impl<C> Default for WorkQueue<C> {
-    fn default() -> Self {
-        Self { clusters: HashMap::new(), waiting: [BTreeSet::new(), BTreeSet::new(), BTreeSet::new()], running: 0 }
-    }
 }
 
 impl<C: Clone + Eq + Hash + Ord> WorkQueue<C> {

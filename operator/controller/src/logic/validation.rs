@@ -15,7 +15,7 @@ pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
     config_map::settings(desired)?;
     bytes("storage.size", spec.storage.as_ref().and_then(|storage| storage.size.as_ref()))?;
     services::check_traffic_distribution(desired)?;
-    forbidden(desired).map_or(Ok(()), |error| Err(RenderError::Settings(error.to_owned())))
+    forbidden(desired).map_or(Ok(()), |error| Err(RenderError(error.to_owned())))
 }
 
 /// Returns the error for a field that the operator's flags forbid.

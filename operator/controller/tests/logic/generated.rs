@@ -8,6 +8,18 @@ use mizuya_operator::{
 };
 use mizuya_wire::Reason;
 
+/// What `mizuya-operator manifests` installs without any flags.
+fn default_install() -> Install {
+    Install {
+        namespace: "mizuya-system".to_owned(),
+        name: "mizuya-operator".to_owned(),
+        service_account: "mizuya-operator".to_owned(),
+        image: "localhost/mizuya/operator:dev".to_owned(),
+        node_image: None,
+        watch_namespace: None,
+    }
+}
+
 fn assert_same(file: &str, command: &str, expected: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
     let found = fs::read_to_string(&path).unwrap_or_default();
@@ -33,7 +45,7 @@ fn no_value_in_the_crd_is_a_boolean_for_kubectl() {
 
 #[test]
 fn the_install_files_are_up_to_date() {
-    let base = objects(&Install::default());
+    let base = objects(&default_install());
     let expected = to_yaml("mizuya-operator manifests --without-crd", &base).unwrap();
     assert_same("manifests/install/operator.yaml", "manifests --without-crd", &expected);
 
@@ -53,7 +65,7 @@ fn the_templates_of_the_helm_chart_are_up_to_date() {
 
 #[test]
 fn the_monitoring_manifest_is_up_to_date() {
-    let expected = to_yaml("mizuya-operator monitoring", &monitoring::objects(&Install::default().namespace)).unwrap();
+    let expected = to_yaml("mizuya-operator monitoring", &monitoring::objects(&default_install().namespace)).unwrap();
     assert_same("manifests/monitoring.yaml", "monitoring", &expected);
 }
 
@@ -86,7 +98,7 @@ fn the_reference_is_up_to_date() {
 #[test]
 fn only_an_installation_for_all_namespaces_reads_kubernetes_nodes() {
     let reads = |watch_namespace: Option<&str>| {
-        let install = Install { watch_namespace: watch_namespace.map(str::to_owned), ..Install::default() };
+        let install = Install { watch_namespace: watch_namespace.map(str::to_owned), ..default_install() };
         objects(&install).iter().any(|object| object.to_string().contains("\"nodes\""))
     };
     assert!(reads(None));

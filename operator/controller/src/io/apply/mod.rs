@@ -9,7 +9,7 @@ use kubernetes_writes::KubernetesWriter;
 use node_calls::NodeCaller;
 use tracing::{info, warn};
 
-use super::{kubernetes_error::KubernetesError, metrics::Metrics, node_client::NodeError};
+use super::{kubernetes_error::KubernetesError, metrics::Metrics, node_client::NodeError, observe::Observer};
 use crate::logic::{
     observed::Observed,
     plan::{Plan, step::Step},
@@ -48,25 +48,21 @@ pub enum StepError {
 impl StepError {
     /// Whether the step failed because the observation was stale. This is harmless: the next reconcile observes again.
     fn is_conflict(&self) -> bool {
-        matches!(self, Self::SpecChanged(_)) || self.kubernetes().is_some_and(KubernetesError::is_conflict)
+        matches!(self, Self::SpecChanged(_)) || matches!(self, Self::Kubernetes(error) if error.is_conflict())
     }
 
     /// Whether the namespace is being deleted, which leaves nothing to reconcile.
     fn is_namespace_terminating(&self) -> bool {
-        self.kubernetes().is_some_and(KubernetesError::is_namespace_terminating)
+        matches!(self, Self::Kubernetes(error) if error.is_namespace_terminating())
     }
 
     fn kind(&self) -> FailureKind {
-        match self.kubernetes() {
-            None if matches!(self, Self::EvictionRefused { .. }) => FailureKind::EvictionRefused,
-            Some(error) if error.is_invalid() => FailureKind::Invalid,
-            Some(error) if error.is_forbidden() => FailureKind::Forbidden,
+        match self {
+            Self::EvictionRefused { .. } => FailureKind::EvictionRefused,
+            Self::Kubernetes(error) if error.is_invalid() => FailureKind::Invalid,
+            Self::Kubernetes(error) if error.is_forbidden() => FailureKind::Forbidden,
             _ => FailureKind::Other,
         }
-    }
-
-    fn kubernetes(&self) -> Option<&KubernetesError> {
-        if let Self::Kubernetes(error) = self { Some(error) } else { None }
     }
 }
 
@@ -82,7 +78,6 @@ pub enum PlanAborted {
 }
 
 pub struct Applier {
-    pub kubernetes: KubernetesWriter,
     pub nodes: NodeCaller,
     pub metrics: Arc<Metrics>,
 }
@@ -90,10 +85,16 @@ pub struct Applier {
 impl Applier {
     /// Executes a plan. A failed step skips only the later steps that may depend on it (rule O39, failed steps). The
     /// first failure is returned in the `Ok` outcome.
-    pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, PlanAborted> {
+    pub async fn apply(
+        &self,
+        observer: &Observer,
+        observed: &Observed,
+        plan: &Plan,
+    ) -> Result<ApplyOutcome, PlanAborted> {
         let id = observed.id();
         let cluster = &id.name;
         let namespace = &id.namespace;
+        let writer = KubernetesWriter { observer, observed, id: &id };
         let mut outcome = ApplyOutcome::default();
         let mut conflict = None;
         let mut lacks_prerequisite = false;
@@ -108,7 +109,13 @@ impl Applier {
                 continue;
             }
             self.metrics.step_started(step);
-            match self.apply_step(observed, step).await {
+            let result = match step {
+                Step::Kubernetes(write) => writer.write(write).await,
+                Step::Node(call) => {
+                    self.nodes.call(observed, call).await.map_err(|it| StepError::Node(call.name(), it))
+                }
+            };
+            match result {
                 Ok(()) => outcome.done.push(step.clone()),
                 Err(error) if error.is_namespace_terminating() => return Err(PlanAborted::NamespaceTerminating),
                 Err(error) if error.is_conflict() => {
@@ -126,14 +133,5 @@ impl Applier {
             }
         }
         conflict.map_or(Ok(outcome), |error| Err(PlanAborted::Conflict(error)))
-    }
-
-    async fn apply_step(&self, observed: &Observed, step: &Step) -> Result<(), StepError> {
-        match step {
-            Step::Kubernetes(write) => self.kubernetes.write(observed, write).await,
-            Step::Node(call) => {
-                self.nodes.call(observed, call).await.map_err(|error| StepError::Node(call.name(), error))
-            }
-        }
     }
 }

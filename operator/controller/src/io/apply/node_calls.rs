@@ -78,12 +78,12 @@ impl NodeCaller {
         let calls = observed.nodes.successful().map(async |(member, reply)| {
             let report = DeliveredReport { node: Incarnation { member, generation: reply.generation }, ended };
             let Some(node) = NodeAddress::of(&observed.kubernetes, member) else { return };
-            if self.delivered_reports.get(&id.uid, report).await.is_some() {
+            if self.delivered_reports.get(&id.uid, report).is_some() {
                 return;
             }
             info!(cluster = %id.name, namespace = %id.namespace, node = member, ?call, "calling a node");
             match self.call_node(&node, &id, call).await {
-                Ok(()) => self.delivered_reports.insert(&id.uid, report, ()).await,
+                Ok(()) => self.delivered_reports.insert(&id.uid, report, ()),
                 Err(error) => {
                     debug!(cluster = %id.name, namespace = %id.namespace, %error, "cannot report an exited process");
                 }

@@ -17,6 +17,7 @@ use mizuya_settings::{
     Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Sizing,
     Tls, TrafficDistribution, permissions, quorum::MemberQuorum,
 };
+use serde_json::json;
 
 use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};
 use crate::{
@@ -41,7 +42,7 @@ pub const TLS_FOLDER: &str = "/etc/mizuya-tls";
 
 pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     let settings = settings(desired)?;
-    let text = settings.to_yaml().map_err(|e| RenderError::Settings(e.to_string()))?;
+    let text = settings.to_yaml().map_err(|e| RenderError(e.to_string()))?;
     let mut files = BTreeMap::from([(FILE.to_owned(), text)]);
     if let Some(spec) = &desired.cluster.spec.postgres {
         files.insert(invalidation::FILE.to_owned(), invalidation::settings(desired, spec)?);
@@ -89,9 +90,8 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         grace_period: grace_period(spec),
         repair_after: replication.repair_after.into(),
         allow_eviction: spec.changes.allow_eviction,
-        partitions: u16::try_from(spec.partitions).map_err(|_| {
-            RenderError::Settings(format!("partitions: {} must be between 1 and 16384", spec.partitions))
-        })?,
+        partitions: u16::try_from(spec.partitions)
+            .map_err(|_| RenderError(format!("partitions: {} must be between 1 and 16384", spec.partitions)))?,
         max_memory: bytes("memory.maxMemory", spec.memory.max_memory.as_ref())?,
         memory_limit: desired.memory_limit,
         eviction: spec.memory.eviction.into(),
@@ -121,16 +121,16 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         log: log_filter(spec.logging.level).to_owned(),
         ..Settings::default()
     };
-    settings.check().map_err(|e| RenderError::Settings(e.to_string()))?;
-    settings.revision = revision(&settings)?;
+    settings.check().map_err(|e| RenderError(e.to_string()))?;
+    settings.revision = revision(&settings);
     Ok(settings)
 }
 
 /// Hashes the hot-reloaded settings. Nodes report this hash once they have applied them.
-fn revision(settings: &Settings) -> Result<String, RenderError> {
+fn revision(settings: &Settings) -> String {
     // No operation needs to wait until the nodes have read a new list of peers.
-    let json = serde_json::to_value(Settings { peers: Vec::new(), ..settings.clone() }.split().live);
-    json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
+    let live = Settings { peers: Vec::new(), ..settings.clone() }.split().live;
+    drift::hash(&json!(live))
 }
 
 /// Raises verbosity only for Mizuya's own crates, whose names begin with `mizuya`.
@@ -148,7 +148,7 @@ fn auth(spec: Option<&crd::Auth>) -> Result<Auth, RenderError> {
     let Some(spec) = spec else { return Ok(Auth::default()) };
     let rules = |(user, rules): (&String, &String)| match permissions::parse(user, rules) {
         Ok(rules) => Ok((user.clone(), permissions::to_text(&rules))),
-        Err(error) => Err(RenderError::Settings(format!("auth.permissions: {user}: {error}"))),
+        Err(error) => Err(RenderError(format!("auth.permissions: {user}: {error}"))),
     };
     let permissions = spec.permissions.iter().map(rules).collect::<Result<BTreeMap<_, _>, _>>()?;
     Ok(Auth { dir: Some(USERS_FOLDER.to_owned()), anonymous: spec.allow_anonymous, permissions })
@@ -176,9 +176,8 @@ fn client_settings(desired: &DesiredState<'_>) -> Result<ClientLimits, RenderErr
     let cache = &desired.cluster.spec;
     let spec = &cache.client_limits;
     let network = |text: &String| {
-        text.parse().map_err(|_| {
-            RenderError::Settings(format!("service.podNetworks: '{text}' is not a network such as 10.244.0.0/16"))
-        })
+        text.parse()
+            .map_err(|_| RenderError(format!("service.podNetworks: '{text}' is not a network such as 10.244.0.0/16")))
     };
     Ok(ClientLimits {
         redis_cluster: cache.service.redis_cluster,
@@ -293,10 +292,8 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         max_memory: current.max_memory,
         ..current.split().startup
     };
-    let json =
-        |settings: &Settings| serde_json::to_value(settings).map_err(|e| RenderError::Json("settings", e.to_string()));
-    let defaults = json(&constant)?;
-    let mut json = json(&settings)?;
+    let defaults = json!(constant);
+    let mut json = json!(settings);
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|name, value| defaults.get(name) != Some(value));
     }
@@ -306,5 +303,5 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
 /// Returns the wildcard listen address for `port`.
 fn address<T: std::str::FromStr>(port: i32) -> Result<T, RenderError> {
     let text = format!("0.0.0.0:{port}");
-    text.parse().map_err(|_| RenderError::Settings(format!("ports: {port} is not a valid port; use 1024 to 65533")))
+    text.parse().map_err(|_| RenderError(format!("ports: {port} is not a valid port; use 1024 to 65533")))
 }

@@ -2,26 +2,24 @@
 //! safe.
 
 use k8s_openapi::{
-    api::apps::v1::{DaemonSet, DaemonSetSpec},
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
+    api::{
+        apps::v1::{DaemonSet, DaemonSetSpec},
+        core::v1::PodTemplateSpec,
+    },
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 
-use super::{DesiredState, RenderError, pod_additions, pod_template};
-use crate::logic::names::{Child, TEMPLATE_VERSION_ANNOTATION};
+use super::DesiredState;
+use crate::logic::names::Child;
 
-pub fn render(desired: &DesiredState<'_>) -> Result<DaemonSet, RenderError> {
-    let mut template = pod_template::render(desired)?;
-    if let Some(additions) = &desired.cluster.spec.pod_template {
-        pod_additions::add(&mut template, &desired.id, additions)?;
-    }
-    let version = (TEMPLATE_VERSION_ANNOTATION.to_owned(), desired.template_version.to_string());
-    Ok(DaemonSet {
-        metadata: ObjectMeta { annotations: Some([version].into()), ..desired.id.metadata(Child::DaemonSet) },
+pub fn render(desired: &DesiredState<'_>, template: PodTemplateSpec) -> DaemonSet {
+    DaemonSet {
+        metadata: desired.id.metadata(Child::DaemonSet),
         spec: Some(DaemonSetSpec {
             selector: LabelSelector { match_labels: Some(desired.id.labels()), match_expressions: None },
             template,
             ..DaemonSetSpec::default()
         }),
         status: None,
-    })
+    }
 }

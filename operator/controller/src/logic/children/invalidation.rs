@@ -55,7 +55,7 @@ pub fn settings(desired: &DesiredState<'_>, postgres: &Postgres) -> Result<Strin
         loads: loads.rows.into_iter().map(loaded_table).collect(),
         marks: !loads.max_age.is_zero(),
     };
-    serde_yaml_ng::to_string(&settings).map_err(|e| RenderError::Settings(e.to_string()))
+    serde_yaml_ng::to_string(&settings).map_err(|e| RenderError(e.to_string()))
 }
 
 fn loaded_table(rows: Rows) -> LoadedTable {
@@ -63,7 +63,7 @@ fn loaded_table(rows: Rows) -> LoadedTable {
 }
 
 pub fn template(text: &str) -> Result<KeyTemplate, RenderError> {
-    text.parse().map_err(|error| RenderError::Settings(format!("postgres.invalidation.tables: {error}")))
+    text.parse().map_err(|error| RenderError(format!("postgres.invalidation.tables: {error}")))
 }
 
 /// Derives a slot name that is unique even across Kubernetes clusters, because a slot allows only one reader.
@@ -186,18 +186,14 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     if !spec.placement.tolerations.is_empty() {
         pod["tolerations"] = json!(spec.placement.tolerations);
     }
-    json!({
-        "apiVersion": "apps/v1",
-        "kind": "Deployment",
-        "metadata": id.metadata(Child::Invalidation),
-        "spec": {
-            "replicas": 1,
-            // Allow unavailability: the new pod can only use the slot after the old pod has stopped.
-            "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 1 } },
-            "selector": { "matchLabels": labels },
-            "template": { "metadata": metadata, "spec": pod },
-        },
-    })
+    let deployment = json!({
+        "replicas": 1,
+        // Allow unavailability: the new pod can only use the slot after the old pod has stopped.
+        "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 1 } },
+        "selector": { "matchLabels": labels },
+        "template": { "metadata": metadata, "spec": pod },
+    });
+    id.manifest(Child::Invalidation, &deployment)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub fn settings(spec: &CacheClusterSpec) -> Result<Option<Loads>, RenderError> {
 
 fn rows(spec: &crd::LoadedRows) -> Result<Rows, RenderError> {
     Ok(Rows {
-        key: spec.key.parse().map_err(|error| RenderError::Settings(format!("loads.rows: {error}")))?,
+        key: spec.key.parse().map_err(|error| RenderError(format!("loads.rows: {error}")))?,
         table: spec.table.clone(),
         columns: spec.columns.clone(),
         ttl: spec.ttl.into(),

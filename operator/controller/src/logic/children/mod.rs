@@ -16,14 +16,17 @@ pub mod stateful_set;
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::LabelSelectorRequirement};
+use k8s_openapi::{
+    api::core::v1::PodTemplateSpec,
+    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::LabelSelectorRequirement},
+};
 use mizuya_settings::Environments;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::disruption_budget::Budget;
 use super::{
     drift,
-    names::{Child, Identity, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION},
+    names::{Child, Identity, RESOURCES_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_VERSION_ANNOTATION},
     quantity,
 };
 use crate::crd::{CacheCluster, NOT_A_SIZE, OperatorFacts};
@@ -68,22 +71,17 @@ pub struct DesiredState<'a> {
     pub operator: &'a OperatorFacts,
 }
 
-/// Why a child cannot be rendered.
+/// Why a child cannot be rendered, or the nodes would refuse their settings. The text names the field and how to fix
+/// it.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum RenderError {
-    /// The nodes would refuse these settings. The text names the field and how to fix it.
-    #[error("{0}")]
-    Settings(String),
-    /// Serialization failed. Always a bug in this crate.
-    #[error("cannot render {0}: {1}")]
-    Json(&'static str, String),
-}
+#[error("{0}")]
+pub struct RenderError(pub String);
 
 /// Converts the size in the spec's field `field`, if it is set. The API server also accepts sizes that are too large,
 /// or have too many decimals.
 pub fn bytes(field: &str, size: Option<&Quantity>) -> Result<Option<u64>, RenderError> {
     let convert = |size: &Quantity| {
-        quantity::bytes(size).ok_or_else(|| RenderError::Settings(format!("{field}: '{}' {NOT_A_SIZE}", size.0)))
+        quantity::bytes(size).ok_or_else(|| RenderError(format!("{field}: '{}' {NOT_A_SIZE}", size.0)))
     };
     size.map(convert).transpose()
 }
@@ -92,7 +90,7 @@ impl DesiredState<'_> {
     /// Renders the child's manifest, with a hash of its rendered fields. Returns `None` for Secrets, and for a child
     /// that must not exist.
     pub fn render(&self, child: Child) -> Result<Option<Value>, RenderError> {
-        let json = match child {
+        let mut json = match child {
             _ if !child.is_part_of(&self.cluster.spec) => return Ok(None),
             Child::OperatorSecret
             | Child::SecuritySecret
@@ -101,34 +99,43 @@ impl DesiredState<'_> {
             | Child::ClientCertificate
             | Child::Connection => return Ok(None),
             Child::ServiceAccount | Child::InvalidationAccount => {
-                serde_json::to_value(service_account::render(self, child))
+                json!(service_account::render(self, child))
             }
-            Child::Settings => serde_json::to_value(config_map::render(self)?),
-            Child::PeersService => serde_json::to_value(services::peers(self)),
-            Child::ClientService => serde_json::to_value(services::client(self)),
-            Child::OriginsService => serde_json::to_value(services::origins(self)),
-            Child::NetworkPolicy => serde_json::to_value(network_policy::render(self)),
-            Child::InvalidationPolicy => serde_json::to_value(network_policy::of_invalidation(self)),
+            Child::Settings => json!(config_map::render(self)?),
+            Child::PeersService => json!(services::peers(self)),
+            Child::ClientService => json!(services::client(self)),
+            Child::OriginsService => json!(services::origins(self)),
+            Child::NetworkPolicy => network_policy::render(self),
+            Child::InvalidationPolicy => network_policy::of_invalidation(self),
             Child::DaemonSet if self.replicas == 0 => return Ok(None),
-            Child::DaemonSet => serde_json::to_value(daemon_set::render(self)?),
-            Child::StatefulSet => serde_json::to_value(stateful_set::render(self)?),
+            Child::DaemonSet => json!(daemon_set::render(self, self.pod_template()?)),
+            Child::StatefulSet => json!(stateful_set::render(self, self.pod_template()?)),
             Child::Invalidation => match &self.cluster.spec.postgres {
-                Some(spec) => Ok(invalidation::deployment(self, spec)),
+                Some(spec) => invalidation::deployment(self, spec),
                 None => return Ok(None),
             },
             Child::DisruptionBudget => match self.budget {
-                Some(budget) => serde_json::to_value(disruption_budget::render(self, budget)),
+                Some(budget) => json!(disruption_budget::render(self, budget)),
                 None => return Ok(None),
             },
         };
-        let mut json = json.map_err(|e| RenderError::Json(child.api_kind().kind, e.to_string()))?;
         if child.is_workload() {
+            json["metadata"]["annotations"][TEMPLATE_VERSION_ANNOTATION] = self.template_version.to_string().into();
             json["metadata"]["annotations"][TEMPLATE_ANNOTATION] =
                 template_hash(json["spec"]["template"].clone()).into();
             json["metadata"]["annotations"][RESOURCES_ANNOTATION] =
                 json["spec"]["template"]["spec"]["containers"][0]["resources"].to_string().into();
         }
         Ok(Some(drift::with_rendered_hash(json)))
+    }
+
+    /// Renders the pod template with the user's additions.
+    fn pod_template(&self) -> Result<PodTemplateSpec, RenderError> {
+        let mut template = pod_template::render(self)?;
+        if let Some(additions) = &self.cluster.spec.pod_template {
+            pod_additions::add(&mut template, &self.id, additions)?;
+        }
+        Ok(template)
     }
 }
 

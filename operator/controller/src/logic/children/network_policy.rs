@@ -66,12 +66,7 @@ fn policy(
         spec["policyTypes"] = json!(["Ingress", "Egress"]);
         spec["egress"] = egress.into();
     }
-    json!({
-        "apiVersion": "networking.k8s.io/v1",
-        "kind": "NetworkPolicy",
-        "metadata": desired.id.metadata(child),
-        "spec": spec,
-    })
+    desired.id.manifest(child, &spec)
 }
 
 fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {

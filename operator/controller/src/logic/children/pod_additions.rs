@@ -49,7 +49,7 @@ const MAX_BYTES: usize = 32 << 10;
 
 /// Merges the user's additions into the operator's template.
 pub fn add(template: &mut PodTemplateSpec, id: &Identity, additions: &PodTemplate) -> Result<(), RenderError> {
-    let refuse = |problem: String| RenderError::Settings(format!("podTemplate.{problem}"));
+    let refuse = |problem: String| RenderError(format!("podTemplate.{problem}"));
     let metadata = template.metadata.get_or_insert_default();
     check_metadata(id, additions).map_err(refuse)?;
     metadata.labels.get_or_insert_default().extend(additions.metadata.labels.clone());

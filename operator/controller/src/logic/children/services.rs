@@ -90,7 +90,7 @@ pub fn check_traffic_distribution(desired: &DesiredState<'_>) -> Result<(), Rend
     let needed =
         if value == TrafficDistribution::PreferSameNode { PREFER_SAME_SINCE } else { TRAFFIC_DISTRIBUTION_SINCE };
     if desired.operator.kubernetes_is_before(needed) {
-        return Err(RenderError::Settings(format!(
+        return Err(RenderError(format!(
             "service.trafficDistribution: {value:?} needs Kubernetes 1.{needed} or newer: leave it out, or update \
              Kubernetes and restart the operator"
         )));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::{
     api::{
         apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy},
-        core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements},
+        core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, VolumeResourceRequirements},
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -16,32 +16,23 @@ use k8s_openapi::{
     },
 };
 
-use super::{
-    DesiredState, RenderError, pod_additions,
-    pod_template::{self, DATA_VOLUME},
-};
+use super::{DesiredState, pod_template::DATA_VOLUME};
 use crate::{
     crd::Storage,
     logic::names::{
         Child, LOWERED_FOR_ROOM_ANNOTATION, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION,
-        TEMPLATE_VERSION_ANNOTATION,
     },
 };
 
-pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
+pub fn render(desired: &DesiredState<'_>, template: PodTemplateSpec) -> StatefulSet {
     let storage = desired.cluster.spec.storage.as_ref();
-    let mut template = pod_template::render(desired)?;
-    if let Some(additions) = &desired.cluster.spec.pod_template {
-        pod_additions::add(&mut template, &desired.id, additions)?;
-    }
-    let version = (TEMPLATE_VERSION_ANNOTATION.to_owned(), desired.template_version.to_string());
     let mode = (MODE_ANNOTATION.to_owned(), format!("{:?}", desired.cluster.spec.mode));
     let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
     let surged = desired.surged_from.map(|count| (SURGED_FROM_ANNOTATION.to_owned(), count.to_string()));
     let lowered = desired.is_lowered_for_room.then(|| (LOWERED_FOR_ROOM_ANNOTATION.to_owned(), "true".to_owned()));
-    Ok(StatefulSet {
+    StatefulSet {
         metadata: ObjectMeta {
-            annotations: Some([version, mode].into_iter().chain(stopped).chain(surged).chain(lowered).collect()),
+            annotations: Some(std::iter::once(mode).chain(stopped).chain(surged).chain(lowered).collect()),
             ..desired.id.metadata(Child::StatefulSet)
         },
         spec: Some(StatefulSetSpec {
@@ -58,7 +49,7 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
             ..StatefulSetSpec::default()
         }),
         status: None,
-    })
+    }
 }
 
 /// Renders the volume claim template. The `StatefulSet` has no retention policy, so deleting it deletes no volume. The

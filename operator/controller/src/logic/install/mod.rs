@@ -25,19 +25,6 @@ pub struct Install {
     pub watch_namespace: Option<String>,
 }
 
-impl Default for Install {
-    fn default() -> Self {
-        Self {
-            namespace: "mizuya-system".to_owned(),
-            name: MANAGER.to_owned(),
-            service_account: MANAGER.to_owned(),
-            image: "localhost/mizuya/operator:dev".to_owned(),
-            node_image: None,
-            watch_namespace: None,
-        }
-    }
-}
-
 impl Install {
     /// Appends the watched namespace, so that several namespace-scoped operators don't share a cluster-scoped object.
     fn cluster_scoped_name(&self, name: &str) -> String {

@@ -41,7 +41,8 @@ use super::{
 };
 use crate::{
     crd::{
-        CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, RetentionPolicy, SizingState,
+        CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, InternalStatus, Mode, ReplicasFrom, Resources,
+        RetentionPolicy, SizingState,
     },
     logic::{
         children::{
@@ -64,7 +65,7 @@ const REPLACE: &str = "kubectl-replace";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The objects of one CacheCluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct KubernetesState {
     /// The CacheCluster itself, with the status that the last reconcile wrote.
     pub cluster: CacheCluster,
@@ -124,22 +125,7 @@ impl KubernetesState {
         };
         let kubernetes_nodes = pods.values().filter_map(|pod| pod.kubernetes_node.as_ref());
         let zones = kubernetes_nodes.filter_map(|node| Some((node.clone(), zone_of(node)?))).collect();
-        Ok(Self {
-            cluster,
-            children,
-            stored: BTreeMap::new(),
-            stateful_set,
-            disruption_budget,
-            daemon_set,
-            secrets: BTreeMap::new(),
-            due_secrets: BTreeMap::new(),
-            pods,
-            zones,
-            volume_claims: Vec::new(),
-            foreign_claim: None,
-            revisions: BTreeMap::new(),
-            assigns_groups: false,
-        })
+        Ok(Self { cluster, children, stateful_set, disruption_budget, daemon_set, pods, zones, ..Self::default() })
     }
 
     /// Whether the `StatefulSet` or `DaemonSet` exists.
@@ -162,6 +148,21 @@ impl KubernetesState {
     /// Names of the cluster, its children and its pods.
     pub fn id(&self) -> Identity {
         Identity::of(&self.cluster)
+    }
+
+    /// `status.internal` as the last reconcile wrote it.
+    pub fn internal_status(&self) -> Option<&InternalStatus> {
+        Some(&self.cluster.status.as_ref()?.internal)
+    }
+
+    /// Whether the pod exists, is ready and is not terminating.
+    pub fn is_serving(&self, ordinal: u32) -> bool {
+        self.pods.get(&ordinal).is_some_and(PodState::is_serving)
+    }
+
+    /// Returns the ordinals of the pods that serve.
+    pub fn serving_pods(&self) -> impl Iterator<Item = u32> {
+        self.pods.iter().filter(|(_, pod)| pod.is_serving()).map(|(ordinal, _)| *ordinal)
     }
 
     /// Whether the CacheCluster was deleted and waits for its children.
@@ -212,7 +213,7 @@ impl KubernetesState {
         let is_default = self.cluster.spec.replicas == DEFAULT_REPLICAS;
         let owners: Vec<&ManagedFieldsEntry> = managed_fields().filter(owns_replicas).collect();
         let is_operator = |owner: &&ManagedFieldsEntry| owner.manager.as_deref() == Some(MANAGER);
-        let corrected = self.cluster.status.as_ref().and_then(|status| status.internal.corrected_replicas);
+        let corrected = self.internal_status().and_then(|status| status.corrected_replicas);
         if let Some(corrected) = corrected.filter(|_| owners.is_empty()) {
             return if corrected == self.cluster.spec.replicas { ReplicasFrom::Default } else { ReplicasFrom::Scale };
         }
@@ -315,8 +316,7 @@ impl KubernetesState {
     pub fn autoscaled_replicas(&self) -> Option<u32> {
         let is_stopped = self.cluster.spec.replicas == 0 && self.replicas_from() != ReplicasFrom::Default;
         let limits = self.cluster.spec.autoscaling.filter(|_| !is_stopped)?;
-        let recommended =
-            self.cluster.status.as_ref().and_then(|status| Some(status.internal.sizing.as_ref()?.recommended_replicas));
+        let recommended = self.internal_status().and_then(|status| Some(status.sizing.as_ref()?.recommended_replicas));
         let replicas = recommended.unwrap_or(self.current_replicas() as i32);
         Some(replicas.min(limits.max_replicas).max(limits.min_replicas) as u32)
     }
@@ -478,7 +478,7 @@ impl KubernetesState {
     /// Returns the last ready image to roll back to, if the newest template has another image and no pod serves with it
     /// (rule O2, images).
     pub fn rollback_image(&self) -> Option<String> {
-        let last = self.cluster.status.as_ref()?.internal.last_ready_image.clone()?;
+        let last = self.internal_status()?.last_ready_image.clone()?;
         let outdated = self.outdated_pods()?;
         let works = self.pods.iter().any(|(ordinal, pod)| pod.is_serving() && !outdated.contains(ordinal));
         (!works && self.current_image().is_some_and(|current| current != last)).then_some(last)
@@ -547,7 +547,7 @@ impl KubernetesState {
 
     /// The decision of `spec.autoscaling` that is being carried out.
     pub fn autoscaling_decision(&self) -> Option<&SizingState> {
-        let sizing = self.cluster.status.as_ref()?.internal.sizing.as_ref()?;
+        let sizing = self.internal_status()?.sizing.as_ref()?;
         (self.autoscaled_replicas().is_some() && sizing.recommended_replicas != sizing.observed_replicas)
             .then_some(sizing)
     }

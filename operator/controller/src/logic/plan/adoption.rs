@@ -7,9 +7,11 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_settings::Settings;
 use mizuya_wire::Reason;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
+    Plan,
     progress::ClusterProgress,
     step::{KubernetesWrite, Step},
 };
@@ -22,22 +24,12 @@ use crate::{
     },
 };
 
-/// The adoption steps, or the reason why adoption is blocked.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Adoption {
-    pub steps: Vec<Step>,
-    pub progress: ClusterProgress,
-}
-
-/// Plans the adoption. Returns `None` if there are no orphans.
-pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
+/// Adds the adoption's steps and progress to `plan`, or the reason why adoption is blocked. Returns `None` if there are
+/// no orphans.
+pub fn adoption(kubernetes: &KubernetesState, plan: &Plan) -> Option<Plan> {
     let id = kubernetes.id();
-    let orphans: Vec<(Child, &Value)> = kubernetes
-        .children
-        .iter()
-        .filter(|(_, live)| is_orphan(&id, live))
-        .map(|(child, live)| (*child, live))
-        .collect();
+    let children = kubernetes.children.iter().map(|(child, live)| (*child, metadata_of(live)));
+    let orphans: Vec<_> = children.filter(|(_, metadata)| is_orphan(&id, metadata)).collect();
     let stateful_set = orphans.iter().find(|(child, _)| *child == Child::StatefulSet);
     let spec = &kubernetes.cluster.spec;
     if let Some(difference) = stateful_set.and_then(|_| difference(kubernetes, spec)) {
@@ -46,10 +38,10 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
             "the orphaned pods of a deleted CacheCluster of this name have {difference}, which can't be changed. To \
              keep their keys, recreate the CacheCluster with that value. Otherwise delete {set}"
         );
-        return Some(Adoption { steps: Vec::new(), progress: ClusterProgress::blocked(Reason::NameTaken, message) });
+        return Some(Plan { progress: ClusterProgress::blocked(Reason::NameTaken, message), ..plan.clone() });
     }
-    let step = |(child, live): (Child, &Value)| {
-        let uid = live.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let step = |(child, metadata): (Child, ObjectMeta)| {
+        let uid = metadata.uid.unwrap_or_default();
         let write = match child {
             // The replication slot belongs to the old CacheCluster. Deleting the account makes the pod drop it
             // (rule O19, deletion).
@@ -63,17 +55,17 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
         Reason::Adopting,
         "adopting the orphaned pods of a deleted CacheCluster of this name",
     );
-    (!steps.is_empty()).then_some(Adoption { steps, progress })
+    (!steps.is_empty()).then(|| Plan { steps, progress, ..plan.clone() })
+}
+
+pub fn metadata_of(live: &Value) -> ObjectMeta {
+    ObjectMeta::deserialize(&live["metadata"]).unwrap_or_default()
 }
 
 /// Whether the object has no owner, is not being deleted, and has the labels of a CacheCluster of this name.
-pub fn is_orphan(id: &Identity, live: &Value) -> bool {
-    let metadata = live.get("metadata").cloned().unwrap_or_default();
-    let metadata: ObjectMeta = serde_json::from_value(metadata).unwrap_or_default();
-    let labels = metadata.labels.unwrap_or_default();
-    metadata.owner_references.unwrap_or_default().is_empty()
-        && metadata.deletion_timestamp.is_none()
-        && id.labels().iter().all(|(name, value)| labels.get(name) == Some(value))
+pub fn is_orphan(id: &Identity, metadata: &ObjectMeta) -> bool {
+    let has_owner = metadata.owner_references.as_ref().is_some_and(|owners| !owners.is_empty());
+    !has_owner && metadata.deletion_timestamp.is_none() && id.has_labelled(metadata)
 }
 
 /// Returns an immutable setting in which the orphaned nodes differ from the spec, such as `partitions: 512`. The CRD's

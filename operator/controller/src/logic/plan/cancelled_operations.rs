@@ -68,8 +68,8 @@ fn serving_members(observed: &Observed, except: Option<u32>) -> impl Iterator<It
 
 /// Whether the status has shown a restart drain of this pod for more than [`SELF_DRAIN_SECONDS`].
 fn drain_outlasted_grace_period(observed: &Observed, ordinal: u32) -> bool {
-    let status = observed.kubernetes.cluster.status.as_ref();
-    let Some(drain) = status.and_then(|status| status.internal.drain.as_ref()) else { return false };
+    let status = observed.kubernetes.internal_status();
+    let Some(drain) = status.and_then(|status| status.drain.as_ref()) else { return false };
     drain.pod == observed.id().pod(ordinal)
         && drain.intent == Intent::Restart.as_str()
         && observed.now.as_second() - drain.since.0.as_second() > SELF_DRAIN_SECONDS

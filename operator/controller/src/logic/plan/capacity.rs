@@ -3,8 +3,6 @@
 //! Every change that removes memory must pass [`check`]. Sizes here exclude replicas. Example: 3 nodes with a budget of
 //! 160Mi each and 2 copies of each key have a capacity of 240Mi.
 
-use std::fmt;
-
 use mizuya_settings::memory::PINNED_PERCENT;
 use mizuya_wire::{Reason, admin::Totals, wording::counted};
 
@@ -34,7 +32,8 @@ pub struct ClusterSize {
 
 impl ClusterSize {
     /// Counts the given pods and takes their smallest reported budget. Returns `None` if no budget is known.
-    pub fn of(observed: &Observed, ordinals: &[u32]) -> Option<Self> {
+    pub fn of(observed: &Observed, ordinals: impl IntoIterator<Item = u32>) -> Option<Self> {
+        let ordinals = Vec::from_iter(ordinals);
         let budget = ordinals.iter().filter_map(|ordinal| observed.nodes.budget(*ordinal)).min()?;
         Some(Self { nodes: ordinals.len() as u32, budget })
     }
@@ -60,33 +59,13 @@ pub fn copies(observed: &Observed, nodes: u32) -> u32 {
     (observed.kubernetes.cluster.spec.effective_replication().factor as u32).min(nodes).max(1)
 }
 
-/// Why the entries do not fit. Displays as a clause for the status.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why the entries do not fit. Displays as the end of a message for the status.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{cause}. {remedy}")]
 pub struct Shortfall {
-    /// Bytes of the entries, without replicas.
-    entries: u64,
-    capacity: u64,
-    nodes: u32,
-    copies: u32,
-    /// Why evicting the excess is not acceptable.
-    cost: String,
-    /// The advice that follows in the status.
-    pub remedy: &'static str,
-}
-
-impl fmt::Display for Shortfall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the entries take {}, but {} with {} of each key can hold {} ({} missing), and {}",
-            human_readable(self.entries),
-            counted(self.nodes, "node"),
-            counted(self.copies, "copy"),
-            human_readable(self.capacity),
-            human_readable(self.entries - self.capacity),
-            self.cost,
-        )
-    }
+    /// A clause with the sizes, and with why evicting the excess is not acceptable.
+    pub cause: String,
+    remedy: &'static str,
 }
 
 /// Checks whether the cache may change to `cluster_size`.
@@ -103,13 +82,16 @@ pub fn check_absence(observed: &Observed, cluster_size: ClusterSize) -> Result<(
 fn check_with(observed: &Observed, cluster_size: ClusterSize, pinned_percent: u64) -> Result<(), Shortfall> {
     let entries = entry_bytes(observed);
     let capacity = cluster_size.capacity(observed);
-    let shortfall = |capacity, cost| Shortfall {
-        entries,
-        capacity,
-        nodes: cluster_size.nodes,
-        copies: cluster_size.copies(observed),
-        cost,
-        remedy: REMEDY,
+    let shortfall = |entries: u64, capacity: u64, cost: String, remedy| {
+        let cause = format!(
+            "the entries take {}, but {} with {} of each key can hold {} ({} missing), and {cost}",
+            human_readable(entries),
+            counted(cluster_size.nodes, "node"),
+            counted(cluster_size.copies(observed), "copy"),
+            human_readable(capacity),
+            human_readable(entries - capacity),
+        );
+        Shortfall { cause, remedy }
     };
     let pinned = measured_bytes(observed, |totals| totals.pinned_bytes).min(entries);
     let pinned_capacity =
@@ -120,15 +102,15 @@ fn check_with(observed: &Observed, cluster_size: ClusterSize, pinned_percent: u6
              with changes.allowEviction",
             human_readable(pinned)
         );
-        let remedy = "Raise the memory or replicas";
-        return Err(Shortfall { entries: pinned, remedy, ..shortfall(pinned_capacity, cost) });
+        return Err(shortfall(pinned, pinned_capacity, cost, "Raise the memory or replicas"));
     }
     if entries <= capacity || is_exempt(observed, capacity) {
         return Ok(());
     }
     // Judge by the final size of a scale-down, so that it doesn't stop halfway.
     let nodes = cluster_size.nodes.min(observed.kubernetes.desired_replicas()).max(1);
-    check_evictions(observed, ClusterSize { nodes, ..cluster_size }).map_err(|cost| shortfall(capacity, cost))
+    let evictions = check_evictions(observed, ClusterSize { nodes, ..cluster_size });
+    evictions.map_err(|cost| shortfall(entries, capacity, cost, REMEDY))
 }
 
 /// Holds a change back that may evict, until the nodes use the spec's rules. Before that they neither count nor
@@ -200,12 +182,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
         return Err(format!("protected entries alone take {}", human_readable(protected)));
     }
     // Use the value stored in the status, because nodes reset their windows when the first partition moves.
-    let acceptable = observed
-        .kubernetes
-        .cluster
-        .status
-        .as_ref()
-        .and_then(|status| status.internal.sizing.as_ref()?.acceptable_capacity);
+    let acceptable = observed.kubernetes.internal_status().and_then(|it| it.sizing.as_ref()?.acceptable_capacity);
     if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
         return Ok(());
     }
@@ -213,7 +190,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
         return Err("there were too few recent reads to estimate the extra misses".to_owned());
     };
     let limit = observed.kubernetes.cluster.spec.changes.max_miss_increase_percent;
-    let present = ClusterSize::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
+    let present = ClusterSize::of(observed, 0..curve.nodes());
     if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
         return Err(format!(
             "{}, while changes.maxMissIncreasePercent allows {limit} % more",
@@ -231,7 +208,7 @@ fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(),
 
 /// The capacity when the cache last matched its spec.
 pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
-    observed.kubernetes.cluster.status.as_ref()?.internal.last_ready_capacity?.try_into().ok()
+    observed.kubernetes.internal_status()?.last_ready_capacity?.try_into().ok()
 }
 
 /// Estimates the bytes of all entries in the cache, without replicas. While some keys are not served, the last

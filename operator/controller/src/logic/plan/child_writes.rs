@@ -76,9 +76,7 @@ pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, 
 /// Adds the observed resource version as a precondition, so that the number of pods is never set from a stale view
 /// (rule O7, leader and live reads).
 fn with_version_of(live: &Value, mut manifest: Value) -> Value {
-    if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.insert("resourceVersion".to_owned(), Value::String(text(live, "/metadata/resourceVersion")));
-    }
+    manifest["metadata"]["resourceVersion"] = text(live, "/metadata/resourceVersion").into();
     manifest
 }
 

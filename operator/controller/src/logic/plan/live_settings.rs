@@ -34,15 +34,15 @@ pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
 pub fn refused_factor(observed: &Observed) -> Option<ClusterProgress> {
     let kubernetes = &observed.kubernetes;
     let current = observed.nodes.newest_reply()?.settings.as_ref()?.factor;
-    let serving = kubernetes.pods.range(..kubernetes.desired_replicas()).filter(|(_, pod)| pod.is_serving());
-    let size = ClusterSize::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
+    let desired = kubernetes.desired_replicas();
+    let size = ClusterSize::of(observed, kubernetes.serving_pods().filter(|ordinal| *ordinal < desired))?;
     let wanted = kubernetes.cluster.spec.effective_replication().factor as u32;
-    if !kubernetes.is_clustered() || wanted.min(kubernetes.desired_replicas()) <= current {
+    if !kubernetes.is_clustered() || wanted.min(desired) <= current {
         return None;
     }
     let Err(shortfall) = capacity::check(observed, size) else {
         return capacity::awaited_rules(observed, "raise replication.factor");
     };
-    let message = format!("replication.factor stays at {current}: {shortfall}. {}", shortfall.remedy);
+    let message = format!("replication.factor stays at {current}: {shortfall}");
     Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }

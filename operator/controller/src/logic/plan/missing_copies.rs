@@ -10,8 +10,8 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{newest_files, progress::ClusterProgress, safety_checks::gets_more_memory};
-use crate::logic::observed::{Observed, PodState};
+use super::{newest_files, progress::ClusterProgress, safety_checks::memory_change};
+use crate::logic::observed::Observed;
 
 /// Whether copies lack memory, and restarting this pod adds some without moving any.
 pub fn is_relieved_by(observed: &Observed, ordinal: u32) -> bool {
@@ -21,13 +21,14 @@ pub fn is_relieved_by(observed: &Observed, ordinal: u32) -> bool {
     let has_last_copies = reply.copy_sets.iter().any(|set| matches!(set.members[..], [only] if is_own(only)));
     // Volumes keep the last copies, and are added in their own order.
     let has_volumes = observed.kubernetes.cluster.spec.storage.is_some();
-    reply.partitions_lacking_memory > 0 && !has_last_copies && !has_volumes && gets_more_memory(observed, ordinal)
+    let grows = memory_change(observed, ordinal).is_gt();
+    reply.partitions_lacking_memory > 0 && !has_last_copies && !has_volumes && grows
 }
 
 /// Reports that a pod waits to be taken down only for copies that fit nowhere. `action` completes "can't be".
 pub fn blocked_wait(observed: &Observed, ordinal: u32, action: &str) -> Option<ClusterProgress> {
     let lacking = settled_reply(observed)?.partitions_lacking_memory;
-    (lacking > 0 && !gets_more_memory(observed, ordinal)).then(|| {
+    (lacking > 0 && memory_change(observed, ordinal).is_le()).then(|| {
         let message = format!(
             "{} can't be {action}: no node has memory for the missing copies of {}. Raise replicas, raise \
              resources.limits.memory and, if it is set, memory.maxMemory, or delete protected keys",
@@ -57,10 +58,7 @@ pub fn blocked_drain(observed: &Observed, ordinal: u32) -> Option<ClusterProgres
 fn settled_reply(observed: &Observed) -> Option<&StatusReply> {
     let kubernetes = &observed.kubernetes;
     let reply = observed.nodes.newest_reply()?;
-    let runs = |ordinal: u32| {
-        kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
-            && observed.nodes.member_in(reply, ordinal).is_some()
-    };
+    let runs = |ordinal: u32| kubernetes.is_serving(ordinal) && observed.nodes.member_in(reply, ordinal).is_some();
     let has_joined = |member: &MemberSummary| member.reachable && member.state() != MemberState::Joining;
     let is_settled = (0..kubernetes.current_replicas().max(kubernetes.desired_replicas())).all(runs)
         && reply.members.iter().all(has_joined)

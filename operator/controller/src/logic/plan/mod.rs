@@ -58,7 +58,6 @@ pub mod zone_annotations;
 use adoption::adoption;
 use cancelled_operations::{cancelled_drains, cancelled_evictions, unplanned_restart_drain};
 use child_writes::{child_write, child_writes, forbidden_egress, lower_replicas};
-use client_secrets::RollState;
 use live_settings::changed_settings;
 use mizuya_wire::Reason;
 use name_conflicts::{minor_conflict, name_conflict};
@@ -115,10 +114,8 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.progress = conflict;
         return plan;
     }
-    if let Some(adoption) = adoption(kubernetes) {
-        plan.steps = adoption.steps;
-        plan.progress = adoption.progress;
-        return plan;
+    if let Some(adoption) = adoption(kubernetes, &plan) {
+        return adoption;
     }
     let planned = if kubernetes.cluster.spec.paused { PlannedOperation::default() } else { next_operation(observed) };
     plan.drain = planned.operation.drain().cloned();
@@ -154,9 +151,7 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.progress = generating;
         plan.invalid_spec = None;
     }
-    let is_rolling = plan.restarting.is_some() && plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
-    let roll = if is_rolling { RollState::Running } else { RollState::Idle };
-    plan.steps.splice(0..0, client_secrets::steps(observed, &plan.progress, roll));
+    plan.steps.splice(0..0, client_secrets::steps(observed, &plan));
     if let Some(rotating) = rotation::progress(observed) {
         plan.progress = if plan.progress == ClusterProgress::Complete {
             rotating
@@ -263,7 +258,7 @@ impl Plan {
         planned: PlannedOperation,
     ) -> Result<(), RenderError> {
         if let Some(problem) = &observed.credentials.problem {
-            return Err(RenderError::Settings(problem.clone()));
+            return Err(RenderError(problem.clone()));
         }
         let kubernetes = &observed.kubernetes;
         let operation = &planned.operation;
@@ -272,11 +267,11 @@ impl Plan {
         let takes_a_step = !operation_steps.is_empty() || operation.lowers_replicas_to().is_some();
         validation::check(&desired)?;
         let writes = child_writes(kubernetes, &desired)?;
-        let template_changes = writes.iter().any(KubernetesWrite::changes_workload);
         let revision = config_map::settings(&desired)?.revision;
         // Refresh the pods only in a later reconcile, after the kubelet can have seen the new file.
         let has_newest_file = !writes.iter().any(is_settings_change);
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
+        let template_changes = steps.iter().filter_map(Step::written_child).any(Child::is_workload);
         steps.extend(zone_annotations(kubernetes));
         steps.extend(surge::labels(kubernetes));
         if kubernetes.cluster.spec.paused {
@@ -294,7 +289,7 @@ impl Plan {
         }
         steps.extend(cancelled_evictions(observed, operation.reserved_pod()));
         // The uncordon erases the only trace of the removal, so the start of the cooldown must be stored first.
-        let is_stored = kubernetes.cluster.status.as_ref().is_some_and(|status| status.internal.cancels_removal);
+        let is_stored = kubernetes.internal_status().is_some_and(|status| status.cancels_removal);
         if is_stored || !self.cancels_removal {
             steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
         }

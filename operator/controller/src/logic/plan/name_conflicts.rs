@@ -1,10 +1,12 @@
 //! An object that has the name of one of our children but belongs to another owner is never changed (rule O15, other
 //! owners).
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_wire::Reason;
 
-use super::{adoption::is_orphan, progress::ClusterProgress};
+use super::{
+    adoption::{is_orphan, metadata_of},
+    progress::ClusterProgress,
+};
 use crate::{
     crd::KIND,
     logic::{names::Child, observed::KubernetesState},
@@ -35,10 +37,9 @@ fn conflict_among(kubernetes: &KubernetesState, is_included: impl Fn(Child) -> b
     let id = kubernetes.id();
     let mut waiting = None;
     for (child, live) in kubernetes.children.iter().filter(|(child, _)| is_included(**child)) {
-        let metadata = live.get("metadata").cloned().unwrap_or_default();
-        let metadata: ObjectMeta = serde_json::from_value(metadata).unwrap_or_default();
+        let metadata = metadata_of(live);
         let object = child.describe(&id.name);
-        let is_ours = id.controls(&metadata) || is_orphan(&id, live);
+        let is_ours = id.controls(&metadata) || is_orphan(&id, &metadata);
         let mut owners = metadata.owner_references.iter().flatten();
         let is_of_predecessor = owners.any(|owner| owner.kind == KIND && owner.name == id.name);
         if !is_ours && !is_of_predecessor {

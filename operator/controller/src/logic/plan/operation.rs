@@ -12,16 +12,15 @@ use crate::logic::observed::{Intent, Observed};
 /// The state of the running operation. `ordinal` identifies the pod that it works on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Operation {
-    /// No operation runs: none is needed, or the next one may not start yet.
+    /// No operation runs: none is needed, or the next one may not start yet. A removal is also suspended this way
+    /// while another node is down and its pod is needed to hold replicas: its cordon or drain is cancelled, and it
+    /// starts over later.
     #[default]
     Idle,
     /// Stop all pods together, without drains, for `replicas: 0`. With `closes`, the nodes end their writes first.
     StopAll { closes: bool },
     /// Remove the pod with the highest ordinal.
     Remove { ordinal: u32, stage: RemovalStage },
-    /// Cancel the cordon or drain of the pod that is to be removed, because another node is down and this pod is needed
-    /// to hold replicas. The removal starts over later.
-    SuspendRemoval,
     /// Wait for a pod that was removed from the `StatefulSet` to stop.
     AwaitRemovedPod,
     /// Replace an outdated pod.
@@ -86,7 +85,7 @@ impl Operation {
 
     /// Whether another operation can run instead of this one.
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self, Self::Idle | Self::SuspendRemoval)
+        matches!(self, Self::Idle)
     }
 
     /// Returns the pod whose cordon or drain is kept. Those of all other pods are cancelled.
@@ -96,11 +95,7 @@ impl Operation {
             | Self::Restart { ordinal, .. }
             | Self::ReduceMemory { ordinal, .. }
             | Self::Resize { ordinal, .. } => Some(*ordinal),
-            Self::Idle
-            | Self::StopAll { .. }
-            | Self::SuspendRemoval
-            | Self::AwaitRemovedPod
-            | Self::EvictPodsWithoutData(_) => None,
+            Self::Idle | Self::StopAll { .. } | Self::AwaitRemovedPod | Self::EvictPodsWithoutData(_) => None,
         }
     }
 
@@ -115,7 +110,6 @@ impl Operation {
             Self::AwaitRemovedPod => true,
             Self::Idle
             | Self::StopAll { .. }
-            | Self::SuspendRemoval
             | Self::EvictPodsWithoutData(_)
             | Self::ReduceMemory { .. }
             | Self::Resize { .. } => false,
@@ -131,11 +125,7 @@ impl Operation {
             Self::EvictPodsWithoutData(evictions) => evictions.iter().cloned().map(Step::from).collect(),
             Self::Resize { write, .. } => write.iter().cloned().map(Step::from).collect(),
             Self::StopAll { closes: true } => vec![NodeCall::Close.into()],
-            Self::Idle
-            | Self::StopAll { .. }
-            | Self::SuspendRemoval
-            | Self::AwaitRemovedPod
-            | Self::ReduceMemory { .. } => Vec::new(),
+            Self::Idle | Self::StopAll { .. } | Self::AwaitRemovedPod | Self::ReduceMemory { .. } => Vec::new(),
         }
     }
 
@@ -238,7 +228,7 @@ impl DrainProgress {
         if left == 0 {
             return format!("drain of {pod}: no partitions left; {waiting_for}");
         }
-        let status = observed.kubernetes.cluster.status.as_ref().and_then(|status| status.internal.drain.as_ref());
+        let status = observed.kubernetes.internal_status().and_then(|status| status.drain.as_ref());
         let at_start = status.filter(|drain| drain.pod == pod).map_or(left, |drain| drain.partitions as u32);
         format!("drain of {pod}: {left} of {} partitions left", at_start.max(left))
     }

@@ -36,6 +36,13 @@ struct PodProblem {
     since: Option<Timestamp>,
 }
 
+impl PodProblem {
+    /// Describes a problem that has lasted since the pod's readiness changed.
+    fn of(pod: &PodState, reason: Reason, cause: String, remedy: String) -> Self {
+        Self { pod: pod.name.clone(), reason, cause, remedy, since: pod.ready_changed_at }
+    }
+}
+
 /// Describes all pods that don't run, with remedies. Returns `None` if there are none.
 pub fn pod_problem(observed: &Observed) -> Option<ClusterProgress> {
     let missing = (0..observed.kubernetes.current_replicas()).filter_map(|ordinal| problem(observed, ordinal));
@@ -79,8 +86,7 @@ fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
 
 /// Returns a note if the cache is evicting entries because pods are missing.
 fn evictions(observed: &Observed) -> Option<String> {
-    let serving = observed.kubernetes.pods.iter().filter(|(_, pod)| pod.is_serving());
-    let cluster_size = ClusterSize::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
+    let cluster_size = ClusterSize::of(observed, observed.kubernetes.serving_pods())?;
     let now = cluster_size.capacity(observed);
     let before = capacity::last_ready_capacity(observed)?;
     (now < before && cluster_size.is_full(observed)).then(|| {
@@ -170,13 +176,7 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         }
         _ => (message.clone(), format!("see kubectl describe pod {name}")),
     };
-    Some(PodProblem {
-        pod: name.clone(),
-        reason: waiting_reason(reason),
-        cause: format!("{reason}: {cause}"),
-        remedy,
-        since: pod.ready_changed_at,
-    })
+    Some(PodProblem::of(pod, waiting_reason(reason), format!("{reason}: {cause}"), remedy))
 }
 
 /// Maps a container's waiting reason to ours. Unknown reasons become `PodNotStarting`, and appear in the message.
@@ -200,13 +200,8 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
             (Reason::ContainerNotReady, "is running, but is not ready or has not finished".to_owned(), log)
         }
     };
-    Some(PodProblem {
-        pod: pod.name.clone(),
-        reason,
-        cause: format!("its container {container} {cause}"),
-        remedy: format!("see {command}, and correct spec.podTemplate or whatever adds this container"),
-        since: pod.ready_changed_at,
-    })
+    let remedy = format!("see {command}, and correct spec.podTemplate or whatever adds this container");
+    Some(PodProblem::of(pod, reason, format!("its container {container} {cause}"), remedy))
 }
 
 /// Returns a clause that suggests removing the pod, or an empty string: only the highest ordinal can be removed, and

@@ -23,8 +23,7 @@ pub fn quorum_wait(observed: &Observed, since: Timestamp) -> Option<String> {
     let all: BTreeSet<u32> = known.chain(0..observed.kubernetes.current_replicas()).collect();
     let silent: Vec<String> = all.difference(&running).map(|ordinal| observed.id().pod(*ordinal)).collect();
     // A ready pod has a quorum, although the operator may not reach it.
-    let has_quorum_elsewhere =
-        observed.kubernetes.pods.iter().any(|(ordinal, pod)| pod.is_serving() && !running.contains(ordinal));
+    let has_quorum_elsewhere = observed.kubernetes.serving_pods().any(|ordinal| !running.contains(&ordinal));
     if running.is_empty()
         || silent.is_empty()
         || has_quorum_elsewhere

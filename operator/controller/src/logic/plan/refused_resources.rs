@@ -75,7 +75,7 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         desired => desired,
     };
     if let Err(shortfall) = capacity::check(observed, ClusterSize { nodes, budget }) {
-        let message = format!("the memory is not lowered: {shortfall}. {}", shortfall.remedy);
+        let message = format!("the memory is not lowered: {shortfall}");
         return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
     let may_evict = ClusterSize { nodes, budget }.is_full(observed);
@@ -102,7 +102,7 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
     let waits = match stop::restoring_replicas(observed) {
         Some(nodes) => capacity::check(observed, ClusterSize { nodes, budget }).is_err(),
         None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {
-            let nodes = kubernetes.pods.values().filter(|pod| pod.is_serving()).count() as u32;
+            let nodes = kubernetes.serving_pods().count() as u32;
             capacity::check(observed, ClusterSize { nodes, budget }).is_err() || are_moving
         }
         None => overfull.is_some(),

@@ -46,8 +46,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     if let Some(problem) = pod_problem(observed) {
         return problem;
     }
-    let pods = kubernetes.pods.iter().filter(|(ordinal, _)| **ordinal < current);
-    let ready = pods.filter(|(_, pod)| pod.is_serving()).count() as u32;
+    let ready = kubernetes.serving_pods().filter(|ordinal| *ordinal < current).count() as u32;
     if ready < current {
         return ClusterProgress::in_progress(
             Reason::WaitingForNodes,

@@ -26,7 +26,6 @@
 
 use std::cmp::Ordering;
 
-use mizuya_settings::memory::is_same_budget;
 use mizuya_wire::{
     Reason,
     admin::{MemberState, MemberSummary},
@@ -40,7 +39,7 @@ use super::{
     missing_copies,
     operation::{DrainProgress, Operation, PlannedOperation, RestartStage},
     progress::ClusterProgress,
-    safety_checks::{self, WaitReason},
+    safety_checks::{self, WaitReason, memory_change},
     step::KubernetesWrite,
     surge, volume_changes,
 };
@@ -68,8 +67,7 @@ pub fn another_outdated_pod_is_unready(observed: &Observed, except: u32) -> bool
 /// Returns the pod that the rolling restart last took down while it was ready, if its replacement is not ready yet.
 pub fn awaited_pod(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
-    let ordinal =
-        observed.id().ordinal_of_pod(kubernetes.cluster.status.as_ref()?.internal.restarting_pod.as_ref()?)?;
+    let ordinal = observed.id().ordinal_of_pod(kubernetes.internal_status()?.restarting_pod.as_ref()?)?;
     // The loss of a Kubernetes node says nothing about the template.
     let is_settled = |pod: &PodState| pod.is_serving() || observed.is_on_lost_node(pod);
     (ordinal < kubernetes.current_replicas() && !kubernetes.pods.get(&ordinal).is_some_and(is_settled))
@@ -84,15 +82,6 @@ pub fn adds_memory(observed: &Observed, except: u32) -> bool {
     others.filter(may_be_outdated).any(|ordinal| memory_change(observed, ordinal).is_gt())
 }
 
-/// Compares the memory budget that the newest template gives a node with its current budget. `Greater` means that the
-/// node grows. `Equal` if either budget is unknown.
-fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
-    match (observed.kubernetes.template_memory_budget(), observed.nodes.budget(ordinal)) {
-        (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
-        _ => Ordering::Equal,
-    }
-}
-
 /// Holds back a roll that has not begun, if the entries don't fit into the newest template. The template loses memory
 /// without a change of the spec when the policy that raised it is removed.
 fn lowered_template(observed: &Observed, next: &PodState) -> Option<ClusterProgress> {
@@ -100,17 +89,15 @@ fn lowered_template(observed: &Observed, next: &PodState) -> Option<ClusterProgr
     let limit = |revision: &String| kubernetes.revisions.get(revision)?.resources.memory_limit();
     let is_lower = limit(kubernetes.newest_revision()?)? < limit(&next.revision)?;
     let budget = kubernetes.template_memory_budget()?;
-    let is_untouched = |(ordinal, pod): (&u32, &PodState)| {
-        pod.resize.is_none()
-            && observed.nodes.budget(*ordinal).is_some_and(|it| it > budget && !is_same_budget(budget, it))
-    };
+    let is_untouched =
+        |(ordinal, pod): (&u32, &PodState)| pod.resize.is_none() && memory_change(observed, *ordinal).is_lt();
     let has_begun = kubernetes.announced_memory_limit().is_some() || !kubernetes.pods.iter().all(is_untouched);
     if !is_lower || has_begun {
         return None;
     }
     let nodes = kubernetes.desired_replicas().max(1);
     let shortfall = capacity::check(observed, ClusterSize { nodes, budget }).err()?;
-    let message = format!("the pod template has less memory than the pods: {shortfall}. {}", shortfall.remedy);
+    let message = format!("the pod template has less memory than the pods: {shortfall}");
     Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }
 
@@ -204,12 +191,9 @@ impl Restart<'_> {
         if let Err(reason) = self.is_safe() {
             let waiting = self.wait(&format!("waiting to replace {name}: {reason}"));
             let blocked = missing_copies::blocked_wait(self.observed, self.ordinal, "replaced");
-            let waiting = waiting.operation.with_progress(blocked.unwrap_or(waiting.progress));
-            if has_begun {
-                return waiting;
-            }
-            // The restart has not begun, so there is no need to block evictions.
-            return Operation::Idle.with_progress(waiting.progress);
+            // Until the restart has begun, there is no need to block evictions.
+            let operation = if has_begun { waiting.operation } else { Operation::Idle };
+            return operation.with_progress(blocked.unwrap_or(waiting.progress));
         }
         if !disruption_budget::is_zero_and_enforced(self.observed) {
             return self.wait(&format!(

@@ -9,6 +9,8 @@
 //! A lost pod is ignored if the others suffice for all copies and for the quorum. Otherwise one machine that never
 //! returns would block every change of a large cluster.
 
+use std::cmp::Ordering;
+
 use mizuya_settings::memory::is_same_budget;
 use mizuya_wire::{
     admin::{MemberState, StatusReply},
@@ -31,7 +33,7 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitRe
         return Err(format!("{} has not stopped yet", id.pod(ordinal)));
     }
     let needed = needed_pods(observed, except);
-    if let Some(ordinal) = needed.iter().find(|ordinal| !is_serving(observed, **ordinal)) {
+    if let Some(ordinal) = needed.iter().find(|ordinal| !observed.kubernetes.is_serving(**ordinal)) {
         let why = if is_lost(observed, *ordinal) { ", and without it too few nodes would be left" } else { "" };
         return Err(format!("{} is not ready{why}", id.pod(*ordinal)));
     }
@@ -44,7 +46,7 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitRe
             None => return Err(format!("{pod} has not been polled yet")),
         };
         // Copies that lack memory must not block the restart that adds it (rule U1, spare copies).
-        let excused = if gets_more_memory(observed, except) { reply.partitions_lacking_memory } else { 0 };
+        let excused = if memory_change(observed, except).is_gt() { reply.partitions_lacking_memory } else { 0 };
         no_copy_is_missing(&pod, reply, excused)?;
         if *epoch.get_or_insert(reply.epoch) != reply.epoch {
             return Err("the nodes do not agree on the topology yet".to_owned());
@@ -78,14 +80,15 @@ pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), Wai
     let others = (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
     let (lost, left): (Vec<u32>, Vec<u32>) = others.partition(|ordinal| is_lost(observed, *ordinal));
     let Some(lost) = lost.first() else { return Ok(()) };
-    let Some(cluster_size) = ClusterSize::of(observed, &left) else { return Ok(()) };
+    let Some(cluster_size) = ClusterSize::of(observed, left) else { return Ok(()) };
     let budget =
         observed.kubernetes.template_memory_budget().map_or(cluster_size.budget, |new| new.min(cluster_size.budget));
     capacity::check_absence(observed, ClusterSize { budget, ..cluster_size }).map_err(|shortfall| {
         format!(
-            "{} is not ready, and taking down a second pod would leave too little memory: {shortfall}; set \
+            "{} is not ready, and taking down a second pod would leave too little memory: {}; set \
              changes.allowEviction to continue anyway",
-            observed.id().pod(*lost)
+            observed.id().pod(*lost),
+            shortfall.cause
         )
     })
 }
@@ -111,14 +114,13 @@ pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitReason> {
     }
 }
 
-/// Whether the newest template gives this pod's node a higher memory budget.
-pub fn gets_more_memory(observed: &Observed, ordinal: u32) -> bool {
-    let budgets = observed.kubernetes.template_memory_budget().zip(observed.nodes.budget(ordinal));
-    budgets.is_some_and(|(new, old)| new > old && !is_same_budget(new, old))
-}
-
-fn is_serving(observed: &Observed, ordinal: u32) -> bool {
-    observed.kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
+/// Compares the memory budget that the newest template gives a node with its current budget. `Greater` means that the
+/// node grows. `Equal` if either budget is unknown.
+pub fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
+    match (observed.kubernetes.template_memory_budget(), observed.nodes.budget(ordinal)) {
+        (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
+        _ => Ordering::Equal,
+    }
 }
 
 /// Returns the pods that must be healthy before `except` goes down: all others, minus lost pods if the rest suffices.

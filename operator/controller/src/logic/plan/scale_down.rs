@@ -41,7 +41,7 @@ use super::{
 use crate::{
     crd::{DrainStatus, RetentionPolicy},
     logic::observed::{
-        Intent, Observed, PodState, exited_processes,
+        Intent, Observed, exited_processes,
         nodes::{is_leaving, is_stopped},
     },
 };
@@ -108,7 +108,7 @@ impl Removal<'_> {
         if let Err(problem) = self.check_remaining_quorum().and_then(|()| self.check_remaining_memory()) {
             return Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ScaleInBlocked, problem));
         }
-        let remaining = ClusterSize::of(observed, &self.remaining_nodes());
+        let remaining = ClusterSize::of(observed, self.remaining_nodes());
         let may_evict = remaining.is_some_and(|size| size.is_full(observed));
         if let Some(waiting) = capacity::awaited_rules(observed, &format!("remove {pod}")).filter(|_| may_evict) {
             return Operation::Idle.with_progress(waiting);
@@ -120,7 +120,7 @@ impl Removal<'_> {
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
             let text = format!("waiting to remove {pod}: {reason}{}", self.remedy());
             if !self.others_can_hold_all_copies() {
-                return Operation::SuspendRemoval.with_progress(in_progress(text));
+                return Operation::Idle.with_progress(in_progress(text));
             }
             let waiting = self.at(RemovalStage::AwaitHealthyCluster, text);
             let blocked = missing_copies::blocked_wait(observed, self.ordinal, "removed");
@@ -173,8 +173,7 @@ impl Removal<'_> {
     /// Returns the remedy to append to a message if another pod is down and too few nodes are left without it.
     /// Otherwise returns an empty string.
     fn remedy(&self) -> String {
-        let pods = &self.observed.kubernetes.pods;
-        let away = (0..self.ordinal).find(|ordinal| !pods.get(ordinal).is_some_and(PodState::is_serving));
+        let away = (0..self.ordinal).find(|ordinal| !self.observed.kubernetes.is_serving(*ordinal));
         let away = away.filter(|_| self.ordinal - 1 < self.replication_factor_after_removal());
         let Some(away) = away.map(|ordinal| self.observed.id().pod(ordinal)) else { return String::new() };
         let cause =
@@ -234,7 +233,7 @@ impl Removal<'_> {
                 "{pod} stays for now: another node is down, so this pod is needed for the replicas{}",
                 self.remedy()
             );
-            return Operation::SuspendRemoval.with_progress(in_progress(text));
+            return Operation::Idle.with_progress(in_progress(text));
         }
         let drain = DrainProgress::new(self.ordinal, Intent::Depart, member);
         let drained = safety_checks::is_drained(observed, self.ordinal, Intent::Depart)
@@ -278,8 +277,7 @@ impl Removal<'_> {
 
     /// The drain of this pod as the last reconcile reported it.
     fn drain_status(&self) -> Option<&DrainStatus> {
-        let status = self.observed.kubernetes.cluster.status.as_ref()?;
-        status.internal.drain.as_ref().filter(|drain| drain.pod == self.pod)
+        self.observed.kubernetes.internal_status()?.drain.as_ref().filter(|drain| drain.pod == self.pod)
     }
 
     fn is_stalled(&self, drain: &DrainProgress) -> bool {
@@ -303,8 +301,7 @@ impl Removal<'_> {
 
     /// Returns the end of the cooldown after a cancelled removal, or `None` if no cooldown is running.
     fn cooldown_end(&self) -> Option<Timestamp> {
-        let cluster = &self.observed.kubernetes.cluster;
-        let cancelled_at = cluster.status.as_ref()?.internal.scale_down_cancelled_at.as_ref()?;
+        let cancelled_at = self.observed.kubernetes.internal_status()?.scale_down_cancelled_at.as_ref()?;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + COOLDOWN_SECONDS).ok()?;
         (until > self.observed.now).then_some(until)
     }
@@ -327,9 +324,9 @@ impl Removal<'_> {
     /// Checks that the other nodes have enough memory for all entries (rule O6, preflight). Passes if their budgets are
     /// unknown. The error is a message for the status.
     fn check_remaining_memory(&self) -> Result<(), String> {
-        let Some(cluster_size) = ClusterSize::of(self.observed, &self.remaining_nodes()) else { return Ok(()) };
+        let Some(cluster_size) = ClusterSize::of(self.observed, self.remaining_nodes()) else { return Ok(()) };
         capacity::check(self.observed, cluster_size)
-            .map_err(|shortfall| format!("{} cannot be removed: {shortfall}. {}", self.pod, shortfall.remedy))
+            .map_err(|shortfall| format!("{} cannot be removed: {shortfall}", self.pod))
     }
 }
 

@@ -207,13 +207,6 @@ pub enum KubernetesWrite {
     RemoveHandedOverLabel { pod: String, uid: String },
 }
 
-impl KubernetesWrite {
-    /// Whether the write applies or deletes the `StatefulSet` or `DaemonSet`.
-    pub fn changes_workload(&self) -> bool {
-        matches!(self, Self::ApplyChild { child, .. } | Self::DeleteChild { child, .. } if child.is_workload())
-    }
-}
-
 /// A change of a Secret. All variants except `Derive` target the operator's Secret. See [`super::rotation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretChange {

@@ -72,7 +72,7 @@ pub fn roll_needs_memory(observed: &Observed) -> bool {
         let awaits_volume = kubernetes.cluster.spec.storage.is_some() && pod.claim.is_none();
         awaits_volume || outdated.contains(ordinal) && in_place::stage(observed, *ordinal, pod).is_none()
     };
-    let size = ClusterSize::of(observed, &(0..replicas).collect::<Vec<_>>());
+    let size = ClusterSize::of(observed, 0..replicas);
     kubernetes.pods.range(..replicas).any(is_replaced)
         && size.is_some_and(|size| ClusterSize { nodes: replicas - 1, ..size }.is_full(observed))
 }
@@ -94,11 +94,12 @@ pub fn refused_restart(observed: &Observed) -> Option<ClusterProgress> {
     if !is_scaling_down || !restart_moves_copies(observed, current) {
         return None;
     }
-    let size = ClusterSize::of(observed, &(0..current).collect::<Vec<_>>())?;
+    let size = ClusterSize::of(observed, 0..current)?;
     let shortfall = capacity::check_absence(observed, ClusterSize { nodes: current - 1, ..size }).err()?;
     let message = format!(
-        "no pod can restart before the scale-down: {shortfall}. Apply the other changes with {current} replicas \
-         first, or allow evictions with changes.allowEviction"
+        "no pod can restart before the scale-down: {}. Apply the other changes with {current} replicas \
+         first, or allow evictions with changes.allowEviction",
+        shortfall.cause
     );
     Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message))
 }

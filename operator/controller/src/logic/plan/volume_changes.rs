@@ -18,7 +18,7 @@ use crate::{
     crd::{CacheClusterSpec, RetentionPolicy},
     logic::{
         children::pod_template::DATA_VOLUME,
-        observed::{KubernetesState, Observed, PodState},
+        observed::{KubernetesState, Observed},
         quantity,
         volumes::{self, Claim},
     },
@@ -84,7 +84,7 @@ pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
     if kubernetes.current_volume_size().is_some() {
         (first..replicas).any(|ordinal| !kubernetes.pods.contains_key(&ordinal))
     } else {
-        !(0..replicas).all(|ordinal| kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving))
+        !(0..replicas).all(|ordinal| kubernetes.is_serving(ordinal))
     }
 }
 

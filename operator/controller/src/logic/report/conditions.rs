@@ -370,31 +370,18 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
     let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
-    let value = match (
-        failure_domains::partitions_at_risk(observed, machine),
-        failure_domains::domain_with_quorum(observed, machine),
-    ) {
-        (None, Some(machine)) => ConditionValue::no(
-            KIND,
-            Reason::QuorumOnOneMachine,
-            format!("without {machine}, too few nodes would be left for a quorum: use three Kubernetes nodes or more"),
-        ),
-        (None, None) => ConditionValue::yes(
-            KIND,
-            Reason::SurvivesNodeLoss,
-            "every key survives the loss of one pod or one Kubernetes node",
-        ),
-        (Some(at_risk), _) => ConditionValue::no(
-            KIND,
-            Reason::CopiesOnOneMachine,
-            format!("{at_risk}: spread the pods with placement.affinity"),
-        ),
+    let survives = |message: &str| ConditionValue::yes(KIND, Reason::SurvivesNodeLoss, message);
+    let value = if let Some(at_risk) = failure_domains::partitions_at_risk(observed, machine) {
+        let message = format!("{at_risk}: spread the pods with placement.affinity");
+        ConditionValue::no(KIND, Reason::CopiesOnOneMachine, message)
+    } else if let Some(machine) = failure_domains::domain_with_quorum(observed, machine) {
+        let message =
+            format!("without {machine}, too few nodes would be left for a quorum: use three Kubernetes nodes or more");
+        ConditionValue::no(KIND, Reason::QuorumOnOneMachine, message)
+    } else {
+        survives("every key survives the loss of one pod or one Kubernetes node")
     };
-    once_settled(
-        reconciled,
-        value,
-        ConditionValue::yes(KIND, Reason::SurvivesNodeLoss, "every key survives the loss of one pod"),
-    )
+    once_settled(reconciled, value, survives("every key survives the loss of one pod"))
 }
 
 /// Debounces a finding about copy placement, which is in flux during every change. Until the cache has settled, the
@@ -422,28 +409,19 @@ fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: Con
 fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> ConditionValue {
     const KIND: &str = "ZoneResilient";
     let observed = reconciled.observed;
-    let spread = || {
-        ConditionValue::yes(
-            KIND,
-            Reason::SurvivesZoneLoss,
-            format!("the copies of a key are spread over the zones {zones}"),
-        )
-    };
-    let at_risk = failure_domains::partitions_at_risk(observed, failure_domains::zone_of);
-    let value = match (at_risk, failure_domains::domain_with_quorum(observed, failure_domains::zone_of)) {
-        (Some(at_risk), _) => ConditionValue::no(
-            KIND,
-            Reason::CopiesInOneZone,
-            format!("{at_risk}: run the same number of pods in each zone"),
-        ),
-        (None, Some(zone)) => {
-            let message = format!(
-                "every partition has copies in several zones, but without the zone {zone} too few nodes would be left \
-                 for a quorum: use three zones, and keep fewer than half of the pods in each"
-            );
-            ConditionValue::no(KIND, Reason::QuorumInOneZone, message)
-        }
-        (None, None) => spread(),
+    let message = format!("the copies of a key are spread over the zones {zones}");
+    let spread = || ConditionValue::yes(KIND, Reason::SurvivesZoneLoss, &message);
+    let value = if let Some(at_risk) = failure_domains::partitions_at_risk(observed, failure_domains::zone_of) {
+        let message = format!("{at_risk}: run the same number of pods in each zone");
+        ConditionValue::no(KIND, Reason::CopiesInOneZone, message)
+    } else if let Some(zone) = failure_domains::domain_with_quorum(observed, failure_domains::zone_of) {
+        let message = format!(
+            "every partition has copies in several zones, but without the zone {zone} too few nodes would be left \
+             for a quorum: use three zones, and keep fewer than half of the pods in each"
+        );
+        ConditionValue::no(KIND, Reason::QuorumInOneZone, message)
+    } else {
+        spread()
     };
     once_settled(reconciled, value, spread())
 }

@@ -1,5 +1,6 @@
 //! Events for `kubectl describe` and `kubectl get events`: what the operator did, and what changed.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use mizuya_wire::{Reason, wording::counted};
 
 use super::{Reconciled, text_limits};
@@ -184,34 +185,27 @@ pub(super) fn of_changes(previous: &CacheClusterStatus, status: &CacheClusterSta
 }
 
 fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> Vec<Event> {
-    let mut events = Vec::new();
-    for now in &status.conditions {
+    let event = |now: &Condition| {
         let old = previous.conditions.iter().find(|old| old.type_ == now.type_);
         let has_turned = old.is_none_or(|old| old.status != now.status);
         let has_new_reason = old.is_some_and(|old| old.reason != now.reason);
         let reason: Option<Reason> = now.reason.parse().ok();
+        let warning = || Event::warning(&now.reason, &now.message);
         match (now.type_.as_str(), now.status.as_str()) {
             ("Available", "False") if reason == Some(Reason::Stopped) && (has_turned || has_new_reason) => {
-                events.push(Event::normal(&now.reason, &now.message));
+                Some(Event::normal(&now.reason, &now.message))
             }
-            _ if reason == Some(Reason::Stopped) => {}
-            ("Ready", "True") if has_turned => events.push(Event::normal("Ready", &now.message)),
-            ("Stalled", "True") if has_turned || has_new_reason => {
-                events.push(Event::warning(&now.reason, &now.message));
-            }
-            ("Available", "False") if has_turned && old.is_some() => {
-                events.push(Event::warning("Unavailable", &now.message));
-            }
-            // No warning: a single node is a deliberate choice.
-            ("Resilient", "False") if reason == Some(Reason::SingleNode) => {}
-            ("Resilient", "False") if has_turned => events.push(Event::warning(&now.reason, &now.message)),
-            ("Reconciling", "True") if has_new_reason && reason.is_some_and(is_problem) => {
-                events.push(Event::warning(&now.reason, &now.message));
-            }
-            _ => {}
+            _ if reason == Some(Reason::Stopped) => None,
+            ("Ready", "True") => has_turned.then(|| Event::normal("Ready", &now.message)),
+            ("Stalled", "True") => (has_turned || has_new_reason).then(warning),
+            ("Available", "False") if has_turned && old.is_some() => Some(Event::warning("Unavailable", &now.message)),
+            // No warning for a single node, which is a deliberate choice.
+            ("Resilient", "False") => (has_turned && reason != Some(Reason::SingleNode)).then(warning),
+            ("Reconciling", "True") => (has_new_reason && reason.is_some_and(is_problem)).then(warning),
+            _ => None,
         }
-    }
-    events
+    };
+    status.conditions.iter().filter_map(event).collect()
 }
 
 /// Whether this `Reconciling` reason indicates a fault rather than normal progress.

@@ -29,6 +29,10 @@ pub(super) fn problems(reconciled: &Reconciled<'_>, started_empty_at: Option<&Ti
     own.into_iter().flatten().chain(of_nodes).chain(of_spec.into_iter().flatten()).take(MAX_PROBLEMS).collect()
 }
 
+fn own_problem(reason: Reason, subject: &str, message: String) -> ProblemStatus {
+    ProblemStatus { code: reason.to_string(), subject: subject.to_owned(), message }
+}
+
 /// Whether the operator finds this problem itself, so that it must not be carried over from the previous status.
 fn is_own(problem: &ProblemStatus) -> bool {
     matches!(problem.code.parse(), Ok(Reason::CertificateExpired | Reason::UsersDiffer | Reason::VolumeTooSmall))
@@ -40,11 +44,8 @@ fn is_own(problem: &ProblemStatus) -> bool {
 fn differing_users(observed: &Observed) -> Option<ProblemStatus> {
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
     let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users);
-    (!differences.is_empty()).then(|| ProblemStatus {
-        code: Reason::UsersDiffer.to_string(),
-        subject: String::new(),
-        message: text_limits::message(&differences.join("; ")),
-    })
+    let message = text_limits::message(&differences.join("; "));
+    (!differences.is_empty()).then(|| own_problem(Reason::UsersDiffer, "", message))
 }
 
 fn small_volumes(observed: &Observed) -> Option<ProblemStatus> {
@@ -57,7 +58,7 @@ fn small_volumes(observed: &Observed) -> Option<ProblemStatus> {
         human_readable(needs),
         enough.0
     );
-    Some(ProblemStatus { code: Reason::VolumeTooSmall.to_string(), subject: String::new(), message })
+    Some(own_problem(Reason::VolumeTooSmall, "", message))
 }
 
 /// Reports the loss of all keys. The first message is kept, because later statistics count the new keys.
@@ -74,11 +75,8 @@ fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
     } else {
         "they have no volumes. To keep the keys when all pods stop, set spec.storage"
     };
-    ProblemStatus {
-        code: Reason::PartitionsLost.to_string(),
-        subject: ALL_NODES.to_owned(),
-        message: format!("the cache started empty{keys}: no node with the keys kept running, and {cause}"),
-    }
+    let message = format!("the cache started empty{keys}: no node with the keys kept running, and {cause}");
+    own_problem(Reason::PartitionsLost, ALL_NODES, message)
 }
 
 /// Reports an expired certificate of the client port. It affects only clients, so it is a problem but does not block
@@ -86,11 +84,8 @@ fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
 fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
     let secret = observed.id().tls_secret(observed.kubernetes.cluster.spec.tls.as_ref()?);
-    Some(ProblemStatus {
-        code: Reason::CertificateExpired.to_string(),
-        subject: format!("Secret {secret}"),
-        message: format!("tls.crt expired at {expiry}, so clients reject it: write a new certificate into the Secret"),
-    })
+    let message = format!("tls.crt expired at {expiry}, so clients reject it: write a new certificate into the Secret");
+    Some(own_problem(Reason::CertificateExpired, &format!("Secret {secret}"), message))
 }
 
 /// Returns the nodes' problems, deduplicated by code and subject. A known problem keeps its message while only

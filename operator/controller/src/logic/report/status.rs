@@ -176,8 +176,7 @@ fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
 
 /// Returns the bytes of entries that the first `replicas` pods can hold, counting each key once.
 fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
-    let ordinals: Vec<u32> = (0..replicas).collect();
-    ClusterSize::of(observed, &ordinals)?.capacity(observed).try_into().ok()
+    ClusterSize::of(observed, 0..replicas)?.capacity(observed).try_into().ok()
 }
 
 fn firewall_ports(spec: &CacheClusterSpec) -> Vec<FirewallPort> {
