@@ -50,7 +50,7 @@ enum Verb {
 pub(crate) async fn run() -> Result<ExitCode> {
     let words: Vec<OsString> = env::args_os().collect();
     if let Some(typed) = completion_request(&words) {
-        return completion::complete(Arguments::command(), &typed).await;
+        return completion::complete(Arguments::command(), &typed).await.map(|()| ExitCode::SUCCESS);
     }
     let arguments = match Arguments::try_parse_from(words) {
         Ok(arguments) => arguments,
@@ -62,21 +62,22 @@ pub(crate) async fn run() -> Result<ExitCode> {
     let format = arguments.output;
     let kubernetes = async || Kubernetes::connect(&arguments.kubectl).await;
     match &arguments.verb {
-        Verb::Status(verb) => status::run(verb, &kubernetes().await?, format).await,
-        Verb::Top(verb) => top::run(verb, &kubernetes().await?, format).await,
-        Verb::Doctor(verb) => Box::pin(doctor::run(verb, &kubernetes().await?, format)).await,
-        Verb::Cli(verb) => cli::run(verb, &kubernetes().await?, format).await,
-        Verb::Firewall(verb) => firewall::run(verb, &kubernetes().await?, format).await,
-        Verb::Report(verb) => report::run(verb, &kubernetes().await?, format).await,
-        Verb::Plan(verb) => Box::pin(plan::run(verb, &kubernetes().await?, format)).await,
-        Verb::Sql(verb) => sql::run(verb, kubernetes, format).await,
-        Verb::Migrate(verb) => Box::pin(migrate::run(verb, kubernetes, format)).await,
-        Verb::Warm(verb) => Box::pin(warm::run(verb, &kubernetes().await?, format)).await,
+        Verb::Status(verb) => status::run(verb, &kubernetes().await?, format).await?,
+        Verb::Top(verb) => top::run(verb, &kubernetes().await?, format).await?,
+        Verb::Doctor(verb) => return Box::pin(doctor::run(verb, &kubernetes().await?, format)).await,
+        Verb::Cli(verb) => cli::run(verb, &kubernetes().await?, format).await?,
+        Verb::Firewall(verb) => firewall::run(verb, &kubernetes().await?, format).await?,
+        Verb::Report(verb) => report::run(verb, &kubernetes().await?, format).await?,
+        Verb::Plan(verb) => return Box::pin(plan::run(verb, &kubernetes().await?, format)).await,
+        Verb::Sql(verb) => sql::run(verb, kubernetes, format).await?,
+        Verb::Migrate(verb) => return Box::pin(migrate::run(verb, kubernetes, format)).await,
+        Verb::Warm(verb) => Box::pin(warm::run(verb, &kubernetes().await?, format)).await?,
         Verb::Completion(verb) => {
             ensure!(format.is_none(), "completion prints a shell script: remove --output");
-            completion::run(verb, Arguments::command())
+            completion::run(verb, Arguments::command())?;
         }
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the words to complete, if kubectl has called this program through the link `kubectl_complete-mizuya`.

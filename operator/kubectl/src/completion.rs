@@ -3,7 +3,7 @@
 //! To complete a plugin's arguments, kubectl runs `kubectl_complete-mizuya` with the words typed so far. It expects one
 //! candidate on each line, and then a directive for the shell.
 
-use std::{fmt::Write, process::ExitCode, time::Duration};
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Arg, Args, Command, FromArgMatches};
@@ -38,9 +38,8 @@ pub(crate) struct Arguments {
     shell: Shell,
 }
 
-pub(crate) fn run(arguments: &Arguments, command: Command) -> Result<ExitCode> {
-    output::write(&script(arguments.shell, command))?;
-    Ok(ExitCode::SUCCESS)
+pub(crate) fn run(arguments: &Arguments, command: Command) -> Result<()> {
+    output::write(&script(arguments.shell, command))
 }
 
 pub(crate) fn script(shell: Shell, mut command: Command) -> String {
@@ -60,19 +59,15 @@ pub(crate) enum Candidates {
     Files,
 }
 
-pub(crate) async fn complete(command: Command, typed: &[String]) -> Result<ExitCode> {
+pub(crate) async fn complete(command: Command, typed: &[String]) -> Result<()> {
     let candidates = candidates(command.clone(), typed);
     let directive = if candidates == Candidates::Files { COMPLETE_FILES } else { NO_FILES };
     // A completion has no way to report errors.
     let names = timeout(LOOKUP_TIMEOUT, look_up(candidates, command, typed)).await;
     let names = names.ok().and_then(Result::ok).unwrap_or_default();
     let start = typed.last().and_then(|word| word.rsplit('=').next()).unwrap_or_default();
-    let mut text = String::new();
-    for name in names.iter().filter(|name| name.starts_with(start)) {
-        writeln!(text, "{name}")?;
-    }
-    output::write(&format!("{text}{directive}\n"))?;
-    Ok(ExitCode::SUCCESS)
+    let lines: String = names.into_iter().filter(|name| name.starts_with(start)).map(|name| name + "\n").collect();
+    output::write(&format!("{lines}{directive}\n"))
 }
 
 async fn look_up(candidates: Candidates, command: Command, typed: &[String]) -> Result<Vec<String>> {

@@ -1,6 +1,6 @@
 //! `kubectl mizuya firewall`.
 
-use std::{net::IpAddr, process::ExitCode, str::FromStr};
+use std::{net::IpAddr, str::FromStr};
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
@@ -50,12 +50,11 @@ struct Rule {
     purpose: &'static str,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     ensure!(format.is_none() || arguments.syntax.is_none(), "use either --syntax or --output");
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?;
     let syntax = arguments.syntax.unwrap_or(Syntax::Ufw);
-    output::print(format, &rules(cache.spec(), &arguments.source), |rules| text(rules, syntax))?;
-    Ok(ExitCode::SUCCESS)
+    output::print(format, &rules(cache.spec(), &arguments.source), |rules| text(rules, syntax))
 }
 
 /// Derives the rules from the spec, so that they are available before the cache runs.

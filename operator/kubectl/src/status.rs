@@ -1,7 +1,5 @@
 //! `kubectl mizuya status`.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::Args;
 use kube::ResourceExt;
@@ -94,11 +92,10 @@ struct PodRow {
     age_seconds: Option<i64>,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?;
     let snapshot = Snapshot::take(&cache).await?;
-    output::print(format, &Status::of(&snapshot), |status| status.text(&snapshot.scope))?;
-    Ok(ExitCode::SUCCESS)
+    output::print(format, &Status::of(&snapshot), |status| status.text(&snapshot.scope))
 }
 
 impl Status {

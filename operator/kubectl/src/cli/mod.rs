@@ -6,7 +6,6 @@ mod words;
 use std::{
     ffi::OsString,
     io::{self, BufRead, IsTerminal, Write},
-    process::ExitCode,
 };
 
 use anyhow::{Context, Result, bail};
@@ -59,7 +58,7 @@ struct Session {
     format: Option<Format>,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
     let mut session = Session { cache, connection: None, database: arguments.database, format };
     session.connection = Some(session.connect().await?);
@@ -75,7 +74,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
             session.execute(&words::split(&line?)?).await?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 impl Session {

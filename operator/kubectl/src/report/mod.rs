@@ -4,7 +4,7 @@
 
 mod redact;
 
-use std::{fmt::Debug, fs::File, path::PathBuf, process::ExitCode};
+use std::{fmt::Debug, fs::File, path::PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -66,7 +66,7 @@ struct Summary {
     missing: Vec<String>,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?;
     let snapshot = Snapshot::take(&cache).await?;
     let folder = format!("mizuya-{}-{}", cache.id.name, snapshot.at.strftime("%Y%m%d-%H%M%S"));
@@ -85,8 +85,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     output::print(format, &Summary { file, missing: contents.missing }, |summary| {
         let missing = summary.missing.iter().map(|missing| format!("missing: {missing}\n"));
         missing.chain([format!("wrote {}\n", summary.file.display())]).collect()
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 async fn collect(cache: &Cache, snapshot: &Snapshot) -> Contents {

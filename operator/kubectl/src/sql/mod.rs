@@ -2,7 +2,7 @@
 //!
 //! The plugin never connects to the database, so the script itself checks that publishing a table is safe.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -58,7 +58,7 @@ pub(crate) async fn run(
     arguments: &Arguments,
     connect: impl AsyncFnOnce() -> Result<Kubernetes>,
     format: Option<Format>,
-) -> Result<ExitCode> {
+) -> Result<()> {
     let mut caches: Vec<(String, Option<Postgres>)> = Vec::new();
     if let Some(file) = &arguments.file {
         for manifest in manifests::read(file)? {
@@ -84,8 +84,7 @@ pub(crate) async fn run(
         scripts.push(Script { name, sql });
     }
     ensure!(!scripts.is_empty(), "there is no spec.postgres, so no SQL is needed");
-    output::print(format, &scripts, |scripts| scripts.iter().map(|script| script.sql.as_str()).collect())?;
-    Ok(ExitCode::SUCCESS)
+    output::print(format, &scripts, |scripts| scripts.iter().map(|script| script.sql.as_str()).collect())
 }
 
 fn setup(publication: &str, postgres: &Postgres, reader: &str) -> Result<String> {

@@ -11,7 +11,6 @@ use std::{
     collections::BTreeMap,
     io::{self, IsTerminal},
     pin::pin,
-    process::ExitCode,
     thread,
     time::Duration,
 };
@@ -61,7 +60,7 @@ pub(crate) struct Arguments {
     login: LoginFlags,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     ensure!(arguments.interval >= MIN_INTERVAL, "--interval must be at least {MIN_INTERVAL:?}");
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
     let mut reader = ActivityReader::default();
@@ -71,14 +70,13 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     let first = View::new(&previous, &previous, &pod_names);
     let mut sampler = Sampler { cache, reader, previous, pod_names, interval: arguments.interval };
     if format.is_some() || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        output::print(format, &sampler.next().await?, panels::text)?;
-        return Ok(ExitCode::SUCCESS);
+        return output::print(format, &sampler.next().await?, panels::text);
     }
     let views = stream::unfold(sampler, async |mut sampler| Some((sampler.next().await, sampler)));
     let mut terminal = ratatui::try_init().context("cannot use the terminal")?;
     let result = Box::pin(interact(&mut terminal, Screen::new(title, first), views)).await;
     ratatui::restore();
-    result.map(|()| ExitCode::SUCCESS)
+    result
 }
 
 /// Runs the interactive screen. Key presses are handled even while a reading is overdue.

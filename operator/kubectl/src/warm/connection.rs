@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use redis::{Cmd, FromRedisValue, Value, aio::MultiplexedConnection, from_redis_value};
 use tokio::time::sleep;
 
@@ -31,10 +31,7 @@ impl Connection {
             let error = match self.try_call(command).await {
                 Ok(Value::ServerError(error)) if replies::is_transient(&error) => anyhow!(replies::error_text(&error)),
                 Ok(reply) => return Ok(from_redis_value(reply.extract_error()?)?),
-                Err(error) => {
-                    self.socket = None;
-                    error
-                }
+                Err(error) => error,
             };
             if attempt == ATTEMPTS {
                 return Err(error);
@@ -45,11 +42,13 @@ impl Connection {
     }
 
     async fn try_call(&mut self, command: &Cmd) -> Result<Value> {
-        if self.socket.is_none() {
-            self.socket = Some(self.cache.connect(ConnectionUse::Commands).await?);
-        }
-        let socket = self.socket.as_mut().context("the connection is not open")?;
-        Ok(socket.send_packed_command(command).await?)
+        let mut socket = match self.socket.take() {
+            Some(socket) => socket,
+            None => self.cache.connect(ConnectionUse::Commands).await?,
+        };
+        let reply = socket.send_packed_command(command).await?;
+        self.socket = Some(socket);
+        Ok(reply)
     }
 
     /// Scans for keys with `prefix`. Returns the next cursor, which is `0` at the end, and the keys.

@@ -8,7 +8,7 @@ mod progress;
 mod responses;
 mod rows;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -64,7 +64,7 @@ pub(crate) struct Arguments {
     login: LoginFlags,
 }
 
-pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
     let name = cache.id.name.clone();
     let source = match &arguments.from {
@@ -79,7 +79,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
         let loaded = Box::pin(load_rows(arguments, source, cache)).await?;
         output::print(format, &loaded, |loaded| format!("{name}: {loaded}\n"))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn open_source(arguments: &Arguments, from: &str, target: &Cache) -> Result<Connection> {

@@ -124,10 +124,7 @@ async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &
     loop {
         let response =
             timeout(limit, try_ask(cache, origin.port, connection, path)).await.unwrap_or_else(|late| Err(late.into()));
-        let is_over = match &response {
-            Ok(response) => response.status() != StatusCode::SERVICE_UNAVAILABLE,
-            Err(_) => false,
-        };
+        let is_over = response.as_ref().is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE);
         if is_over || attempt == ATTEMPTS {
             return response;
         }
