@@ -226,17 +226,22 @@ else
 scale: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 # These measure the released node, so only their clients need optimizing.
 bench bench-zones bench-instructions bench-pods: BUILD += --config profile.ci.package.mizuya-e2e.opt-level=2
-# The node as it is released, because without link-time optimization its crates can't inline each other's functions.
+# A release build, because without link-time optimization its crates can't inline each other's functions.
 # Profiles need its symbols.
 BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
 MEASURED_NODE = $(RELEASE)/mizuya-node
+endif
+# The node of `make release`. Its first build takes twice as long.
+ifeq ($(PROFILE), guided)
+BUILD_MEASURED_NODE := scripts/guided-node >/dev/null
+MEASURED_NODE = "$${CARGO_TARGET_DIR:-target}"/guided/mizuya-node
 endif
 LOAD_MEASURED_NODE = mkdir -p $(STATIC_BUILDS)/measured && cp $(MEASURED_NODE) $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured && \
 	$(BIN)/local-kubernetes build-images --load --binaries $(STATIC_BUILDS)/measured
 SCHEDULE = $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(MILLIS),--millis $(MILLIS))
 BENCH_OPTIONS = --node $(MEASURED_NODE) $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
-bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (35; latencies 7), MILLIS=length of a measurement (200; latencies 4000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg, PROFILE=ci.
+bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (35; latencies 7), MILLIS=length of a measurement (200; latencies 4000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg, PROFILE=ci or guided.
 	@.ci/tools redis-server redis-cli=redis-tools memcached haproxy nutcracker
 	@$(BUILD)
 	@$(BUILD_MEASURED_NODE)

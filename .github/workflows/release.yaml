@@ -37,7 +37,7 @@ jobs:
   build:
     needs: macos-plugin
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v6
         with: { persist-credentials: false }
