@@ -613,6 +613,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "tests::forwards::a_held_read_is_not_repeated_once_a_later_read_is_answered",
     ),
     mutant(
+        "overtaken_confirmation_counts",
+        "replica::tests::a_late_confirmation_from_its_build_does_not_demote_a_complete_copy",
+    ),
+    mutant(
         "stream_starts_before_the_log",
         "replica::tests::a_late_report_of_a_gap_does_not_make_the_primary_send_forever",
     ),

@@ -274,6 +274,14 @@ mod tests {
     }
 
     #[test]
+    fn moderate_waste_is_searched_only_near_the_limit() {
+        let is_searched = |limit: u64, resident: u64, entries: u64| {
+            Headroom::new(limit << 20, 0).may_be_fragmented(resident << 20, entries << 20)
+        };
+        assert!(is_searched(1000, 750, 600) && !is_searched(2000, 750, 600) && is_searched(2000, 1000, 600));
+    }
+
+    #[test]
     fn an_emptied_process_has_much_spare_and_a_full_one_has_not() {
         let at = |resident: u64, entries: u64| Headroom::has_much_spare(resident << 20, entries << 20);
         assert_eq!(

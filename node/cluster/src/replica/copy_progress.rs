@@ -73,6 +73,8 @@ pub(super) struct SyncPosition {
 pub(super) struct Flow {
     /// `None` until the replica's first confirmation, which is requested before any change is sent.
     pub(super) position: Option<Position>,
+    /// The highest [`Confirm::number`] so far.
+    pub(super) newest_confirmation: u64,
     pub(super) read_barrier_sent: u64,
     pub(super) read_barrier_confirmed: u64,
     /// The high watermark of the last append. `None` if the replica may lack that append, or its read grant.
@@ -98,6 +100,7 @@ impl Flow {
     fn new(now: Millis) -> Self {
         Self {
             position: None,
+            newest_confirmation: 0,
             read_barrier_sent: 0,
             read_barrier_confirmed: 0,
             watermark_sent: None,

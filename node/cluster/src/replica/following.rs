@@ -160,10 +160,12 @@ impl PartitionCopy {
         next.is_due = false;
         let gap = std::mem::take(&mut next.gap);
         let eviction_request = next.eviction_request.take();
+        self.confirmations += 1;
         Some(Confirm {
             partition,
             epoch: following.epoch,
             since: following.since,
+            number: self.confirmations,
             version,
             gap,
             needs_from: following.needs_from(),

@@ -124,6 +124,8 @@ pub struct PartitionCopy {
     loaded: Option<Loaded>,
     /// The bytes of an incomplete collection that are charged to the member's account.
     incoming_bytes: u64,
+    /// The confirmations that this copy has sent, in all of its roles.
+    confirmations: u64,
     /// The last tick's visit has let the partition rest, so no replica was waited for since.
     pub(crate) has_rested: bool,
     /// Entries that were sent to build copies, and their size.
@@ -182,6 +184,7 @@ impl PartitionCopy {
             undo: None,
             incoming_bytes: 0,
             loaded: None,
+            confirmations: 0,
             has_rested: false,
             moved_keys: 0,
             moved_bytes: 0,

@@ -218,6 +218,11 @@ impl PartitionCopy {
             // A delayed confirmation from an earlier copy on that member.
             return false;
         }
+        // A new stream or a relay can overtake the last messages of a broken stream.
+        if confirm.number < copy.flow.newest_confirmation && !mutant!("overtaken_confirmation_counts") {
+            return false;
+        }
+        copy.flow.newest_confirmation = confirm.number;
         copy.flow.heard_at = now;
         copy.eviction_request = confirm.eviction_request.or(copy.eviction_request);
         copy.has_entries = confirm.has_entries;

@@ -291,7 +291,7 @@ fn a_late_report_of_a_gap_does_not_make_the_primary_send_forever() {
     exchange(&mut primary, C, &mut slow);
     commit(&mut primary, [put(1, b"one")]);
     exchange(&mut primary, B, &mut fast);
-    primary.on_confirm(B, &Confirm { gap: true, ..first }, CLOCK.now, &mut Vec::new());
+    primary.on_confirm(B, &Confirm { gap: true, number: u64::MAX, ..first }, CLOCK.now, &mut Vec::new());
     // Now that all replicas have the change, the log drops it.
     exchange(&mut primary, C, &mut slow);
     assert!((0..10).any(|_| messages_for(&mut primary, B, None, CLOCK.now).is_empty()));
@@ -389,6 +389,23 @@ fn a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it() {
     assert!(late.needs_from.is_none() && said(&mut copy).needs_from.is_some());
     primary.on_confirm(B, &late, now, &mut Vec::new());
     assert!(primary.tick(now, Duration::from_hours(1), None).in_sync.is_empty());
+}
+
+#[test]
+fn a_late_confirmation_from_its_build_does_not_demote_a_complete_copy() {
+    let (mut primary, mut copy) = (primary(), PartitionCopy::new(Partition(0), 7));
+    commit(&mut primary, (0..100).map(|key| put(key, b"value")));
+    begin_build(&mut primary, &mut copy);
+    receive(&mut copy, &messages_for(&mut primary, B, Some(1), CLOCK.now), CLOCK.now);
+    let late = said(&mut copy);
+    assert!(late.needs_from.is_some());
+    follow(&mut primary, &mut copy, Vec::new());
+    let copies = vec![Copy::new(A, SyncState::InSync, 1), Copy::new(B, SyncState::InSync, 2)];
+    let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, ..Assignment::default() };
+    change_role(&mut primary, A, &assignment, 3);
+
+    primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
+    assert!(primary.tick(CLOCK.now, Duration::from_hours(1), None).lost.is_empty());
 }
 
 #[test]

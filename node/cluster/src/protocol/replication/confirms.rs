@@ -27,6 +27,8 @@ pub struct Confirm {
     /// The epoch of the topology that added or demoted this replica, as in `CopyId::since`. The primary ignores a
     /// confirmation with a lower value than it knows, other than 0: it is from an earlier copy on the same member.
     pub since: u64,
+    /// Rises with each confirmation that a process sends for the partition (rule W3, replication streams).
+    pub number: u64,
     /// The replica's last change.
     pub version: Version,
     /// The replica has received changes that don't continue its log: replay from `version`, or rebuild.
@@ -71,6 +73,7 @@ fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
         partition,
         epoch: PartitionEpoch(*epoch),
         since: *epoch ^ input.number()?,
+        number: input.number()?,
         version: Version { epoch: PartitionEpoch(*epoch ^ input.number()?), sequence: input.number()? },
         read_barrier: input.number()?,
         needs_piece: input.number()?,
@@ -118,6 +121,7 @@ impl ConfirmsWriter {
         put_number(out, confirm.partition.0.into());
         put_number(out, epoch ^ self.epoch);
         put_number(out, confirm.since ^ epoch);
+        put_number(out, confirm.number);
         put_number(out, confirm.version.epoch.0 ^ epoch);
         put_number(out, confirm.version.sequence);
         put_number(out, confirm.read_barrier);

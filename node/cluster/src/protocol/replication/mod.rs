@@ -13,8 +13,8 @@
 //!   sequence), number of records, the records.
 //! - **Record:** kind and flags, epoch ^ epoch of the record before, (deadline), (map), (key), the fields of its kind,
 //!   (data).
-//! - **Confirmation:** flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, version's epoch ^
-//!   epoch, version's sequence, read barrier, needed piece, (needed position).
+//! - **Confirmation:** flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, number, version's
+//!   epoch ^ epoch, version's sequence, read barrier, needed piece, (needed position).
 //!
 //! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the
 //! record: it is sent separately from the compact bytes, so that log and message share it instead of copying it.

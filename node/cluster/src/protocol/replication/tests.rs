@@ -77,15 +77,16 @@ fn append() -> impl Strategy<Value = Sent> {
 }
 
 fn confirm() -> impl Strategy<Value = Confirm> {
-    let numbers = [number(), number(), number(), number()];
+    let numbers = [number(), number(), number(), number(), number()];
     let eviction_request = option::of(select(&Victims::ALL[..]));
     (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), eviction_request).prop_map(
         |((partition, [gap, has_entries, differs]), numbers, version, needs_from, eviction_request)| {
-            let [epoch, since, needs_piece, read_barrier] = numbers;
+            let [epoch, since, number, needs_piece, read_barrier] = numbers;
             Confirm {
                 partition: Partition(partition),
                 epoch: PartitionEpoch(epoch),
                 since,
+                number,
                 version,
                 gap,
                 needs_from,
