@@ -93,8 +93,8 @@ const SCRIPT: Column = Column::new("EVALSHA, pipeline 16", Request::Collection(C
 
 /// Bytes of all values of a column with longer ones.
 const LONG_VALUES_BYTES: usize = 20_000_000;
-/// Clients prepare their requests, so that each connection takes 64 times the size of a value.
-const LONG_VALUES_CONNECTIONS: usize = 12;
+/// Limits the values of all connections together, because each connection prepares 64 requests.
+const BYTES_IN_FLIGHT: usize = 1_440_000;
 
 pub(super) struct Comparison {
     pub(super) name: &'static str,
@@ -135,7 +135,7 @@ impl Column {
             workload = Workload { keys: Keys::First(20 * KEYS), limit: SCARCE_MEMORY, ..workload };
         }
         if let Some(value) = self.value {
-            workload = Workload { value, connections: LONG_VALUES_CONNECTIONS, ..workload };
+            workload = Workload { value, connections: workload.connections.min(BYTES_IN_FLIGHT / value), ..workload };
         }
         if self.needs_own_keys() {
             let count = self.value.map_or(KEYS as usize, |value| LONG_VALUES_BYTES / value);
