@@ -55,8 +55,8 @@ impl ReplyMerge {
             Sum | SumOfChanges => parts.iter().try_fold(0_i64, add).map(Reply::Integer),
             AllOk => Some(Reply::OK),
             Lowest => Some(lowest(&parts)),
-            InOrder => Some(Reply::Array(in_order(&self.order, parts))),
-            NextItems => Some(Reply::NextItems(in_order(&self.order, parts))),
+            InOrder => in_order(&self.order, parts).map(Reply::Array),
+            NextItems => in_order(&self.order, parts).map(Reply::NextItems),
         };
         merged.unwrap_or_else(|| Reply::error("ERR the partitions sent replies of unexpected types"))
     }
@@ -74,12 +74,15 @@ fn lowest(parts: &[Reply]) -> Reply {
     pairs.min_by(|one, other| one.0.total_cmp(other.0)).map_or(Reply::Nil, |(_, value)| value.clone())
 }
 
-fn in_order(order: &[usize], mut parts: Vec<Reply>) -> Vec<Reply> {
+fn in_order(order: &[usize], mut parts: Vec<Reply>) -> Option<Vec<Reply>> {
+    if !parts.iter().all(|part| matches!(part, Reply::Array(_) | Reply::Bulk(_) | Reply::Nil)) {
+        return None;
+    }
     let take_last = |part: &usize| match &mut parts[*part] {
         Reply::Array(values) => values.pop().unwrap_or(Reply::Nil),
         value => std::mem::replace(value, Reply::Nil),
     };
     let mut values: Vec<Reply> = order.iter().rev().map(take_last).collect();
     values.reverse();
-    values
+    Some(values)
 }

@@ -399,7 +399,9 @@ fn the_first_error_of_a_split_command_is_its_reply() {
     let list = |n| Reply::Array(vec![Reply::Integer(n)]);
     let both = Reply::Array(vec![Reply::Integer(2), Reply::Integer(1)]);
     assert_eq!(in_order(&[1, 0]).merge(vec![list(1), list(2)]), both);
-    assert_eq!(in_order(&[1, 0]).merge(vec![list(1), Reply::Integer(2)]), both);
+    let values = vec![Reply::text("a"), Reply::Nil];
+    assert_eq!(in_order(&[0, 1]).merge(values.clone()), Reply::Array(values));
+    assert!(in_order(&[0]).merge(vec![Reply::OK]).is_error());
     assert!(ReplyMerge::from(ResponsePolicy::Sum).merge(vec![Reply::OK]).is_error());
 }
 
