@@ -33,7 +33,7 @@ pub enum Mode {
     Zones,
 }
 
-/// What happens with the instruction counts that the repository has recorded.
+/// Whether a run checks or updates the baseline of instruction counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum BaselineUse {
     /// Fail if a count is 5 % higher.

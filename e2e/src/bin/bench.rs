@@ -44,7 +44,7 @@ struct Arguments {
     /// Keep callgrind's profiles in this folder.
     #[arg(long, requires = "instructions")]
     profiles: Option<PathBuf>,
-    /// What to do with the counts in e2e/instructions.json, which are those of a release build on x86-64.
+    /// Check or update the baseline in e2e/instructions.json, which comes from a release build on x86-64.
     #[arg(long, requires = "instructions")]
     baseline: Option<BaselineUse>,
     /// The path of an earlier build of mizuya-node, which is measured in the same rounds.

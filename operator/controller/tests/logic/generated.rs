@@ -8,7 +8,7 @@ use mizuya_operator::{
 };
 use mizuya_wire::Reason;
 
-/// What `mizuya-operator manifests` installs without any flags.
+/// The default options of `mizuya-operator manifests`.
 fn default_install() -> Install {
     Install {
         namespace: "mizuya-system".to_owned(),
