@@ -112,23 +112,16 @@ impl Rules {
         };
         let maps: Vec<Map> = settings.iter().map(map).collect();
         let rules = || maps.iter().flat_map(|map| &map.rules);
-        let longest_stale = rules().map(|rule| rule.serve_stale).max().unwrap_or_default();
-        let longest_window = rules().map(|rule| rule.fill_window).max().unwrap_or_default();
-        // Only the default map may have a limit.
-        let max_concurrent_fills = settings.iter().map(|map| map.max_concurrent_fills).max().unwrap_or_default();
-        let hide_keys = rules().any(hides_keys);
-        let pin_keys = rules().any(|rule| rule.eviction == RuleEviction::Never);
-        let delay_reads = rules().any(delays_reads);
         Self {
+            longest_stale: rules().map(|rule| rule.serve_stale).max().unwrap_or_default(),
+            longest_window: rules().map(|rule| rule.fill_window).max().unwrap_or_default(),
+            // Only the default map may have a limit.
+            max_concurrent_fills: settings.iter().map(|map| map.max_concurrent_fills).max().unwrap_or_default(),
+            hide_keys: rules().any(hides_keys),
+            pin_keys: rules().any(|rule| rule.eviction == RuleEviction::Never),
+            delay_reads: rules().any(delays_reads),
             maps,
-            longest_stale,
-            longest_window,
-            max_concurrent_fills,
-            hide_keys,
-            pin_keys,
-            delay_reads,
-            loads: LoadedKeys::NONE,
-            origin_prefixes: Vec::new(),
+            ..Self::default()
         }
     }
 

@@ -24,16 +24,12 @@ use crate::{
 /// Returns the reply to a command of [`loads_rows`], from the row of each of its keys.
 pub fn reply_with_rows(command: &Command, args: &Args<'_>, mut rows: impl Iterator<Item = Option<Bytes>>) -> Reply {
     let value = |row: Option<Bytes>| row.map_or(Reply::Nil, Reply::Bulk);
-    if command.id == CommandId::Mget {
-        Reply::Array(rows.map(value).collect())
-    } else if command.id == CommandId::Prefetch {
-        Reply::Integer(rows.flatten().count() as i64)
-    } else if command.id == CommandId::Fetch {
-        served_fetch_reply(rows.next().flatten())
-    } else if command.id == CommandId::DmGet {
-        olric::entries::loaded_reply(args, rows.next().flatten()).unwrap_or_else(|error| error)
-    } else {
-        value(rows.next().flatten())
+    match command.id {
+        CommandId::Mget => Reply::Array(rows.map(value).collect()),
+        CommandId::Prefetch => Reply::Integer(rows.flatten().count() as i64),
+        CommandId::Fetch => served_fetch_reply(rows.next().flatten()),
+        CommandId::DmGet => olric::entries::loaded_reply(args, rows.next().flatten()).unwrap_or_else(|error| error),
+        _ => value(rows.next().flatten()),
     }
 }
 

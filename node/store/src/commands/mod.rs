@@ -13,7 +13,8 @@
 //! replicates it, so replicas store results and never run a command themselves.
 //!
 //! The implementations are in [`redis`], in `fill` for single-flight and invalidation, and in [`olric`]. To add a
-//! command, write a function there and add a row to the command table.
+//! command, write a function there and add a row to the command table. Variants such as `LPOP` and `RPOP` share a
+//! function, and their rows pass what differs.
 
 // All commands have one signature, including those that can't fail.
 #![allow(clippy::unnecessary_wraps)]

@@ -6,19 +6,36 @@
 
 mod name_index;
 
-use self::name_index::NameIndex;
+use self::{
+    RequestPolicy::{AllPartitions, Channel, Connection, EachKey, OnePartition, Scan, Script, SingleKey},
+    name_index::NameIndex,
+};
 use super::{
     Access, Args,
     call::Handler,
     errors, fill,
-    merge::ResponsePolicy,
+    merge::ResponsePolicy::{self, AllOk, InOrder, Lowest, Sum, SumOfChanges},
     olric,
     redis::{
-        bit_fields, bits, combined_scores, dump, expiry, field_expiry, hashes, hyperloglog, keys, lists, numbers, scan,
-        sets, sorted_sets, strings,
+        bit_fields, bits, combined_scores, dump, elements, expiry, field_expiry, hashes, hyperloglog, keys,
+        lists::{self, ListEnd},
+        numbers, scan,
+        set_options::TimeForm::{Milliseconds, Seconds, UnixMilliseconds, UnixSeconds},
+        sets::{
+            self,
+            Combination::{Difference, Intersection, Union},
+        },
+        sorted_sets::{self, RangeBy},
+        strings,
     },
 };
-use crate::resp::{Reply, integer};
+use crate::{
+    entries::collection::{
+        Kind,
+        Order::{Ascending, Descending},
+    },
+    resp::{Reply, integer},
+};
 
 /// A row of the command table.
 #[derive(Debug)]
@@ -186,7 +203,7 @@ impl Command {
     /// forward of the command reserves reply credit. Otherwise the primary sends the reply whole.
     pub fn has_plain_reply(&self) -> bool {
         match self.request_policy {
-            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => true,
+            SingleKey(_) | OnePartition(..) => true,
             _ => self.category == "string",
         }
     }
@@ -194,9 +211,7 @@ impl Command {
     /// Whether the reply depends only on the values of the keys, so that a replica can give it (rule H4, clean hits).
     #[inline]
     pub fn is_plain_read(&self) -> bool {
-        self.access == Access::Read
-            && matches!(self.request_policy, RequestPolicy::SingleKey(_) | RequestPolicy::EachKey(..))
-            && !self.needs_primary
+        self.access == Access::Read && matches!(self.request_policy, SingleKey(_) | EachKey(..)) && !self.needs_primary
     }
 
     /// Whether a plain read only asks whether or how a key exists, which doesn't count as a use for eviction.
@@ -222,19 +237,19 @@ impl Command {
 
     /// Whether the command is split into several steps if its keys span partitions: see [`CrossSlot`].
     pub fn spans_slots_in_steps(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::OnePartition(..)) && self.keys != SECOND_IS_KEY
+        matches!(self.request_policy, OnePartition(..)) && self.keys != SECOND_IS_KEY
     }
 
     /// Whether `isolation: strict` makes the command atomic, although it could be split by key, as `MGET` and `DEL`
     /// can.
     pub fn is_isolated_when_strict(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::EachKey(..)) && !self.is_always_split
+        matches!(self.request_policy, EachKey(..)) && !self.is_always_split
     }
 
     /// Whether this is `PUBLISH` or `SPUBLISH`.
     #[inline]
     pub fn is_publish(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::Channel)
+        matches!(self.request_policy, Channel)
     }
 
     /// Whether this is `SUBSCRIBE`, `UNSUBSCRIBE` or a relative.
@@ -265,7 +280,7 @@ impl Command {
 
     /// Whether this is `EVAL` or a relative.
     pub fn is_script(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::Script)
+        matches!(self.request_policy, Script)
     }
 
     /// Whether this is `EVALSHA` or `EVALSHA_RO`.
@@ -275,36 +290,34 @@ impl Command {
 
     /// Whether a script can run the command on a partition's entries.
     pub fn is_for_scripts(&self) -> bool {
-        !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
-            && !matches!(self.id, CommandId::Fetch | CommandId::Watch)
+        !matches!(self.request_policy, Connection | Script) && !matches!(self.id, CommandId::Fetch | CommandId::Watch)
     }
 
     /// Whether the command accesses only the keys in its arguments.
     pub fn concerns_keys(&self) -> bool {
-        use RequestPolicy::{EachKey, OnePartition, SingleKey};
         matches!(self.request_policy, SingleKey(_) | OnePartition(..) | EachKey(..))
     }
 
     /// Describes the command's behaviour in a cluster, for the documentation.
     pub fn scope(&self) -> &'static str {
         match self.request_policy {
-            RequestPolicy::Connection => "none",
-            RequestPolicy::SingleKey(_) | RequestPolicy::Channel => "one",
-            RequestPolicy::OnePartition(..) if self.keys == SECOND_IS_KEY => "one",
-            RequestPolicy::OnePartition(..) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
-            RequestPolicy::AllPartitions(..) | RequestPolicy::Scan(_) => "all",
+            Connection => "none",
+            SingleKey(_) | Channel => "one",
+            OnePartition(..) if self.keys == SECOND_IS_KEY => "one",
+            OnePartition(..) | EachKey(..) | Script => "any",
+            AllPartitions(..) | Scan(_) => "all",
         }
     }
 
     /// Whether an argument is the name of the map that it works on, as for Olric's `DM.*` commands.
     pub fn names_map(&self) -> bool {
-        self.dialect == Dialect::Olric && !matches!(self.request_policy, RequestPolicy::Connection)
+        self.dialect == Dialect::Olric && !matches!(self.request_policy, Connection)
     }
 
     /// Returns the map that a request names, or `None` if it works on the selected database.
     pub fn map_in<'a, A: AsRef<[u8]>>(&self, args: &'a [A]) -> Option<&'a [u8]> {
         // `DM.SCAN` has a partition number first.
-        let index = if matches!(self.request_policy, RequestPolicy::Scan(_)) { 2 } else { 1 };
+        let index = if matches!(self.request_policy, Scan(_)) { 2 } else { 1 };
         args.get(index).filter(|_| self.names_map()).map(AsRef::as_ref)
     }
 
@@ -514,7 +527,7 @@ const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'sta
         keys: NO_KEYS,
         category,
         subcommands: &[],
-        request_policy: RequestPolicy::Connection,
+        request_policy: Connection,
         cost: Cost::Small,
         key_use: KeyUse { first: each_key, others: each_key, also_reads_if: None },
         dialect: Dialect::Redis,
@@ -587,9 +600,9 @@ const fn string(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy:
     Command { keys, request_policy: policy, ..connection(name, arity, flags, "string") }
 }
 
-/// A command about the hash, set or list of one key. `category` names its kind.
+/// A command about one key. `category` names the kind of its value, or is `keyspace` for any kind.
 const fn of_key(name: &'static str, arity: i8, flags: Flags, category: &'static str, handler: Handler) -> Command {
-    let request_policy = RequestPolicy::SingleKey(handler);
+    let request_policy = SingleKey(handler);
     Command { keys: ONE_KEY, request_policy, ..connection(name, arity, flags, category) }
 }
 
@@ -603,7 +616,7 @@ const fn of_keys(
     handler: Handler,
     cross_slot: CrossSlot,
 ) -> Command {
-    let request_policy = RequestPolicy::OnePartition(handler, cross_slot);
+    let request_policy = OnePartition(handler, cross_slot);
     Command { keys, request_policy, ..connection(name, arity, flags, category) }
 }
 
@@ -633,19 +646,17 @@ const fn olric_key(name: &'static str, arity: i8, flags: Flags, category: &'stat
 /// Key permissions are checked for each command that the script calls.
 const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
     let keys = Keys { first: 3, last: BY_COUNT, step: 1 };
-    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }
-        .costly()
-        .uses(METADATA)
+    Command { access, keys, request_policy: Script, ..connection(name, -3, flags, "scripting") }.costly().uses(METADATA)
 }
 
 /// Counts as a write, because it must not be repeated (rule F1, repeated commands).
 const fn publishing(name: &'static str) -> Command {
     let row = connection(name, 3, &["pubsub", "loading", "stale", "fast"], "pubsub");
-    Command { access: Access::Write, request_policy: RequestPolicy::Channel, ..row }
+    Command { access: Access::Write, request_policy: Channel, ..row }
 }
 
 const fn watching(name: &'static str, handler: Handler) -> Command {
-    let request_policy = RequestPolicy::EachKey(handler, ResponsePolicy::InOrder);
+    let request_policy = EachKey(handler, InOrder);
     Command { keys: ALL_KEYS, request_policy, ..connection(name, -2, TRANSACTION, "transaction").on_primary() }
 }
 
@@ -749,14 +760,13 @@ macro_rules! commands {
 commands![
     Acl = parent("acl", -2, "admin", ACL).with_passwords(),
     Activity = connection("activity", 1, INFORMATION, "admin"),
-    Append = string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append))
-        .costly()
-        .uses(WRITES),
+    Append = of_key("append", 3, WRITE_MEMORY_FAST, "string", strings::append).costly().uses(WRITES),
     Asking = connection("asking", 1, &["fast"], "connection"),
     Auth = connection("auth", -2, HANDSHAKE, "connection"),
     Bitcount = of_key("bitcount", -2, READ, "bitmap", bits::bitcount).costly(),
-    Bitfield = of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bitfield).costly(),
-    BitfieldRo = of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
+    Bitfield =
+        of_key("bitfield", -2, WRITE_MEMORY, "bitmap", |call| bit_fields::bitfield(call, Access::Write)).costly(),
+    BitfieldRo = of_key("bitfield_ro", -2, READ_FAST, "bitmap", |call| bit_fields::bitfield(call, Access::Read)),
     Bitop = combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bitop),
     Bitpos = of_key("bitpos", -3, READ, "bitmap", bits::bitpos).costly(),
     Client = parent("client", -2, "connection", CLIENT),
@@ -768,27 +778,18 @@ commands![
     Copy = of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy)
         .costly()
         .uses_each(READS, WRITES),
-    Dbsize = key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::dbsize, ResponsePolicy::Sum)),
-    Decr = string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
-    Decrby = string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decrby)),
-    Del = key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges)).uses(WRITES),
-    Delex = string("delex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::delex)),
+    Dbsize = key("dbsize", 1, READ_FAST, NO_KEYS, AllPartitions(keys::dbsize, Sum)),
+    Decr = of_key("decr", 2, WRITE_MEMORY_FAST, "string", numbers::decr),
+    Decrby = of_key("decrby", 3, WRITE_MEMORY_FAST, "string", numbers::decrby),
+    Del = key("del", -2, WRITE, ALL_KEYS, EachKey(keys::del, SumOfChanges)).uses(WRITES),
+    Delex = of_key("delex", -2, WRITE_FAST, "string", strings::delex),
     Discard = connection("discard", 1, TRANSACTION, "transaction"),
     DmCas = olric_key("dm.cas", -5, WRITE_MEMORY, "string", olric::entries::compare_and_swap),
     DmDecr = olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", olric::counters::decr),
-    DmDel = string(
-        "dm.del",
-        -3,
-        WRITE,
-        KEYS_FROM_SECOND,
-        RequestPolicy::EachKey(olric::entries::del, ResponsePolicy::SumOfChanges),
-    )
-    .uses(WRITES)
-    .of_olric(),
-    DmDestroy =
-        key("dm.destroy", 2, WRITE, NO_KEYS, RequestPolicy::AllPartitions(olric::maps::destroy, ResponsePolicy::AllOk))
-            .of_olric()
-            .dangerous(),
+    DmDel = string("dm.del", -3, WRITE, KEYS_FROM_SECOND, EachKey(olric::entries::del, SumOfChanges))
+        .uses(WRITES)
+        .of_olric(),
+    DmDestroy = key("dm.destroy", 2, WRITE, NO_KEYS, AllPartitions(olric::maps::destroy, AllOk)).of_olric().dangerous(),
     DmExpire = olric_key("dm.expire", 4, WRITE_FAST, "keyspace", olric::entries::expire).uses(WRITES),
     DmGet = olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
     DmGetput = olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
@@ -802,9 +803,9 @@ commands![
     DmPexpire = olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
     DmPlocklease = olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
     DmPut = olric_key("dm.put", -4, WRITE_MEMORY, "string", olric::entries::put).uses(WRITES),
-    DmScan = key("dm.scan", -4, READ, NO_KEYS, RequestPolicy::Scan(olric::maps::scan)).of_olric(),
+    DmScan = key("dm.scan", -4, READ, NO_KEYS, Scan(olric::maps::scan)).of_olric(),
     DmUnlock = olric_key("dm.unlock", 4, WRITE_FAST, "string", olric::locks::unlock),
-    Dump = key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly().on_primary(),
+    Dump = of_key("dump", 2, READ, "keyspace", dump::dump).costly().on_primary(),
     Echo = connection("echo", 2, &["loading", "stale", "fast"], "connection"),
     Eval = script("eval", Access::Write, SCRIPTS),
     EvalRo = script("eval_ro", Access::Read, READING_SCRIPTS),
@@ -812,32 +813,29 @@ commands![
     EvalshaRo = script("evalsha_ro", Access::Read, READING_SCRIPTS),
     // Redis has the arity 1. The session checks the arity, because a wrong one also discards the transaction.
     Exec = connection("exec", -1, EXECUTION, "transaction"),
-    Exists = key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum))
-        .uses(METADATA),
-    Expire = key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),
-    Expireat = key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expireat)).uses(WRITES),
-    Expiretime = key("expiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expiretime)).on_primary(),
-    Fetch = string("fetch", -2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fetch)).on_primary(),
-    Fill = string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fill)).uses(WRITES),
-    Fillrelease =
-        string("fillrelease", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrelease)).uses(WRITES),
-    Fillrenew = string("fillrenew", 4, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(fill::fillrenew)).uses(WRITES),
-    Flushall = key("flushall", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushall, ResponsePolicy::AllOk))
-        .dangerous(),
-    Flushdb = key("flushdb", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flushdb, ResponsePolicy::AllOk))
-        .dangerous(),
-    Get = string("get", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get)),
+    Exists = key("exists", -2, READ_FAST, ALL_KEYS, EachKey(keys::exists, Sum)).uses(METADATA),
+    Expire = of_key("expire", -3, WRITE_FAST, "keyspace", |call| expiry::expire(call, Seconds)).uses(WRITES),
+    Expireat = of_key("expireat", -3, WRITE_FAST, "keyspace", |call| expiry::expire(call, UnixSeconds)).uses(WRITES),
+    Expiretime = of_key("expiretime", 2, READ_FAST, "keyspace", |call| expiry::ttl(call, UnixSeconds)).on_primary(),
+    Fetch = of_key("fetch", -2, READ_FAST, "string", fill::fetch).on_primary(),
+    Fill = of_key("fill", -4, WRITE_MEMORY_FAST, "string", fill::fill).uses(WRITES),
+    Fillrelease = of_key("fillrelease", 3, WRITE_FAST, "string", fill::fillrelease).uses(WRITES),
+    Fillrenew = of_key("fillrenew", 4, WRITE_FAST, "string", fill::fillrenew).uses(WRITES),
+    Flushall = key("flushall", -1, WRITE, NO_KEYS, AllPartitions(keys::flushall, AllOk)).dangerous(),
+    Flushdb = key("flushdb", -1, WRITE, NO_KEYS, AllPartitions(keys::flushdb, AllOk)).dangerous(),
+    Get = of_key("get", 2, READ_FAST, "string", strings::get),
     Getbit = of_key("getbit", 3, READ_FAST, "bitmap", bits::getbit),
-    Getdel = string("getdel", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getdel)),
-    Getex = string("getex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getex)),
+    Getdel = of_key("getdel", 2, WRITE_FAST, "string", strings::getdel),
+    Getex = of_key("getex", -2, WRITE_FAST, "string", strings::getex),
     Getrange = of_key("getrange", 4, READ, "string", strings::getrange),
-    Getset = string("getset", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::getset)),
-    Hdel = of_key("hdel", -3, WRITE_FAST, "hash", hashes::hdel).uses(WRITES),
+    Getset = of_key("getset", 3, WRITE_MEMORY_FAST, "string", strings::getset),
+    Hdel = of_key("hdel", -3, WRITE_FAST, "hash", |call| elements::remove(call, Kind::Hash)).uses(WRITES),
     Hello = connection("hello", -1, HANDSHAKE, "connection"),
-    Hexists = of_key("hexists", 3, READ_FAST, "hash", hashes::hexists).uses(METADATA),
-    Hexpire = of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::hexpire).uses(WRITES),
-    Hexpireat = of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::hexpireat).uses(WRITES),
-    Hexpiretime = of_key("hexpiretime", -5, READ_FAST, "hash", field_expiry::hexpiretime),
+    Hexists = of_key("hexists", 3, READ_FAST, "hash", |call| elements::contains(call, Kind::Hash)).uses(METADATA),
+    Hexpire = of_key("hexpire", -6, WRITE_FAST, "hash", |call| field_expiry::expire(call, Seconds)).uses(WRITES),
+    Hexpireat =
+        of_key("hexpireat", -6, WRITE_FAST, "hash", |call| field_expiry::expire(call, UnixSeconds)).uses(WRITES),
+    Hexpiretime = of_key("hexpiretime", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, UnixSeconds)),
     Hget = of_key("hget", 3, READ_FAST, "hash", hashes::hget),
     Hgetall = of_key("hgetall", 2, READ, "hash", hashes::hgetall),
     Hgetdel = of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
@@ -845,58 +843,47 @@ commands![
     Hincrby = of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
     Hincrbyfloat = of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
     Hkeys = of_key("hkeys", 2, READ, "hash", hashes::hkeys),
-    Hlen = of_key("hlen", 2, READ_FAST, "hash", hashes::hlen).uses(METADATA),
+    Hlen = of_key("hlen", 2, READ_FAST, "hash", |call| elements::length(call, Kind::Hash)).uses(METADATA),
     Hmget = of_key("hmget", -3, READ_FAST, "hash", hashes::hmget),
     Hmset = of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::hmset).uses(WRITES),
     Hotkeys = parent("hotkeys", -2, "admin", HOTKEYS),
     Hpersist = of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::hpersist).uses(WRITES),
-    Hpexpire = of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::hpexpire).uses(WRITES),
-    Hpexpireat = of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::hpexpireat).uses(WRITES),
-    Hpexpiretime = of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::hpexpiretime),
-    Hpttl = of_key("hpttl", -5, READ_FAST, "hash", field_expiry::hpttl),
+    Hpexpire = of_key("hpexpire", -6, WRITE_FAST, "hash", |call| field_expiry::expire(call, Milliseconds)).uses(WRITES),
+    Hpexpireat =
+        of_key("hpexpireat", -6, WRITE_FAST, "hash", |call| field_expiry::expire(call, UnixMilliseconds)).uses(WRITES),
+    Hpexpiretime = of_key("hpexpiretime", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, UnixMilliseconds)),
+    Hpttl = of_key("hpttl", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, Milliseconds)),
     Hrandfield = of_key("hrandfield", -2, READ, "hash", hashes::hrandfield).costly(),
     Hscan = of_key("hscan", -3, READ, "hash", hashes::hscan).costly(),
     Hset = of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::hset).uses(WRITES),
     Hsetex = of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::hsetex).uses(WRITES),
     Hsetnx = of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::hsetnx).uses(WRITES),
     Hstrlen = of_key("hstrlen", 3, READ_FAST, "hash", hashes::hstrlen).uses(METADATA),
-    Httl = of_key("httl", -5, READ_FAST, "hash", field_expiry::httl),
+    Httl = of_key("httl", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, Seconds)),
     Hvals = of_key("hvals", 2, READ, "hash", hashes::hvals),
-    Incr = string("incr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr)),
-    Incrby = string("incrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrby)),
-    Incrbyfloat = string("incrbyfloat", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incrbyfloat)),
+    Incr = of_key("incr", 2, WRITE_MEMORY_FAST, "string", numbers::incr),
+    Incrby = of_key("incrby", 3, WRITE_MEMORY_FAST, "string", numbers::incrby),
+    Incrbyfloat = of_key("incrbyfloat", 3, WRITE_MEMORY_FAST, "string", numbers::incrbyfloat),
     Info = connection("info", -1, INFORMATION, "dangerous"),
-    Invalidate =
-        key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(fill::invalidate, ResponsePolicy::SumOfChanges))
-            .uses(WRITES)
-            .split_when_strict(),
-    Invalidateprefix = key(
-        "invalidateprefix",
-        2,
-        WRITE,
-        NO_KEYS,
-        RequestPolicy::AllPartitions(fill::invalidateprefix, ResponsePolicy::AllOk),
-    ),
-    Invalidatetag = key(
-        "invalidatetag",
-        2,
-        WRITE,
-        NO_KEYS,
-        RequestPolicy::AllPartitions(fill::invalidatetag, ResponsePolicy::AllOk)
-    ),
-    Keys = key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)).dangerous(),
+    Invalidate = key("invalidate", -2, WRITE, ALL_KEYS, EachKey(fill::invalidate, SumOfChanges))
+        .uses(WRITES)
+        .split_when_strict(),
+    Invalidateprefix = key("invalidateprefix", 2, WRITE, NO_KEYS, AllPartitions(fill::invalidateprefix, AllOk)),
+    Invalidatetag = key("invalidatetag", 2, WRITE, NO_KEYS, AllPartitions(fill::invalidatetag, AllOk)),
+    Keys = key("keys", 2, READ, NO_KEYS, Scan(scan::scan)).dangerous(),
     Latency = parent("latency", -2, "admin", LATENCY),
     Lindex = of_key("lindex", 3, READ, "list", lists::lindex),
     Linsert = of_key("linsert", 5, WRITE_MEMORY, "list", lists::linsert).costly().uses(WRITES),
-    Llen = of_key("llen", 2, READ_FAST, "list", lists::llen).uses(METADATA),
+    Llen = of_key("llen", 2, READ_FAST, "list", |call| elements::length(call, Kind::List)).uses(METADATA),
     Lmove = of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::lmove, CrossSlot::MoveItem)
         .uses_each(READS_AND_WRITES, WRITES)
         .moving(),
     Lmpop = of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::lmpop, CrossSlot::PopFirst),
-    Lpop = of_key("lpop", -2, WRITE_FAST, "list", lists::lpop),
+    Lpop = of_key("lpop", -2, WRITE_FAST, "list", |call| lists::pop(call, ListEnd::Left)),
     Lpos = of_key("lpos", -3, READ, "list", lists::lpos).costly(),
-    Lpush = of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::lpush).uses(WRITES),
-    Lpushx = of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::lpushx).uses(WRITES),
+    Lpush = of_key("lpush", -3, WRITE_MEMORY_FAST, "list", |call| lists::push_items(call, ListEnd::Left)).uses(WRITES),
+    Lpushx = of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", |call| lists::push_to_existing(call, ListEnd::Left))
+        .uses(WRITES),
     Lrange = of_key("lrange", 4, READ, "list", lists::lrange),
     Lrem = of_key("lrem", 4, WRITE, "list", lists::lrem).uses(WRITES),
     Lset = of_key("lset", 4, WRITE_MEMORY, "list", lists::lset).uses(WRITES),
@@ -904,11 +891,10 @@ commands![
     Memory = of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Combine)
         .uses(METADATA)
         .with_subcommands(MEMORY),
-    Mget = string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::mget, ResponsePolicy::InOrder)),
+    Mget = string("mget", -2, READ_FAST, ALL_KEYS, EachKey(strings::mget, InOrder)),
     Monitor = connection("monitor", 1, &["admin", "noscript", "loading", "stale"], "admin"),
-    Move = key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly().moving(),
-    Mset = string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::mset, ResponsePolicy::AllOk))
-        .uses(WRITES),
+    Move = of_key("move", 3, WRITE_FAST, "keyspace", keys::r#move).costly().moving(),
+    Mset = string("mset", -3, WRITE_MEMORY, PAIRS, EachKey(strings::mset, AllOk)).uses(WRITES),
     Msetex =
         of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::msetex, CrossSlot::SetAll).uses(WRITES),
     Msetnx = of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::msetnx, CrossSlot::SetAll).uses(WRITES),
@@ -916,34 +902,28 @@ commands![
     Object = of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine)
         .uses(METADATA)
         .with_subcommands(OBJECT),
-    Persist = key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
-    Pexpire = key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpire)).uses(WRITES),
-    Pexpireat = key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpireat)).uses(WRITES),
-    Pexpiretime = key("pexpiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pexpiretime)).on_primary(),
+    Persist = of_key("persist", 2, WRITE_FAST, "keyspace", expiry::persist).uses(WRITES),
+    Pexpire = of_key("pexpire", -3, WRITE_FAST, "keyspace", |call| expiry::expire(call, Milliseconds)).uses(WRITES),
+    Pexpireat =
+        of_key("pexpireat", -3, WRITE_FAST, "keyspace", |call| expiry::expire(call, UnixMilliseconds)).uses(WRITES),
+    Pexpiretime =
+        of_key("pexpiretime", 2, READ_FAST, "keyspace", |call| expiry::ttl(call, UnixMilliseconds)).on_primary(),
     Pfadd = of_key("pfadd", -2, WRITE_MEMORY_FAST, "hyperloglog", hyperloglog::pfadd).uses(WRITES),
     Pfcount = combine("pfcount", -2, READ, "hyperloglog", ALL_KEYS, hyperloglog::pfcount),
     Pfmerge = combine("pfmerge", -2, WRITE_MEMORY, "hyperloglog", ALL_KEYS, hyperloglog::pfmerge)
         .uses_each(READS_AND_WRITES, READS),
     Ping = connection("ping", -1, &["fast"], "connection"),
-    Prefetch = string(
-        "prefetch",
-        -2,
-        READ,
-        ALL_KEYS,
-        RequestPolicy::EachKey(fill::loader_steps::prefetch, ResponsePolicy::Sum)
-    )
-    .on_primary()
-    .split_when_strict(),
-    Psetex = string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::psetex)).uses(WRITES),
+    Prefetch = string("prefetch", -2, READ, ALL_KEYS, EachKey(fill::loader_steps::prefetch, Sum))
+        .on_primary()
+        .split_when_strict(),
+    Psetex = of_key("psetex", 4, WRITE_MEMORY, "string", |call| strings::setex(call, Milliseconds)).uses(WRITES),
     Psubscribe = subscribing("psubscribe"),
-    Pttl = key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::pttl)).on_primary(),
+    Pttl = of_key("pttl", 2, READ_FAST, "keyspace", |call| expiry::ttl(call, Milliseconds)).on_primary(),
     Publish = publishing("publish"),
     Pubsub = parent("pubsub", -2, "pubsub", PUBSUB),
     Punsubscribe = unsubscribing("punsubscribe"),
     Quit = connection("quit", -1, HANDSHAKE, "connection"),
-    Randomkey =
-        key("randomkey", 1, READ, NO_KEYS, RequestPolicy::AllPartitions(keys::randomkey, ResponsePolicy::Lowest))
-            .costly(),
+    Randomkey = key("randomkey", 1, READ, NO_KEYS, AllPartitions(keys::randomkey, Lowest)).costly(),
     Readonly = connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
     Readwrite = connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
     Rename = of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename)
@@ -955,33 +935,31 @@ commands![
         .uses_each(READS_AND_WRITES, WRITES)
         .moving(),
     Reset = connection("reset", 1, HANDSHAKE, "connection"),
-    Restore =
-        key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES).dangerous(),
+    Restore = of_key("restore", -4, WRITE_MEMORY, "keyspace", dump::restore).uses(WRITES).dangerous(),
     Role = connection("role", 1, &["noscript", "loading", "stale", "fast"], "admin"),
-    Rpop = of_key("rpop", -2, WRITE_FAST, "list", lists::rpop),
+    Rpop = of_key("rpop", -2, WRITE_FAST, "list", |call| lists::pop(call, ListEnd::Right)),
     Rpoplpush = of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::rpoplpush, CrossSlot::MoveItem)
         .uses_each(READS_AND_WRITES, WRITES)
         .moving(),
-    Rpush = of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::rpush).uses(WRITES),
-    Rpushx = of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::rpushx).uses(WRITES),
+    Rpush = of_key("rpush", -3, WRITE_MEMORY_FAST, "list", |call| lists::push_items(call, ListEnd::Right)).uses(WRITES),
+    Rpushx = of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", |call| lists::push_to_existing(call, ListEnd::Right))
+        .uses(WRITES),
     Sadd = of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::sadd).uses(WRITES),
-    Scan = key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
-    Scard = of_key("scard", 2, READ_FAST, "set", sets::scard).uses(METADATA),
+    Scan = key("scan", -2, &["readonly"], NO_KEYS, Scan(scan::scan)),
+    Scard = of_key("scard", 2, READ_FAST, "set", |call| elements::length(call, Kind::Set)).uses(METADATA),
     Script = parent("script", -2, "scripting", SCRIPT).in_steps(),
-    Sdiff = combine("sdiff", -2, READ, "set", ALL_KEYS, sets::sdiff),
-    Sdiffstore = combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sdiffstore),
+    Sdiff = combine("sdiff", -2, READ, "set", ALL_KEYS, |call| sets::reply(call, Difference)),
+    Sdiffstore = combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, |call| sets::store(call, Difference)),
     Select = connection("select", 2, &["loading", "stale", "fast"], "connection"),
-    Set = string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set))
-        .uses(WRITES)
-        .also_reads_if(strings::set_reads),
+    Set = of_key("set", -3, WRITE_MEMORY, "string", strings::set).uses(WRITES).also_reads_if(strings::set_reads),
     Setbit = of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::setbit).costly(),
-    Setex = string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::setex)).uses(WRITES),
-    Setnx = string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::setnx)).uses(WRITES),
+    Setex = of_key("setex", 4, WRITE_MEMORY, "string", |call| strings::setex(call, Seconds)).uses(WRITES),
+    Setnx = of_key("setnx", 3, WRITE_MEMORY_FAST, "string", strings::setnx).uses(WRITES),
     Setrange = of_key("setrange", 4, WRITE_MEMORY, "string", strings::setrange).costly().uses(WRITES),
-    Sinter = combine("sinter", -2, READ, "set", ALL_KEYS, sets::sinter),
+    Sinter = combine("sinter", -2, READ, "set", ALL_KEYS, |call| sets::reply(call, Intersection)),
     Sintercard = combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::sintercard),
-    Sinterstore = combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sinterstore),
-    Sismember = of_key("sismember", 3, READ_FAST, "set", sets::sismember).uses(METADATA),
+    Sinterstore = combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, |call| sets::store(call, Intersection)),
+    Sismember = of_key("sismember", 3, READ_FAST, "set", |call| elements::contains(call, Kind::Set)).uses(METADATA),
     Slowlog = parent("slowlog", -2, "admin", SLOWLOG),
     Smembers = of_key("smembers", 2, READ, "set", sets::smembers),
     Smismember = of_key("smismember", -3, READ_FAST, "set", sets::smismember),
@@ -991,48 +969,52 @@ commands![
     Spop = of_key("spop", -2, WRITE_FAST, "set", sets::spop),
     Spublish = publishing("spublish"),
     Srandmember = of_key("srandmember", -2, READ, "set", sets::srandmember).costly(),
-    Srem = of_key("srem", -3, WRITE_FAST, "set", sets::srem).uses(WRITES),
+    Srem = of_key("srem", -3, WRITE_FAST, "set", |call| elements::remove(call, Kind::Set)).uses(WRITES),
     Sscan = of_key("sscan", -3, READ, "set", sets::sscan).costly(),
     Ssubscribe = subscribing("ssubscribe"),
     Stats = connection("stats", -1, INFORMATION, "dangerous").of_olric(),
-    Strlen = string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::strlen)).uses(METADATA),
+    Strlen = of_key("strlen", 2, READ_FAST, "string", strings::strlen).uses(METADATA),
     Subscribe = subscribing("subscribe"),
     Substr = of_key("substr", 4, READ, "string", strings::getrange),
-    Sunion = combine("sunion", -2, READ, "set", ALL_KEYS, sets::sunion),
-    Sunionstore = combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::sunionstore),
+    Sunion = combine("sunion", -2, READ, "set", ALL_KEYS, |call| sets::reply(call, Union)),
+    Sunionstore = combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, |call| sets::store(call, Union)),
     Sunsubscribe = unsubscribing("sunsubscribe"),
     Time = connection("time", 1, &["loading", "stale", "fast"], ""),
-    Touch = key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum))
-        .uses(METADATA)
-        .on_primary(),
-    Ttl = key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)).on_primary(),
-    Type = key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)).uses(METADATA),
-    Unlink = key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges))
-        .uses(WRITES),
+    Touch = key("touch", -2, READ_FAST, ALL_KEYS, EachKey(keys::touch, Sum)).uses(METADATA).on_primary(),
+    Ttl = of_key("ttl", 2, READ_FAST, "keyspace", |call| expiry::ttl(call, Seconds)).on_primary(),
+    Type = of_key("type", 2, READ_FAST, "keyspace", keys::r#type).uses(METADATA),
+    Unlink = key("unlink", -2, WRITE_FAST, ALL_KEYS, EachKey(keys::del, SumOfChanges)).uses(WRITES),
     Unsubscribe = unsubscribing("unsubscribe"),
     Unwatch = connection("unwatch", 1, TRANSACTION, "transaction"),
     Wait = connection("wait", 3, &["blocking"], "connection"),
     Watch = watching("watch", keys::watch).uses(METADATA).split_when_strict().in_steps(),
     Zadd = of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zadd).uses(WRITES),
-    Zcard = of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::zcard).uses(METADATA),
-    Zcount = of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::zcount),
-    Zdiff = combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zdiff),
-    Zdiffstore =
-        combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zdiffstore),
+    Zcard = of_key("zcard", 2, READ_FAST, "sortedset", |call| elements::length(call, Kind::SortedSet)).uses(METADATA),
+    Zcount = of_key("zcount", 4, READ_FAST, "sortedset", |call| sorted_sets::count(call, RangeBy::Score)),
+    Zdiff =
+        combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, |call| combined_scores::reply(call, Difference)),
+    Zdiffstore = combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, |call| {
+        combined_scores::store(call, Difference)
+    }),
     Zincrby = of_key("zincrby", 4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::zincrby),
-    Zinter = combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zinter),
+    Zinter = combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, |call| {
+        combined_scores::reply(call, Intersection)
+    }),
     Zintercard = combine("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zintercard),
-    Zinterstore =
-        combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zinterstore),
-    Zlexcount = of_key("zlexcount", 4, READ_FAST, "sortedset", sorted_sets::zlexcount),
+    Zinterstore = combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, |call| {
+        combined_scores::store(call, Intersection)
+    }),
+    Zlexcount = of_key("zlexcount", 4, READ_FAST, "sortedset", |call| sorted_sets::count(call, RangeBy::Name)),
     Zmpop = of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::zmpop, CrossSlot::PopFirst),
     Zmscore = of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::zmscore),
-    Zpopmax = of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmax),
-    Zpopmin = of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::zpopmin),
+    Zpopmax = of_key("zpopmax", -2, WRITE_FAST, "sortedset", |call| sorted_sets::pop(call, Descending)),
+    Zpopmin = of_key("zpopmin", -2, WRITE_FAST, "sortedset", |call| sorted_sets::pop(call, Ascending)),
     Zrandmember = of_key("zrandmember", -2, READ, "sortedset", sorted_sets::zrandmember).costly(),
     Zrange = of_key("zrange", -4, READ, "sortedset", sorted_sets::zrange),
-    Zrangebylex = of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::zrangebylex),
-    Zrangebyscore = of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::zrangebyscore),
+    Zrangebylex =
+        of_key("zrangebylex", -4, READ, "sortedset", |call| sorted_sets::range(call, RangeBy::Name, Ascending)),
+    Zrangebyscore =
+        of_key("zrangebyscore", -4, READ, "sortedset", |call| sorted_sets::range(call, RangeBy::Score, Ascending)),
     Zrangestore = of_keys(
         "zrangestore",
         -5,
@@ -1044,20 +1026,27 @@ commands![
     )
     .costly()
     .uses_each(WRITES, READS),
-    Zrank = of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::zrank),
-    Zrem = of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::zrem).uses(WRITES),
-    Zremrangebylex = of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::zremrangebylex).uses(WRITES),
-    Zremrangebyrank = of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::zremrangebyrank).uses(WRITES),
-    Zremrangebyscore = of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::zremrangebyscore).uses(WRITES),
+    Zrank = of_key("zrank", -3, READ_FAST, "sortedset", |call| sorted_sets::rank(call, Ascending)),
+    Zrem = of_key("zrem", -3, WRITE_FAST, "sortedset", |call| elements::remove(call, Kind::SortedSet)).uses(WRITES),
+    Zremrangebylex =
+        of_key("zremrangebylex", 4, WRITE, "sortedset", |call| sorted_sets::remove(call, RangeBy::Name)).uses(WRITES),
+    Zremrangebyrank =
+        of_key("zremrangebyrank", 4, WRITE, "sortedset", |call| sorted_sets::remove(call, RangeBy::Rank)).uses(WRITES),
+    Zremrangebyscore =
+        of_key("zremrangebyscore", 4, WRITE, "sortedset", |call| sorted_sets::remove(call, RangeBy::Score))
+            .uses(WRITES),
     Zrevrange = of_key("zrevrange", -4, READ, "sortedset", sorted_sets::zrevrange),
-    Zrevrangebylex = of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::zrevrangebylex),
-    Zrevrangebyscore = of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::zrevrangebyscore),
-    Zrevrank = of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::zrevrank),
+    Zrevrangebylex =
+        of_key("zrevrangebylex", -4, READ, "sortedset", |call| sorted_sets::range(call, RangeBy::Name, Descending)),
+    Zrevrangebyscore =
+        of_key("zrevrangebyscore", -4, READ, "sortedset", |call| sorted_sets::range(call, RangeBy::Score, Descending)),
+    Zrevrank = of_key("zrevrank", -3, READ_FAST, "sortedset", |call| sorted_sets::rank(call, Descending)),
     Zscan = of_key("zscan", -3, READ, "sortedset", sorted_sets::zscan).costly(),
     Zscore = of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::zscore),
-    Zunion = combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::zunion),
-    Zunionstore =
-        combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::zunionstore),
+    Zunion = combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, |call| combined_scores::reply(call, Union)),
+    Zunionstore = combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, |call| {
+        combined_scores::store(call, Union)
+    }),
 ];
 
 #[cfg(test)]

@@ -122,17 +122,8 @@ fn parse(mut args: &Args<'_>, access: Access) -> Result<Vec<(Field, Operation)>,
 }
 
 /// `BITFIELD key [GET encoding offset | OVERFLOW WRAP | SAT | FAIL | SET encoding offset value | INCRBY encoding offset
-/// increment ...]`
-pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    run(call, Access::Write)
-}
-
-/// `BITFIELD_RO key [GET encoding offset ...]`
-pub(crate) fn bit_field_ro(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    run(call, Access::Read)
-}
-
-fn run(call: &mut CommandCall<'_, '_>, access: Access) -> CommandResult {
+/// increment ...]` and `BITFIELD_RO key [GET encoding offset ...]`
+pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>, access: Access) -> CommandResult {
     let key = call.arg(1);
     let operations = parse(&call.args[2..], access)?;
     let written = operations.iter().filter(|(_, operation)| !matches!(operation, Operation::Get));

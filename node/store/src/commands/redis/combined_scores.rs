@@ -124,43 +124,15 @@ impl Options {
     }
 }
 
-/// `ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(crate) fn zunion(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply(call, Combination::Union)
-}
-
-/// `ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(crate) fn zinter(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply(call, Combination::Intersection)
-}
-
-/// `ZDIFF numkeys key [key ...] [WITHSCORES]`
-pub(crate) fn zdiff(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply(call, Combination::Difference)
-}
-
-/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`
-pub(crate) fn zunionstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Union)
-}
-
-/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`
-pub(crate) fn zinterstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Intersection)
-}
-
-/// `ZDIFFSTORE destination numkeys key [key ...]`
-pub(crate) fn zdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Difference)
-}
-
 /// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(crate) fn zintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (scores, options) = combined(call, &call.args[1..], Combination::Intersection, ResultUse::Count)?;
     Ok(Reply::Integer(options.limit.unwrap_or(usize::MAX).min(scores.len()) as i64))
 }
 
-fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
+/// `ZUNION`, `ZINTER` and `ZDIFF`: `numkeys key [key ...] [WITHSCORES]`. The first two also take
+/// `[WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`.
+pub(crate) fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let (scores, options) = combined(call, &call.args[1..], how, ResultUse::Reply)?;
     let mut members: Vec<(&[u8], f64)> = scores.into_iter().collect();
     // The sort is stable, so members with the same score stay ordered by name.
@@ -172,7 +144,9 @@ fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     })
 }
 
-fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
+/// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`: `destination numkeys key [key ...]`. The first two also take
+/// `[WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`.
+pub(crate) fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let key = call.arg(1);
     let (scores, _) = combined(call, &call.args[2..], how, ResultUse::Store)?;
     let count = scores.len();

@@ -1,4 +1,5 @@
-//! Shared logic of the collection commands: removing elements, scanning inside a value, and picking random elements.
+//! Shared logic of the collection commands: counting, finding and removing elements, scanning inside a value, and
+//! picking random elements.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +61,24 @@ impl<'a> CommandCall<'a, '_> {
         self.outcome.work += *work.as_ref().unwrap_or(&MAX_WORK);
         work.map(drop)
     }
+}
+
+/// `HLEN`, `LLEN`, `SCARD` and `ZCARD`: `key`
+pub(crate) fn length(call: &mut CommandCall<'_, '_>, kind: Kind) -> CommandResult {
+    let found = call.read_collection(call.arg(1), kind)?;
+    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
+}
+
+/// `HEXISTS key field` and `SISMEMBER key member`
+pub(crate) fn contains(call: &mut CommandCall<'_, '_>, kind: Kind) -> CommandResult {
+    let name = call.arg(2);
+    let found = call.read_collection(call.arg(1), kind)?;
+    Ok(Reply::Integer(found.is_some_and(|elements| elements.get(name).is_some()).into()))
+}
+
+/// `HDEL`, `SREM` and `ZREM`: `key name [name ...]`
+pub(crate) fn remove(call: &mut CommandCall<'_, '_>, kind: Kind) -> CommandResult {
+    call.remove_elements(call.arg(1), kind, &call.args[2..]).map(Reply::Integer)
 }
 
 pub(super) fn bulk(bytes: &[u8]) -> Reply {

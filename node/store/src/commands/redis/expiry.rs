@@ -9,7 +9,7 @@ use super::set_options::TimeForm;
 use crate::{
     commands::{
         Args,
-        call::{CommandCall, CommandResult, StoredValue},
+        call::{CommandCall, CommandResult},
         errors,
     },
     resp::Reply,
@@ -24,27 +24,8 @@ pub(super) struct Conditions {
     order: Option<Ordering>,
 }
 
-/// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(crate) fn expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, TimeForm::Seconds)
-}
-
-/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, TimeForm::Milliseconds)
-}
-
-/// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
-pub(crate) fn expireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, TimeForm::UnixSeconds)
-}
-
-/// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
-pub(crate) fn pexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, TimeForm::UnixMilliseconds)
-}
-
-fn expire_at_time(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+/// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`: `key time [NX | XX | GT | LT]`
+pub(crate) fn expire(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     let conditions = Conditions::parse(&call.args[3..])?;
     let unix = form.to_unix(call.integer(2)?, call)?;
     let key = call.arg(1);
@@ -85,33 +66,17 @@ impl Conditions {
     }
 }
 
-/// `TTL key`
-pub(crate) fn ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| seconds(at.since(call.now()) as i64))))
-}
-
-/// `PTTL key`
-pub(crate) fn pttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| at.since(call.now()) as i64)))
-}
-
-/// `EXPIRETIME key`
-pub(crate) fn expiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| seconds(call.context.clock.to_unix(at)))))
-}
-
-/// `PEXPIRETIME key`
-pub(crate) fn pexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| call.context.clock.to_unix(at))))
-}
-
-/// Replies with a property of the key's deadline, -1 if it has none, or -2 if there is no such key.
-fn reply_deadline(
-    call: &mut CommandCall<'_, '_>,
-    property: impl Fn(&CommandCall<'_, '_>, &StoredValue) -> Option<i64>,
-) -> Reply {
-    let found = call.lookup_no_touch(call.arg(1));
-    Reply::Integer(found.map_or(-2, |found| property(call, &found).unwrap_or(-1)))
+/// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`: `key`. Replies with the key's deadline, -1 if it has none, or -2 if
+/// there is no such key.
+pub(crate) fn ttl(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+    let Some(found) = call.lookup_no_touch(call.arg(1)) else { return Ok(Reply::Integer(-2)) };
+    let Some(at) = found.expires else { return Ok(Reply::Integer(-1)) };
+    Ok(Reply::Integer(match form {
+        TimeForm::Seconds => seconds(at.since(call.now()) as i64),
+        TimeForm::Milliseconds => at.since(call.now()) as i64,
+        TimeForm::UnixSeconds => seconds(call.context.clock.to_unix(at)),
+        TimeForm::UnixMilliseconds => call.context.clock.to_unix(at),
+    }))
 }
 
 /// Rounds to the nearest second, as Redis does.

@@ -58,27 +58,8 @@ impl Life {
     }
 }
 
-/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS ...`
-pub(crate) fn hexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire(call, TimeForm::Seconds)
-}
-
-/// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS ...`
-pub(crate) fn hpexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire(call, TimeForm::Milliseconds)
-}
-
-/// `HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS ...`
-pub(crate) fn hexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire(call, TimeForm::UnixSeconds)
-}
-
-/// `HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS ...`
-pub(crate) fn hpexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire(call, TimeForm::UnixMilliseconds)
-}
-
-fn expire(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+/// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT` and `HPEXPIREAT`: `key time [NX | XX | GT | LT] FIELDS ...`
+pub(crate) fn expire(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     check_kind(call)?;
     let unix = parse_time(call.arg(2), form, call)?;
     let conditions = Conditions::parse(&call.args[3..4]).ok();
@@ -132,27 +113,8 @@ fn change_lives(call: &mut CommandCall<'_, '_>, names: &Args<'_>, change: impl F
     Ok(Reply::Array(replies))
 }
 
-/// `HTTL key FIELDS ...`
-pub(crate) fn httl(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply_deadlines(call, TimeForm::Seconds)
-}
-
-/// `HPTTL key FIELDS ...`
-pub(crate) fn hpttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply_deadlines(call, TimeForm::Milliseconds)
-}
-
-/// `HEXPIRETIME key FIELDS ...`
-pub(crate) fn hexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply_deadlines(call, TimeForm::UnixSeconds)
-}
-
-/// `HPEXPIRETIME key FIELDS ...`
-pub(crate) fn hpexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    reply_deadlines(call, TimeForm::UnixMilliseconds)
-}
-
-fn reply_deadlines(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+/// `HTTL`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`: `key FIELDS ...`
+pub(crate) fn ttl(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     let clock = call.context.clock;
     let args = call.args;
     let fields = call.read_collection(args[1], Kind::Hash)?;

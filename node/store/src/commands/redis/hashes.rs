@@ -106,30 +106,12 @@ pub(crate) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Hash, Shape::Values)
 }
 
-/// `HLEN key`
-pub(crate) fn hlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
-}
-
-/// `HEXISTS key field`
-pub(crate) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let name = call.arg(2);
-    let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(Reply::Integer(found.is_some_and(|fields| fields.get(name).is_some()).into()))
-}
-
 /// `HSTRLEN key field`
 pub(crate) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
     let field = found.and_then(|fields| fields.get(name));
     Ok(Reply::Integer(field.map_or(0, |field| field.data.len() as i64)))
-}
-
-/// `HDEL key field [field ...]`
-pub(crate) fn hdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.remove_elements(call.arg(1), Kind::Hash, &call.args[2..]).map(Reply::Integer)
 }
 
 /// The change that gives a field a new number. Unlike `HSET`, it keeps the field's deadline.

@@ -27,7 +27,7 @@ const MIDDLE: u64 = 1 << 63;
 const MAX_MOVED: usize = 50_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ListEnd {
+pub(crate) enum ListEnd {
     Left,
     Right,
 }
@@ -55,32 +55,14 @@ fn item(place: u64, data: &[u8]) -> Element<'_> {
     Element { name: &[], rank: Some(place), data }
 }
 
-/// `LPUSH key element [element ...]`
-pub(crate) fn lpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, ListEnd::Left)
-}
-
-/// `RPUSH key element [element ...]`
-pub(crate) fn rpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, ListEnd::Right)
-}
-
-/// `LPUSHX key element [element ...]`
-pub(crate) fn lpushx(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_to_existing(call, ListEnd::Left)
-}
-
-/// `RPUSHX key element [element ...]`
-pub(crate) fn rpushx(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_to_existing(call, ListEnd::Right)
-}
-
-fn push_to_existing(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+/// `LPUSHX` and `RPUSHX`: `key element [element ...]`
+pub(crate) fn push_to_existing(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let exists = call.collection_to_change(call.arg(1), Kind::List)?.is_some();
     if exists { push_items(call, end) } else { Ok(Reply::Integer(0)) }
 }
 
-fn push_items(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+/// `LPUSH` and `RPUSH`: `key element [element ...]`
+pub(crate) fn push_items(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.arg(1);
     let new = &call.args[2..];
     let found = call.collection_to_change(key, Kind::List)?;
@@ -107,17 +89,8 @@ fn append<'a>(
     call.edit(key, Kind::List, state, edits)
 }
 
-/// `LPOP key [count]`
-pub(crate) fn lpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, ListEnd::Left)
-}
-
-/// `RPOP key [count]`
-pub(crate) fn rpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, ListEnd::Right)
-}
-
-fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+/// `LPOP` and `RPOP`: `key [count]`
+pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.arg(1);
     if call.args.len() > 3 {
         return Err(errors::arity(call.name));
@@ -183,12 +156,6 @@ fn remove<'a>(
         call.edit(key, Kind::List, Some(state), edits)?;
     }
     Ok(())
-}
-
-/// `LLEN key`
-pub(crate) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.read_collection(call.arg(1), Kind::List)?;
-    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
 }
 
 /// Resolves an index as Redis does: -1 is the last item. Returns `None` if it is out of range.

@@ -58,7 +58,6 @@ impl LongDouble {
 
     /// The rounded sum, or none if it isn't finite.
     pub(crate) fn add(self, other: Self) -> Option<Self> {
-        let (Self::Finite { .. }, Self::Finite { .. }) = (self, other) else { return None };
         let (large, small) = if self.magnitude() >= other.magnitude() { (self, other) } else { (other, self) };
         let Self::Finite { negative, mantissa, exponent } = large else { return None };
         let Self::Finite { negative: small_negative, mantissa: small_mantissa, exponent: small_exponent } = small

@@ -4,7 +4,7 @@ pub(super) mod bit_fields;
 pub(super) mod bits;
 pub(super) mod combined_scores;
 pub(super) mod dump;
-mod elements;
+pub(super) mod elements;
 pub(super) mod expiry;
 pub(super) mod field_expiry;
 pub(super) mod hashes;

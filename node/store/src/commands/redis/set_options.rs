@@ -57,7 +57,7 @@ pub(crate) struct ExpireTime<'a> {
 
 /// How a command writes a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TimeForm {
+pub(crate) enum TimeForm {
     Seconds,
     Milliseconds,
     UnixSeconds,
@@ -117,8 +117,7 @@ impl<'a> Options<'a> {
     /// Parses the arguments after key and value. As in Redis, an option may be repeated, and the last occurrence wins.
     pub(crate) fn parse(mut args: &'a Args<'a>, taker: OptionsOf) -> Result<Self, Reply> {
         let mut options = Self::default();
-        while let Some((arg, rest)) = args.split_first() {
-            args = rest;
+        while let Some(arg) = args.split_off_first() {
             let name = arg.to_ascii_uppercase();
             match (&name[..], taker) {
                 (b"NX", OptionsOf::Set | OptionsOf::MSetEx) => options.only_if(Condition::Absent)?,
@@ -140,8 +139,7 @@ impl<'a> Options<'a> {
                 }
                 _ => {
                     let form = TimeForm::of_option(&name).ok_or_else(errors::syntax)?;
-                    let (&amount, rest) = args.split_first().ok_or_else(errors::syntax)?;
-                    args = rest;
+                    let amount = args.split_off_first().ok_or_else(errors::syntax)?;
                     options.expire(Expiry::At(ExpireTime { amount, form }))?;
                 }
             }

@@ -36,21 +36,9 @@ pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(added.len() as i64))
 }
 
-/// `SREM key member [member ...]`
-pub(crate) fn srem(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.remove_elements(call.arg(1), Kind::Set, &call.args[2..]).map(Reply::Integer)
-}
-
 /// `SMEMBERS key`
 pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Set, Shape::Members)
-}
-
-/// `SISMEMBER key member`
-pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let name = call.arg(2);
-    let found = call.read_collection(call.arg(1), Kind::Set)?;
-    Ok(Reply::Integer(found.is_some_and(|members| members.get(name).is_some()).into()))
 }
 
 /// `SMISMEMBER key member [member ...]`
@@ -59,12 +47,6 @@ pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::Set)?;
     let is_member = |name: &&[u8]| found.is_some_and(|members| members.get(name).is_some());
     Ok(Reply::Array(names.iter().map(|name| Reply::Integer(is_member(name).into())).collect()))
-}
-
-/// `SCARD key`
-pub(crate) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.read_collection(call.arg(1), Kind::Set)?;
-    Ok(Reply::Integer(found.map_or(0, CollectionView::len) as i64))
 }
 
 /// `SPOP key [count]`
@@ -102,7 +84,7 @@ pub(crate) fn sscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Combination {
+pub(crate) enum Combination {
     Union,
     Intersection,
     /// The first without the others.
@@ -132,36 +114,6 @@ impl Combination {
     }
 }
 
-/// `SUNION key [key ...]`
-pub(crate) fn sunion(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    combined(call, &call.args[1..], Combination::Union).map(|members| reply(&members))
-}
-
-/// `SINTER key [key ...]`
-pub(crate) fn sinter(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    combined(call, &call.args[1..], Combination::Intersection).map(|members| reply(&members))
-}
-
-/// `SDIFF key [key ...]`
-pub(crate) fn sdiff(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    combined(call, &call.args[1..], Combination::Difference).map(|members| reply(&members))
-}
-
-/// `SUNIONSTORE destination key [key ...]`
-pub(crate) fn sunionstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Union)
-}
-
-/// `SINTERSTORE destination key [key ...]`
-pub(crate) fn sinterstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Intersection)
-}
-
-/// `SDIFFSTORE destination key [key ...]`
-pub(crate) fn sdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    store(call, Combination::Difference)
-}
-
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(crate) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = integer::parse(call.arg(1)).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
@@ -181,8 +133,10 @@ pub(crate) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(if limit == 0 { common } else { common.min(limit) } as i64))
 }
 
-fn reply(members: &[&[u8]]) -> Reply {
-    Reply::Set(members.iter().copied().map(bulk).collect())
+/// `SUNION`, `SINTER` and `SDIFF`: `key [key ...]`
+pub(crate) fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
+    let members = combined(call, &call.args[1..], how)?;
+    Ok(Reply::Set(members.into_iter().map(bulk).collect()))
 }
 
 fn combined<'s, 'a>(
@@ -211,7 +165,8 @@ fn combined<'s, 'a>(
     })
 }
 
-fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
+/// `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`: `destination key [key ...]`
+pub(crate) fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let key = call.arg(1);
     let members = combined(call, &call.args[2..], how)?;
     let count = members.len();

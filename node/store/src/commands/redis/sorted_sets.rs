@@ -130,11 +130,6 @@ fn add(call: &mut CommandCall<'_, '_>, options: &AddOptions, scores: &[(f64, &[u
     })
 }
 
-/// `ZREM key member [member ...]`
-pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.remove_elements(call.arg(1), Kind::SortedSet, &call.args[2..]).map(Reply::Integer)
-}
-
 /// `ZSCORE key member`
 pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
@@ -153,22 +148,8 @@ pub(crate) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Array(names.iter().map(score).collect()))
 }
 
-/// `ZCARD key`
-pub(crate) fn zcard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(Reply::Integer(read(call)?.map_or(0, |members| members.len() as i64)))
-}
-
-/// `ZRANK key member [WITHSCORE]`
-pub(crate) fn zrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    position(call, Order::Ascending)
-}
-
-/// `ZREVRANK key member [WITHSCORE]`
-pub(crate) fn zrevrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    position(call, Order::Descending)
-}
-
-fn position(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
+/// `ZRANK` and `ZREVRANK`: `key member [WITHSCORE]`
+pub(crate) fn rank(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let with_score = match call.args.get(3..).unwrap_or_default() {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
@@ -238,6 +219,15 @@ impl<'a> Bound<'a> {
     }
 }
 
+/// The kind of values that limit a range.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum RangeBy {
+    #[default]
+    Rank,
+    Score,
+    Name,
+}
+
 /// The members of a range.
 enum Selection<'a> {
     Places { start: i64, stop: i64 },
@@ -245,17 +235,15 @@ enum Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    fn places(start: &[u8], stop: &[u8]) -> Result<Self, Reply> {
+    fn parse(first: &'a [u8], second: &'a [u8], by: RangeBy, order: Order) -> Result<Self, Reply> {
         let place = |arg| integer::parse(arg).ok_or_else(errors::not_an_integer);
-        Ok(Self::Places { start: place(start)?, stop: place(stop)? })
-    }
-
-    fn scores(min: &'a [u8], max: &'a [u8]) -> Result<Self, Reply> {
-        Ok(Self::Bounds { min: Bound::of_score(min)?, max: Bound::of_score(max)? })
-    }
-
-    fn names(min: &'a [u8], max: &'a [u8]) -> Result<Self, Reply> {
-        Ok(Self::Bounds { min: Bound::of_name(min)?, max: Bound::of_name(max)? })
+        // With REV the highest comes first.
+        let (min, max) = if order == Order::Descending { (second, first) } else { (first, second) };
+        Ok(match by {
+            RangeBy::Rank => Self::Places { start: place(first)?, stop: place(second)? },
+            RangeBy::Score => Self::Bounds { min: Bound::of_score(min)?, max: Bound::of_score(max)? },
+            RangeBy::Name => Self::Bounds { min: Bound::of_name(min)?, max: Bound::of_name(max)? },
+        })
     }
 
     /// Returns the selected indexes, which count from the lowest score whatever the `order`.
@@ -288,24 +276,18 @@ impl<'a> RangeQuery<'a> {
     /// The arguments of `ZRANGE` behind its key.
     fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let [first, second, options @ ..] = args else { return Err(errors::syntax()) };
-        let RangeOptions { bounds, order, limit, written_count, with_scores } = RangeOptions::parse(options)?;
+        let RangeOptions { by, order, limit, written_count, with_scores } = RangeOptions::parse(options)?;
         // Redis takes the count -1 for no `LIMIT`, and ignores the offset in a range of positions.
-        let limit = limit.filter(|_| bounds.is_some() || written_count != -1);
-        if limit.is_some() && bounds.is_none() {
+        let limit = limit.filter(|_| by != RangeBy::Rank || written_count != -1);
+        if limit.is_some() && by == RangeBy::Rank {
             return Err(Reply::error(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && bounds == Some(Bounds::Names) {
+        if with_scores && by == RangeBy::Name {
             return Err(Reply::error("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
-        // With REV the highest comes first.
-        let (min, max) = if order == Order::Descending { (second, first) } else { (first, second) };
-        let selection = match bounds {
-            Some(Bounds::Scores) => Selection::scores(min, max)?,
-            Some(Bounds::Names) => Selection::names(min, max)?,
-            None => Selection::places(first, second)?,
-        };
+        let selection = Selection::parse(first, second, by, order)?;
         Ok(Self { selection, order, limit, with_scores })
     }
 
@@ -332,7 +314,7 @@ impl<'a> RangeQuery<'a> {
 /// The options after a range.
 #[derive(Default)]
 struct RangeOptions {
-    bounds: Option<Bounds>,
+    by: RangeBy,
     order: Order,
     limit: Option<(usize, usize)>,
     /// The count of `LIMIT` as in the request, where `limit` doesn't tell negative counts apart.
@@ -346,9 +328,9 @@ impl RangeOptions {
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             match &arg.to_ascii_lowercase()[..] {
-                b"byscore" | b"bylex" if options.bounds.is_some() => return Err(errors::syntax()),
-                b"byscore" => options.bounds = Some(Bounds::Scores),
-                b"bylex" => options.bounds = Some(Bounds::Names),
+                b"byscore" | b"bylex" if options.by != RangeBy::Rank => return Err(errors::syntax()),
+                b"byscore" => options.by = RangeBy::Score,
+                b"bylex" => options.by = RangeBy::Name,
                 b"rev" if options.order == Order::Descending => return Err(errors::syntax()),
                 b"rev" => options.order = Order::Descending,
                 b"withscores" => options.with_scores = true,
@@ -401,78 +383,31 @@ pub(crate) fn zrevrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(errors::syntax());
     }
     let with_scores = !options.is_empty();
-    let selection = Selection::places(call.arg(2), call.arg(3))?;
+    let selection = Selection::parse(call.arg(2), call.arg(3), RangeBy::Rank, Order::Descending)?;
     RangeQuery { selection, order: Order::Descending, limit: None, with_scores }.reply(call)
 }
 
-/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Ascending, Bounds::Scores)
-}
-
-/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(crate) fn zrevrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Descending, Bounds::Scores)
-}
-
-/// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(crate) fn zrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Ascending, Bounds::Names)
-}
-
-/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(crate) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, Order::Descending, Bounds::Names)
-}
-
-/// The kind of values that limit a range.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Bounds {
-    Scores,
-    Names,
-}
-
-fn bounded(call: &mut CommandCall<'_, '_>, order: Order, bounds: Bounds) -> CommandResult {
+/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]` and `ZRANGEBYLEX key min max [LIMIT offset count]`.
+/// `ZREVRANGEBYSCORE` and `ZREVRANGEBYLEX` take `max` before `min`.
+pub(crate) fn range(call: &mut CommandCall<'_, '_>, by: RangeBy, order: Order) -> CommandResult {
     let options = RangeOptions::parse(&call.args[4..])?;
-    let is_by_name = bounds == Bounds::Names;
-    let select = if is_by_name { Selection::names } else { Selection::scores };
-    if options.bounds.is_some() || options.order == Order::Descending || options.with_scores && is_by_name {
+    if options.by != RangeBy::Rank || options.order == Order::Descending || options.with_scores && by == RangeBy::Name {
         return Err(errors::syntax());
     }
     let RangeOptions { limit, with_scores, .. } = options;
-    let first = call.arg(2);
-    let second = call.arg(3);
-    let selection = if order == Order::Descending { select(second, first)? } else { select(first, second)? };
+    let selection = Selection::parse(call.arg(2), call.arg(3), by, order)?;
     RangeQuery { selection, order, limit, with_scores }.reply(call)
 }
 
-/// `ZCOUNT key min max`
-pub(crate) fn zcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let selection = Selection::scores(call.arg(2), call.arg(3))?;
+/// `ZCOUNT` and `ZLEXCOUNT`: `key min max`
+pub(crate) fn count(call: &mut CommandCall<'_, '_>, by: RangeBy) -> CommandResult {
+    let selection = Selection::parse(call.arg(2), call.arg(3), by, Order::Ascending)?;
     Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
 }
 
-/// `ZLEXCOUNT key min max`
-pub(crate) fn zlexcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let selection = Selection::names(call.arg(2), call.arg(3))?;
-    Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
-}
-
-/// `ZREMRANGEBYRANK key start stop`
-pub(crate) fn zremrangebyrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let selection = Selection::places(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
-}
-
-/// `ZREMRANGEBYSCORE key min max`
-pub(crate) fn zremrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let selection = Selection::scores(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
-}
-
-/// `ZREMRANGEBYLEX key min max`
-pub(crate) fn zremrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let selection = Selection::names(call.arg(2), call.arg(3))?;
+/// `ZREMRANGEBYRANK key start stop`, `ZREMRANGEBYSCORE key min max` and `ZREMRANGEBYLEX key min max`
+pub(crate) fn remove(call: &mut CommandCall<'_, '_>, by: RangeBy) -> CommandResult {
+    let selection = Selection::parse(call.arg(2), call.arg(3), by, Order::Ascending)?;
     remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
@@ -497,17 +432,8 @@ fn remove_range<'a>(
     Ok(count as i64)
 }
 
-/// `ZPOPMIN key [count]`
-pub(crate) fn zpopmin(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, Order::Ascending)
-}
-
-/// `ZPOPMAX key [count]`
-pub(crate) fn zpopmax(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, Order::Descending)
-}
-
-fn pop(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
+/// `ZPOPMIN` and `ZPOPMAX`: `key [count]`
+pub(crate) fn pop(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let count = parse_pop_count(call.args)?;
     let popped = take(call, call.arg(1), order, count.unwrap_or(1))?;
     if count.is_some() {

@@ -124,17 +124,8 @@ pub(crate) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(absent.into()))
 }
 
-/// `SETEX key seconds value`
-pub(crate) fn setex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    set_with_ttl(call, TimeForm::Seconds)
-}
-
-/// `PSETEX key milliseconds value`
-pub(crate) fn psetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    set_with_ttl(call, TimeForm::Milliseconds)
-}
-
-fn set_with_ttl(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+/// `SETEX key seconds value` and `PSETEX key milliseconds value`
+pub(crate) fn setex(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     let unix = ExpireTime { amount: call.arg(2), form }.to_unix(call)?;
     set_until(call, call.arg(1), call.arg(3), unix);
     Ok(Reply::OK)
