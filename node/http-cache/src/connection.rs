@@ -41,7 +41,7 @@ pub async fn serve_connection(
             let client = upgrade::on(&mut request);
             let mut response = proxy.respond(request, permits).await;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                *tunnel.lock() = Some(Tunnel { client, origin: upgrade::on(&mut response) });
+                *tunnel.lock() = Some((client, upgrade::on(&mut response)));
             }
             Ok::<_, Infallible>(response)
         })
@@ -49,8 +49,8 @@ pub async fn serve_connection(
     if let Err(error) = server().serve_connection(TokioIo::new(stream), service).with_upgrades().await {
         return tracing::debug!(%error, "an HTTP connection failed");
     }
-    let Some(tunnel) = tunnel.lock().take() else { return };
-    if let Err(error) = tunnel.run().await {
+    let Some((client, origin)) = tunnel.lock().take() else { return };
+    if let Err(error) = run_tunnel(client, origin).await {
         tracing::debug!(%error, "an upgraded HTTP connection failed");
     }
 }
@@ -68,15 +68,8 @@ fn server() -> http1::Builder {
     server
 }
 
-struct Tunnel {
-    client: OnUpgrade,
-    origin: OnUpgrade,
-}
-
-impl Tunnel {
-    async fn run(self) -> Result<(), Error> {
-        let (client, origin) = tokio::try_join!(self.client, self.origin)?;
-        copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(origin)).await?;
-        Ok(())
-    }
+async fn run_tunnel(client: OnUpgrade, origin: OnUpgrade) -> Result<(), Error> {
+    let (client, origin) = tokio::try_join!(client, origin)?;
+    copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(origin)).await?;
+    Ok(())
 }

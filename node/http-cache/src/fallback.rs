@@ -73,12 +73,8 @@ impl FallbackCache {
 
 impl Storage for FallbackCache {
     fn get(&self, key: Bytes) -> StorageResult<'_, Option<Bytes>> {
-        let value = match self.0.get(&key) {
-            Some(FallbackResponse { content: Content::Value(value), expires }) if expires > Instant::now() => {
-                Some(value)
-            }
-            _ => None,
-        };
+        let live = self.0.get(&key).filter(|entry| entry.expires > Instant::now());
+        let value = if let Some(Content::Value(value)) = live.map(|entry| entry.content) { Some(value) } else { None };
         future::ok(value).boxed()
     }
 

@@ -62,7 +62,7 @@ impl Proxy {
 
     /// Requests sent to the origin.
     pub fn origin_requests(&self) -> u64 {
-        self.upstream.sent_requests()
+        self.upstream.sent.load(Ordering::Relaxed)
     }
 
     /// Returns the counters for `/_stats`.

@@ -1,6 +1,6 @@
 //! The value of a response's key.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::freshness::Freshness;
@@ -50,10 +50,7 @@ impl Stored {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::new();
-        bytes.put_u8(FORMAT_VERSION);
         // Serializing fails only for maps with non-string keys.
-        bytes.put_slice(&serde_json::to_vec(self).unwrap_or_default());
-        bytes.freeze()
+        [vec![FORMAT_VERSION], serde_json::to_vec(self).unwrap_or_default()].concat().into()
     }
 }

@@ -54,7 +54,7 @@ pub(crate) struct Upstream {
     pub(crate) warm_caches: Vec<Arc<OtherCache>>,
     pub(crate) connect_failures: Mutex<ConnectFailures>,
     origin: Origin,
-    sent: AtomicU64,
+    pub(crate) sent: AtomicU64,
 }
 
 impl Upstream {
@@ -76,10 +76,6 @@ impl Upstream {
 
     pub(crate) fn url(&self) -> &BaseUrl {
         &self.origin.url
-    }
-
-    pub(crate) fn sent_requests(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
     }
 
     /// Whether the origin has capacity for a request that no client depends on.

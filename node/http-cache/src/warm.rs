@@ -15,7 +15,7 @@ use hyper::{
 use mizuya_settings::Origin as Settings;
 use tokio::sync::Semaphore;
 
-use super::origin::{BufferedBody, Origin, only};
+use super::origin::{BufferedBody, Error, Origin, only};
 
 /// Marks a request as a prefetch, for which no client waits.
 pub(crate) const PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
@@ -36,10 +36,9 @@ pub(crate) struct OtherCache {
 impl OtherCache {
     /// Returns `None`, and logs why, if the URL is unusable.
     pub(crate) fn new(url: &str, settings: &Settings) -> Option<Arc<Self>> {
-        let origin = Origin::new(url, settings);
-        let origin = origin
-            .inspect_err(|error| tracing::error!(%error, origin = settings.name, "warmCaches: cannot use an address"))
-            .ok()?;
+        let report =
+            |error: &Error| tracing::error!(%error, origin = settings.name, "warmCaches: cannot use an address");
+        let origin = Origin::new(url, settings).inspect_err(report).ok()?;
         Some(Arc::new(Self {
             origin,
             waiting: Arc::new(Semaphore::new(MOST_WAITING)),

@@ -299,9 +299,7 @@ impl Connection {
                     }
                     RedisResult::Ok(connection)
                 };
-                timeout(CONNECT_TIMEOUT, connected)
-                    .await
-                    .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+                timeout(CONNECT_TIMEOUT, connected).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
             }
             .boxed()
         };

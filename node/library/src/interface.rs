@@ -85,8 +85,7 @@ impl Stats {
     /// assert_eq!(stats.hit_ratio(), Some(0.75));
     /// ```
     pub fn hit_ratio(&self) -> Option<f64> {
-        let reads = self.hits + self.misses;
-        (reads > 0).then(|| self.hits as f64 / reads as f64)
+        mizuya_wire::stats::hit_ratio(self.hits, self.misses)
     }
 }
 

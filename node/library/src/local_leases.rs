@@ -27,7 +27,6 @@ const MAP: &str = "leases";
 
 pub(crate) struct LocalLeases {
     store: Store,
-    map: Bytes,
     rules: Rules,
     fills: FillBudget,
     samples: Samples,
@@ -41,7 +40,6 @@ impl LocalLeases {
         let max_concurrent_fills = Rules::new(&settings.maps, &settings.dmap_name).max_concurrent_fills();
         Self {
             store: Store::new(rand::random()),
-            map: Bytes::from_static(MAP.as_bytes()),
             rules: Rules::new(&[MapSettings { max_concurrent_fills, ..MapSettings::default() }], MAP),
             fills: FillBudget::default(),
             samples: Samples::default(),
@@ -79,7 +77,7 @@ impl LocalLeases {
             clock: Clock { now: Millis(now), wall: now },
             random: rand::random(),
             database: Database::default(),
-            default_map: &self.map,
+            default_map: &Bytes::from_static(MAP.as_bytes()),
             max_value: MAX_VALUE_BYTES,
             max_collection: MAX_VALUE_BYTES,
             hint: None,

@@ -44,10 +44,8 @@ impl Authority {
         let key = KeyPair::from_pem(&String::from_utf8_lossy(key)).map_err(|_| Error::NoKey(CA_KEY))?;
         let mut certificates = Certificate::all(bundle, CA_CERTIFICATE)?.into_iter();
         let certificate = certificates.find(|certificate| certificate.public_key == key.public_key_raw());
-        Ok(Self {
-            key,
-            certificate: certificate.ok_or(Error::KeyMismatch { key: CA_KEY, certificate: CA_CERTIFICATE })?,
-        })
+        let mismatch = Error::KeyMismatch { key: CA_KEY, certificate: CA_CERTIFICATE };
+        Ok(Self { key, certificate: certificate.ok_or(mismatch)? })
     }
 
     pub fn certificate(&self) -> &Certificate {

@@ -34,16 +34,14 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     bit.set("arshift", shift(|number, by| number >> by)?)?;
     bit.set("rol", shift(i32::rotate_left)?)?;
     bit.set("ror", shift(i32::rotate_right)?)?;
-    bit.set(
-        "tohex",
-        lua.create_function(|_, (number, digits): (f64, Option<f64>)| {
-            let digits = digits.unwrap_or(8.0) as i32;
-            let width = digits.unsigned_abs().min(8) as usize;
-            let text = format!("{:08x}", wrapped(number));
-            let text = &text[8 - width..];
-            Ok(if digits < 0 { text.to_uppercase() } else { text.to_owned() })
-        })?,
-    )?;
+    let to_hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
+        let digits = digits.unwrap_or(8.0) as i32;
+        let width = digits.unsigned_abs().min(8) as usize;
+        let text = format!("{:08x}", wrapped(number));
+        let text = &text[8 - width..];
+        Ok(if digits < 0 { text.to_uppercase() } else { text.to_owned() })
+    };
+    bit.set("tohex", lua.create_function(to_hex)?)?;
     Ok(bit)
 }
 

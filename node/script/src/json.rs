@@ -1,6 +1,6 @@
 //! The library `cjson`.
 
-use std::{cell::Cell, fmt::Write, rc::Rc};
+use std::{cell::Cell, rc::Rc};
 
 use mlua::{Lua, Table, Value};
 
@@ -38,23 +38,17 @@ pub(crate) fn library(lua: &Lua, options: &Rc<Options>) -> mlua::Result<Table> {
     cjson.set("_NAME", "cjson")?;
     cjson.set("_VERSION", "2.1.0")?;
     let chosen = options.clone();
-    cjson.set(
-        "encode",
-        lua.create_function(move |lua, value: Value| {
-            let mut text = Vec::new();
-            encode(&value, &chosen, 1, &mut text)?;
-            lua.create_string(text)
-        })?,
-    )?;
+    let to_json = move |lua: &Lua, value: Value| {
+        let mut text = Vec::new();
+        encode(&value, &chosen, 1, &mut text)?;
+        lua.create_string(text)
+    };
+    cjson.set("encode", lua.create_function(to_json)?)?;
     let chosen = options.clone();
-    cjson.set(
-        "decode",
-        lua.create_function(move |lua, text: mlua::LuaString| {
-            let text = text.as_bytes();
-            let mut parser = Parser { lua, text: &text, at: 0, depth: chosen.decode_depth.get(), watch: &chosen.watch };
-            parser.document()
-        })?,
-    )?;
+    let from_json = move |lua: &Lua, text: mlua::LuaString| {
+        Parser { lua, text: &text.as_bytes(), at: 0, depth: chosen.decode_depth.get(), watch: &chosen.watch }.document()
+    };
+    cjson.set("decode", lua.create_function(from_json)?)?;
     let chosen = options.clone();
     let sparse = move |_: &Lua, (convert, ratio, safe): (Option<bool>, Option<f64>, Option<f64>)| {
         let (old_convert, old_ratio, old_safe) = chosen.sparse.get();
@@ -120,10 +114,9 @@ fn encode(value: &Value, options: &Options, depth: usize, out: &mut Vec<u8>) -> 
 
 fn encode_object(table: &Table, options: &Options, depth: usize, out: &mut Vec<u8>) -> mlua::Result<()> {
     out.push(b'{');
-    let mut is_first = true;
-    for pair in table.pairs::<Value, Value>() {
+    for (index, pair) in table.pairs::<Value, Value>().enumerate() {
         let (key, value) = pair?;
-        if !std::mem::take(&mut is_first) {
+        if index > 0 {
             out.push(b',');
         }
         match key {
@@ -174,11 +167,7 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
             10 => out.extend_from_slice(b"\\n"),
             12 => out.extend_from_slice(b"\\f"),
             13 => out.extend_from_slice(b"\\r"),
-            0..32 | 127 => {
-                let mut escaped = String::new();
-                let _ = write!(escaped, "\\u{byte:04x}");
-                out.extend_from_slice(escaped.as_bytes());
-            }
+            0..32 | 127 => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
             _ => out.push(*byte),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, Table, Value};
+use mlua::{Error, Lua, LuaString, Table, Value};
 
 use crate::{
     bits::Items,
@@ -39,7 +39,7 @@ fn items(format: &[u8], mut each: impl FnMut(Item, bool, usize) -> mlua::Result<
         at += digits;
         // Redis has the same limit (CVE-2020-14147). It keeps sums of sizes from overflowing.
         if digits > 0 && number.is_none_or(|number| i32::try_from(number).is_err()) {
-            return Err(mlua::Error::runtime("integral size overflow"));
+            return Err(Error::runtime("integral size overflow"));
         }
         let integer = |bytes: usize, is_signed| Item::Integer { bytes, is_signed };
         let item = match kind {
@@ -52,29 +52,22 @@ fn items(format: &[u8], mut each: impl FnMut(Item, bool, usize) -> mlua::Result<
             b's' => Item::Text,
             b'c' => Item::Fixed(number.unwrap_or(1)),
             b'x' => Item::Padding,
-            b'<' => {
-                is_little = true;
-                continue;
-            }
-            b'>' => {
-                is_little = false;
+            b'<' | b'>' => {
+                is_little = *kind == b'<';
                 continue;
             }
             b' ' | b'=' => continue,
             b'!' => {
                 align = number.unwrap_or(8);
                 if !align.is_power_of_two() {
-                    return Err(mlua::Error::runtime("alignment is not a power of 2"));
+                    return Err(Error::runtime("alignment is not a power of 2"));
                 }
                 continue;
             }
-            _ => return Err(mlua::Error::runtime(format!("invalid format option '{}'", kind.escape_ascii()))),
+            _ => return Err(Error::runtime(format!("invalid format option '{}'", kind.escape_ascii()))),
         };
         if matches!(item, Item::Integer { bytes, .. } if bytes == 0 || bytes > MAX_INTEGER) {
-            return Err(mlua::Error::runtime(format!(
-                "integral size {} is larger than limit of 32",
-                number.unwrap_or(0)
-            )));
+            return Err(Error::runtime(format!("integral size {} is larger than limit of 32", number.unwrap_or(0))));
         }
         each(item, is_little, align)?;
     }
@@ -103,33 +96,26 @@ fn gap(item: Item, at: usize, align: usize) -> usize {
 pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let watch = watch.clone();
-    library.set(
-        "pack",
-        lua.create_function(move |lua, (format, values): (mlua::LuaString, Items)| {
-            let packed = pack(&format.as_bytes(), &values, &watch)?;
-            lua.create_string(packed)
-        })?,
-    )?;
-    library.set(
-        "unpack",
-        lua.create_function(|lua, (format, data, position): (mlua::LuaString, mlua::LuaString, Option<usize>)| {
-            unpack(lua, &format.as_bytes(), &data.as_bytes(), position.unwrap_or(1).saturating_sub(1))
-        })?,
-    )?;
-    library.set(
-        "size",
-        lua.create_function(|_, format: mlua::LuaString| {
-            let mut total = 0;
-            items(&format.as_bytes(), |item, _, align| {
-                if matches!(item, Item::Text | Item::Fixed(0)) {
-                    return Err(mlua::Error::runtime("variable-size format in 'size'"));
-                }
-                total += gap(item, total, align) + size(item);
-                Ok(())
-            })?;
-            Ok(total)
-        })?,
-    )?;
+    let pack = move |lua: &Lua, (format, values): (LuaString, Items)| {
+        lua.create_string(pack(&format.as_bytes(), &values, &watch)?)
+    };
+    library.set("pack", lua.create_function(pack)?)?;
+    let unpack = |lua: &Lua, (format, data, position): (LuaString, LuaString, Option<usize>)| {
+        unpack(lua, &format.as_bytes(), &data.as_bytes(), position.unwrap_or(1).saturating_sub(1))
+    };
+    library.set("unpack", lua.create_function(unpack)?)?;
+    let total_size = |_: &Lua, format: LuaString| {
+        let mut total = 0;
+        items(&format.as_bytes(), |item, _, align| {
+            if matches!(item, Item::Text | Item::Fixed(0)) {
+                return Err(Error::runtime("variable-size format in 'size'"));
+            }
+            total += gap(item, total, align) + size(item);
+            Ok(())
+        })?;
+        Ok(total)
+    };
+    library.set("size", lua.create_function(total_size)?)?;
     Ok(library)
 }
 
@@ -143,18 +129,14 @@ fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
             out.push(0);
             return Ok(());
         }
-        let value = values.next().ok_or_else(|| mlua::Error::runtime("bad argument to 'pack' (no value)"))?;
+        let value = values.next().ok_or_else(|| Error::runtime("bad argument to 'pack' (no value)"))?;
+        let not_a_number =
+            || Error::runtime(format!("bad argument to 'pack' (number expected, got {})", value.type_name()));
         let number = || match value {
             Value::Integer(number) => Ok(*number as f64),
             Value::Number(number) => Ok(*number),
-            Value::String(text) => {
-                let number = text.to_str().ok().and_then(|text| text.parse().ok());
-                number.ok_or_else(|| mlua::Error::runtime("bad argument to 'pack' (number expected, got string)"))
-            }
-            other => {
-                let text = format!("bad argument to 'pack' (number expected, got {})", other.type_name());
-                Err(mlua::Error::runtime(text))
-            }
+            Value::String(text) => text.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(not_a_number),
+            _ => Err(not_a_number()),
         };
         let mut put = |mut bytes: Vec<u8>| {
             if !is_little {
@@ -172,26 +154,24 @@ fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
             Item::Float => put((number()? as f32).to_le_bytes().to_vec()),
             Item::Double => put(number()?.to_le_bytes().to_vec()),
             Item::Text | Item::Fixed(_) => {
-                let text = match value {
+                let mut text = match value {
                     Value::String(text) => text.as_bytes().to_vec(),
                     Value::Integer(_) | Value::Number(_) => {
                         let mut digits = Digits::new();
                         write_number(number()?, &mut digits);
                         digits.into_vec()
                     }
-                    _ => return Err(mlua::Error::runtime("bad argument to 'pack' (string expected)")),
+                    _ => return Err(Error::runtime("bad argument to 'pack' (string expected)")),
                 };
                 match item {
                     Item::Fixed(length) if length > text.len() => {
-                        return Err(mlua::Error::runtime("bad argument to 'pack' (string too short)"));
+                        return Err(Error::runtime("bad argument to 'pack' (string too short)"));
                     }
-                    Item::Fixed(length) if length > 0 => out.extend_from_slice(&text[..length]),
-                    Item::Fixed(_) => out.extend_from_slice(&text),
-                    _ => {
-                        out.extend_from_slice(&text);
-                        out.push(0);
-                    }
+                    Item::Fixed(0) => {}
+                    Item::Fixed(length) => text.truncate(length),
+                    _ => text.push(0),
                 }
+                out.extend(text);
             }
             Item::Padding => {}
         }
@@ -203,13 +183,13 @@ fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
 /// Returns the values, and the position after them.
 fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<Items> {
     let mut values = Items::new();
-    let too_short = || mlua::Error::runtime("bad argument #2 to 'unpack' (data string too short)");
+    let too_short = || Error::runtime("bad argument #2 to 'unpack' (data string too short)");
     items(format, |item, is_little, align| {
         at += gap(item, at, align);
         if let Item::Text = item {
             let rest = data.get(at..).ok_or_else(too_short)?;
             let length = rest.iter().position(|byte| *byte == 0);
-            let length = length.ok_or_else(|| mlua::Error::runtime("unfinished string in data"))?;
+            let length = length.ok_or_else(|| Error::runtime("unfinished string in data"))?;
             add_result(&mut values, Value::String(lua.create_string(&rest[..length])?))?;
             at += length + 1;
             return Ok(());
@@ -218,34 +198,30 @@ fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<
             // The preceding number is the length.
             Item::Fixed(0) => match values.pop() {
                 Some(Value::Number(length)) if length >= 0.0 => length as usize,
-                _ => return Err(mlua::Error::runtime("format 'c0' needs a previous size")),
+                _ => return Err(Error::runtime("format 'c0' needs a previous size")),
             },
             item => size(item),
         };
         let mut bytes = at.checked_add(length).and_then(|end| data.get(at..end)).ok_or_else(too_short)?.to_vec();
         at += length;
         if let Item::Fixed(_) = item {
-            add_result(&mut values, Value::String(lua.create_string(bytes)?))?;
-            return Ok(());
+            return add_result(&mut values, Value::String(lua.create_string(bytes)?));
         }
         if !is_little {
             bytes.reverse();
         }
         let low: [u8; 8] = std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
-        match item {
+        let number = match item {
             Item::Integer { bytes: length, is_signed: true } => {
                 let unused = 64 - 8 * length.min(8) as u32;
-                add_result(&mut values, Value::Number(((u64::from_le_bytes(low) << unused) as i64 >> unused) as f64))?;
+                ((u64::from_le_bytes(low) << unused) as i64 >> unused) as f64
             }
-            Item::Integer { .. } => add_result(&mut values, Value::Number(u64::from_le_bytes(low) as f64))?,
-            Item::Float => {
-                let [a, b, c, d, ..] = low;
-                add_result(&mut values, Value::Number(f32::from_le_bytes([a, b, c, d]).into()))?;
-            }
-            Item::Double => add_result(&mut values, Value::Number(f64::from_le_bytes(low)))?,
-            _ => {}
-        }
-        Ok(())
+            Item::Integer { .. } => u64::from_le_bytes(low) as f64,
+            Item::Float => f32::from_bits(u64::from_le_bytes(low) as u32).into(),
+            Item::Double => f64::from_le_bytes(low),
+            _ => return Ok(()),
+        };
+        add_result(&mut values, Value::Number(number))
     })?;
     add_result(&mut values, Value::Number((at + 1) as f64))?;
     Ok(values)

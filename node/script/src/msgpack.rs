@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, Table, Value};
+use mlua::{Lua, LuaString, Table, Value};
 
 use crate::{bits::Items, limits::Watch, values::add_result};
 
@@ -12,49 +12,35 @@ const MAX_DEPTH: usize = 16;
 pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     let cmsgpack = lua.create_table()?;
     let timed = watch.clone();
-    cmsgpack.set(
-        "pack",
-        lua.create_function(move |lua, values: Items| {
-            if values.is_empty() {
-                return Err(mlua::Error::runtime("bad argument #0 to 'pack' (MessagePack pack needs input.)"));
-            }
-            let mut packed = Vec::new();
-            for value in values.iter() {
-                pack(value, 0, &mut packed, &timed)?;
-            }
-            lua.create_string(packed)
-        })?,
-    )?;
+    let pack_all = move |lua: &Lua, values: Items| {
+        if values.is_empty() {
+            return Err(mlua::Error::runtime("bad argument #0 to 'pack' (MessagePack pack needs input.)"));
+        }
+        let mut packed = Vec::new();
+        for value in values.iter() {
+            pack(value, 0, &mut packed, &timed)?;
+        }
+        lua.create_string(packed)
+    };
+    cmsgpack.set("pack", lua.create_function(pack_all)?)?;
     let timed = watch.clone();
-    cmsgpack.set(
-        "unpack",
-        lua.create_function(move |lua, text: mlua::LuaString| Ok(unpack_some(lua, &timed, &text, 0, usize::MAX)?.0))?,
-    )?;
+    let unpack = move |lua: &Lua, text: LuaString| Ok(unpack_some(lua, &timed, &text, 0, usize::MAX)?.0);
+    cmsgpack.set("unpack", lua.create_function(unpack)?)?;
     let timed = watch.clone();
-    cmsgpack.set(
-        "unpack_one",
-        lua.create_function(move |lua, (text, offset): (mlua::LuaString, Option<usize>)| {
-            unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), 1)
-        })?,
-    )?;
+    let unpack_one = move |lua: &Lua, (text, offset): (LuaString, Option<usize>)| {
+        unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), 1)
+    };
+    cmsgpack.set("unpack_one", lua.create_function(unpack_one)?)?;
     let timed = watch.clone();
-    cmsgpack.set(
-        "unpack_limit",
-        lua.create_function(move |lua, (text, limit, offset): (mlua::LuaString, usize, Option<usize>)| {
-            unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), limit)
-        })?,
-    )?;
+    let unpack_limit = move |lua: &Lua, (text, limit, offset): (LuaString, usize, Option<usize>)| {
+        unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), limit)
+    };
+    cmsgpack.set("unpack_limit", lua.create_function(unpack_limit)?)?;
     Ok(cmsgpack)
 }
 
 /// Unpacks up to `limit` values. The first result is the offset of the next value, or -1 at the end of the input.
-fn unpack_with_offset(
-    lua: &Lua,
-    watch: &Watch,
-    text: &mlua::LuaString,
-    from: usize,
-    limit: usize,
-) -> mlua::Result<Items> {
+fn unpack_with_offset(lua: &Lua, watch: &Watch, text: &LuaString, from: usize, limit: usize) -> mlua::Result<Items> {
     let (mut values, next) = unpack_some(lua, watch, text, from, limit)?;
     values.insert(0, Value::Number(next.map_or(-1.0, |next| next as f64)));
     Ok(values)
@@ -63,7 +49,7 @@ fn unpack_with_offset(
 fn unpack_some(
     lua: &Lua,
     watch: &Watch,
-    text: &mlua::LuaString,
+    text: &LuaString,
     from: usize,
     limit: usize,
 ) -> mlua::Result<(Items, Option<usize>)> {
@@ -204,22 +190,10 @@ impl Reader<'_> {
             0xcb => Value::Number(f64::from_bits(self.unsigned(8)?)),
             0xcc..=0xcf => Value::Number(self.unsigned(1 << (kind - 0xcc))? as f64),
             0xd0..=0xd3 => self.signed(1 << (kind - 0xd0))?,
-            0xc4..=0xc6 => {
-                let length = self.unsigned(1 << (kind - 0xc4))?;
-                self.string(length as usize)?
-            }
-            0xd9..=0xdb => {
-                let length = self.unsigned(1 << (kind - 0xd9))?;
-                self.string(length as usize)?
-            }
-            0xdc | 0xdd => {
-                let length = self.unsigned(2 << (kind - 0xdc))?;
-                self.list(length, depth)?
-            }
-            0xde | 0xdf => {
-                let length = self.unsigned(2 << (kind - 0xde))?;
-                self.map(length, depth)?
-            }
+            0xc4..=0xc6 => self.unsigned(1 << (kind - 0xc4)).and_then(|length| self.string(length as usize))?,
+            0xd9..=0xdb => self.unsigned(1 << (kind - 0xd9)).and_then(|length| self.string(length as usize))?,
+            0xdc | 0xdd => self.unsigned(2 << (kind - 0xdc)).and_then(|length| self.list(length, depth))?,
+            0xde | 0xdf => self.unsigned(2 << (kind - 0xde)).and_then(|length| self.map(length, depth))?,
             _ => return Err(mlua::Error::runtime("Bad data format in input.")),
         })
     }

@@ -4,7 +4,7 @@
 use std::{cell::Cell, ops::Range, rc::Rc};
 
 use memchr::memmem;
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Error, Lua, LuaString, Table, Value};
 
 use crate::{bits::Items, limits::Watch};
 
@@ -72,10 +72,6 @@ fn first_place(init: Option<f64>, length: usize) -> usize {
     usize::try_from(init - 1).unwrap_or(0).min(length)
 }
 
-fn failure(text: &str) -> mlua::Error {
-    mlua::Error::runtime(text)
-}
-
 #[derive(Clone, Copy)]
 enum Length {
     /// The capture is not closed yet.
@@ -136,7 +132,7 @@ impl<'a> Matcher<'a> {
     /// Matches the pattern from index `pattern` against the text from `at`, and returns the end of the match.
     fn matched(&mut self, at: usize, pattern: usize) -> mlua::Result<Option<usize>> {
         if self.depth == MAX_DEPTH {
-            return Err(failure("pattern too complex"));
+            return Err(Error::runtime("pattern too complex"));
         }
         self.depth += 1;
         let end = self.match_parts(at, pattern);
@@ -162,7 +158,7 @@ impl<'a> Matcher<'a> {
                 (Some(b'%'), Some(b'f')) => {
                     let set = pattern + 2;
                     if self.pattern.get(set) != Some(&b'[') {
-                        return Err(failure("missing '[' after '%f' in pattern"));
+                        return Err(Error::runtime("missing '[' after '%f' in pattern"));
                     }
                     let end = self.class_end(set)?;
                     let before = if at == 0 { 0 } else { self.text[at - 1] };
@@ -230,7 +226,7 @@ impl<'a> Matcher<'a> {
 
     fn open_capture(&mut self, at: usize, pattern: usize, length: Length) -> mlua::Result<Option<usize>> {
         if self.captures.len() == MAX_CAPTURES {
-            return Err(failure("too many captures"));
+            return Err(Error::runtime("too many captures"));
         }
         let number = self.captures.len();
         self.captures.push(Capture { start: at, length });
@@ -243,7 +239,7 @@ impl<'a> Matcher<'a> {
 
     fn close_capture(&mut self, at: usize, pattern: usize) -> mlua::Result<Option<usize>> {
         let open = self.captures.iter().rposition(|capture| matches!(capture.length, Length::Open));
-        let open = open.ok_or_else(|| failure("invalid pattern capture"))?;
+        let open = open.ok_or_else(|| Error::runtime("invalid pattern capture"))?;
         self.captures[open].length = Length::Bytes(at - self.captures[open].start);
         let end = self.matched(at, pattern)?;
         if end.is_none() {
@@ -255,11 +251,10 @@ impl<'a> Matcher<'a> {
     /// Matches a back-reference such as `%1`, and returns the end of the match.
     fn same_as_capture(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
         let capture = usize::from(digit).checked_sub(usize::from(b'1')).and_then(|number| self.captures.get(number));
-        let Some(&Capture { start, length }) = capture else { return Err(failure("invalid capture index")) };
-        match length {
-            Length::Open => Err(failure("invalid capture index")),
-            Length::Position => Ok(None),
-            Length::Bytes(length) => {
+        match capture {
+            None | Some(Capture { length: Length::Open, .. }) => Err(Error::runtime("invalid capture index")),
+            Some(Capture { length: Length::Position, .. }) => Ok(None),
+            Some(&Capture { start, length: Length::Bytes(length) }) => {
                 self.count_steps(length)?;
                 Ok(self.text[at..].starts_with(&self.text[start..start + length]).then_some(at + length))
             }
@@ -269,7 +264,7 @@ impl<'a> Matcher<'a> {
     /// Matches a balanced pair such as `%b()`, and returns the end of the match.
     fn balanced(&mut self, at: usize, pattern: usize) -> mlua::Result<Option<usize>> {
         let Some([open, close]) = self.pattern.get(pattern..pattern + 2) else {
-            return Err(failure("unbalanced pattern"));
+            return Err(Error::runtime("unbalanced pattern"));
         };
         if self.text.get(at) != Some(open) {
             return Ok(None);
@@ -294,13 +289,13 @@ impl<'a> Matcher<'a> {
     /// Returns the end of the class that begins at `start`: `a`, `%a`, `.` or `[a-z]`.
     fn class_end(&self, start: usize) -> mlua::Result<usize> {
         match self.pattern[start] {
-            b'%' if start + 1 == self.pattern.len() => Err(failure("malformed pattern (ends with '%')")),
+            b'%' if start + 1 == self.pattern.len() => Err(Error::runtime("malformed pattern (ends with '%')")),
             b'%' => Ok(start + 2),
             b'[' => {
                 let mut at = start + 1 + usize::from(self.pattern.get(start + 1) == Some(&b'^'));
                 // A `]` in the first position is a literal member of the set.
                 loop {
-                    let byte = self.pattern.get(at).ok_or_else(|| failure("malformed pattern (missing ']')"))?;
+                    let byte = self.pattern.get(at).ok_or_else(|| Error::runtime("malformed pattern (missing ']')"))?;
                     at += if *byte == b'%' && at + 1 < self.pattern.len() { 2 } else { 1 };
                     if self.pattern.get(at) == Some(&b']') {
                         self.count_steps(at - start)?;
@@ -327,11 +322,10 @@ impl<'a> Matcher<'a> {
     fn is_in_set(&self, byte: u8, set: Range<usize>) -> bool {
         // The caller's next step checks the time.
         self.steps.set(self.steps.get() + set.len());
-        let mut members = &self.pattern[set.start + 1..set.end - 1];
-        let is_negated = members.first() == Some(&b'^');
-        if is_negated {
-            members = &members[1..];
-        }
+        let (is_negated, mut members) = match &self.pattern[set.start + 1..set.end - 1] {
+            [b'^', members @ ..] => (true, members),
+            members => (false, members),
+        };
         while let [first, rest @ ..] = members {
             let (is_member, rest) = match (first, rest) {
                 (b'%', [class, rest @ ..]) => (is_in_class(byte, *class), rest),
@@ -352,7 +346,7 @@ impl<'a> Matcher<'a> {
             return Ok([Value::String(lua.create_string(&self.text[found])?)].into_iter().collect());
         }
         let value = |capture: &Capture| match capture.length {
-            Length::Open => Err(failure("unfinished capture")),
+            Length::Open => Err(Error::runtime("unfinished capture")),
             Length::Position => Ok(Value::Number((capture.start + 1) as f64)),
             Length::Bytes(length) => {
                 lua.create_string(&self.text[capture.start..capture.start + length]).map(Value::String)

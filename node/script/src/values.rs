@@ -166,14 +166,7 @@ pub(crate) fn write_number(number: f64, out: &mut Digits) {
 /// Formats a number like C's `%.{digits}g`.
 pub(crate) fn shortest_g(number: f64, digits: usize) -> String {
     if !number.is_finite() {
-        return if number.is_nan() {
-            "nan"
-        } else if number > 0.0 {
-            "inf"
-        } else {
-            "-inf"
-        }
-        .to_owned();
+        return number.to_string().to_lowercase();
     }
     if number == 0.0 {
         return "0".to_owned();

@@ -66,12 +66,9 @@ impl Settings {
         let tuning = tuning.into_iter().filter(|(_, value)| value.is_some());
         let networks = (is_node && self.clients.pod_networks.is_some() && !self.clients.redis_cluster)
             .then(|| "clients.pod_networks has no effect without clients.redis_cluster; set that, or remove it".into());
-        unused
-            .chain(networks)
-            .chain(
-                tuning.map(|(name, _)| format!("{name} has no effect: the cache tunes this automatically; remove it")),
-            )
-            .collect()
+        let tuning =
+            tuning.map(|(name, _)| format!("{name} has no effect: the cache tunes this automatically; remove it"));
+        unused.chain(networks).chain(tuning).collect()
     }
 
     /// Returns the top-level settings that differ from those of `other`, in alphabetical order.

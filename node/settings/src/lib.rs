@@ -75,8 +75,9 @@ const MIN_MAX_MEMORY: u64 = 64 << 10;
 const MAX_UNKNOWN: usize = 1024;
 
 /// How a node runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Mode {
     /// Standalone, with an admission policy.
     Single,
@@ -114,8 +115,9 @@ pub enum Isolation {
 }
 
 /// Which copies of a key answer reads (rules H1 to H10, reads from replicas).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "kebab-case")]
 pub enum ReadFrom {
     /// Only the primary.
     #[default]
@@ -132,8 +134,9 @@ impl ReadFrom {
 }
 
 /// Which entries a node evicts when its memory is full.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::EnumString)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Eviction {
     /// LRU or LFU, whichever currently causes fewer misses.
     #[default]
@@ -351,19 +354,19 @@ pub struct Auth {
 }
 
 impl Auth {
-    fn check(&self) -> Result<(), SettingsError> {
+    fn check(&self) -> Result<(), String> {
         let mut default_may_run_commands = self.permissions.is_empty();
         for (user, rules) in &self.permissions {
-            let rules = permissions::parse(user, rules)
-                .map_err(|error| SettingsError::Invalid(format!("auth.permissions: {user}: {error}")))?;
+            let rules =
+                permissions::parse(user, rules).map_err(|error| format!("auth.permissions: {user}: {error}"))?;
             default_may_run_commands |= user == DEFAULT_USER && permissions::allow_any_command(&rules);
         }
         if self.anonymous && !default_may_run_commands {
-            return Err(SettingsError::Invalid(
+            return Err(
                 "auth.permissions: clients without a password are the user default, who may run no command; give \
                  default rules such as '~* &* +@all', or require a password"
                     .to_owned(),
-            ));
+            );
         }
         Ok(())
     }
@@ -456,22 +459,22 @@ impl ClientLimits {
         }
     }
 
-    fn check(&self) -> Result<(), SettingsError> {
-        self.keyspace_flags()?;
+    fn check(&self) -> Result<(), String> {
+        self.keyspace_flags().map_err(|error| error.to_string())?;
         if self.max_connections == 0 {
-            return Err(SettingsError::Invalid("clients.max_connections: 0 would refuse every client".to_owned()));
+            return Err("clients.max_connections: 0 would refuse every client".to_owned());
         }
         for (name, address) in [("announce", &self.announce), ("service", &self.service)] {
             if let Some(address) = address.as_ref().filter(|address| !is_host_and_port(address)) {
-                return Err(SettingsError::Invalid(format!(
+                return Err(format!(
                     "clients.{name}: '{address}' is not a host with a port; use a value such as cache.example.com:3320"
-                )));
+                ));
             }
         }
         match self.commands_per_second.iter().find(|(_, rate)| **rate == 0) {
-            Some((user, _)) => Err(SettingsError::Invalid(format!(
+            Some((user, _)) => Err(format!(
                 "clients.commands_per_second: {user}: 0 would block this user; remove its password instead"
-            ))),
+            )),
             None => Ok(()),
         }
     }
@@ -510,16 +513,6 @@ pub struct Single {
     /// Without effect; accepted for compatibility.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buffer_items: Option<u64>,
-}
-
-impl Single {
-    fn check(&self) -> Result<(), SettingsError> {
-        if self.max_cost == Some(0) {
-            let text = "max_cost: 0 would store nothing; give a size such as 100Mi, or use mode disabled";
-            return Err(SettingsError::Invalid(text.to_owned()));
-        }
-        Ok(())
-    }
 }
 
 impl Default for Settings {
@@ -645,82 +638,79 @@ impl Settings {
 
     /// Validates the settings. Returns warnings about valid ones.
     pub fn check(&self) -> Result<Vec<String>, SettingsError> {
-        let invalid = |text: String| Err(SettingsError::Invalid(text));
+        self.validate().map_err(SettingsError::Invalid)
+    }
+
+    fn validate(&self) -> Result<Vec<String>, String> {
+        let client_port = self.client_address().port();
         if self.version == 0 {
-            return invalid(format!("version: 0 is not a valid format version; use {FORMAT_VERSION}"));
+            return Err(format!("version: 0 is not a valid format version; use {FORMAT_VERSION}"));
         }
-        if self.client_address().port() == 0 || self.client_address().port() > u16::MAX - GOSSIP_PORT_OFFSET {
-            return invalid(format!(
-                "bind_addr: port {} leaves no room for the gossip port (port + 2); choose a lower one",
-                self.client_address().port()
+        let http_port = self.http_addr.port();
+        if client_port == 0 || client_port > u16::MAX - GOSSIP_PORT_OFFSET {
+            return Err(format!(
+                "bind_addr: port {client_port} leaves no room for the gossip port (port + 2); choose a lower one"
             ));
         }
-        if [self.client_address().port(), self.gossip_port()].contains(&self.http_addr.port()) {
-            return invalid(format!(
-                "http_addr: port {} is the client or gossip port; choose another",
-                self.http_addr.port()
-            ));
+        if [client_port, self.gossip_port()].contains(&http_port) {
+            return Err(format!("http_addr: port {http_port} is the client or gossip port; choose another"));
         }
         if !(1..=16_384).contains(&self.partitions) {
-            return invalid(format!("partitions: {} must be between 1 and 16384", self.partitions));
+            return Err(format!("partitions: {} must be between 1 and 16384", self.partitions));
         }
         if self.peers.len() > MAX_PEERS {
-            return invalid(format!("peers: {} entries are too many; list at most {MAX_PEERS}", self.peers.len()));
+            return Err(format!("peers: {} entries are too many; list at most {MAX_PEERS}", self.peers.len()));
         }
         if let Some(size) = self.former_size.filter(|size| !(1..=self.peers.len()).contains(&(*size as usize))) {
-            return invalid(format!("former_size: {size} must be between 1 and the number of peers"));
+            return Err(format!("former_size: {size} must be between 1 and the number of peers"));
         }
         if !self.addresses.is_empty() && !self.peers.is_empty() {
-            return invalid(
-                "addresses: can't be combined with peers; a client sets addresses, and a member sets peers".to_owned(),
+            return Err(
+                "addresses: can't be combined with peers; a client sets addresses, and a member sets peers".to_owned()
             );
         }
         if self.replica_count == 0 || self.replica_count > 16 {
-            return invalid(format!("replica_count: {} must be between 1 and 16", self.replica_count));
+            return Err(format!("replica_count: {} must be between 1 and 16", self.replica_count));
         }
         for (name, quorum) in [("read_quorum", self.read_quorum), ("write_quorum", self.write_quorum)] {
             if quorum == 0 || quorum > self.replica_count {
-                return invalid(format!(
-                    "{name}: {quorum} must be between 1 and replica_count ({})",
-                    self.replica_count
-                ));
+                return Err(format!("{name}: {quorum} must be between 1 and replica_count ({})", self.replica_count));
             }
         }
         let has_plain_replicas = self.replica_count > 1 && self.read_quorum == 1 && self.near_cache_ttl.is_zero();
         if self.read_from == ReadFrom::Nearest && !has_plain_replicas {
-            return invalid(
-                "read_from: nearest needs a replica_count above 1, a read_quorum of 1, and no near_cache_ttl"
-                    .to_owned(),
-            );
+            return Err("read_from: nearest needs a replica_count above 1, a read_quorum of 1, and no near_cache_ttl"
+                .to_owned());
         }
         if self.sizing.window < Duration::from_secs(1) {
-            return invalid(format!("sizing.window: {} ms must be at least 1s", self.sizing.window.as_millis()));
+            return Err(format!("sizing.window: {} ms must be at least 1s", self.sizing.window.as_millis()));
         }
         if self.near_cache_ttl > MAX_NEAR_CACHE_TTL {
-            return invalid(format!(
+            return Err(format!(
                 "near_cache_ttl: {} ms must be at most {} ms; 0 for none",
                 self.near_cache_ttl.as_millis(),
                 MAX_NEAR_CACHE_TTL.as_millis()
             ));
         }
         if let Some(bytes) = self.max_memory.filter(|bytes| *bytes < MIN_MAX_MEMORY) {
-            return invalid(format!("max_memory: {bytes} bytes hold almost nothing; add a unit, as in 512Mi"));
+            return Err(format!("max_memory: {bytes} bytes hold almost nothing; add a unit, as in 512Mi"));
         }
         self.auth.check()?;
-        self.single.check()?;
+        if self.single.max_cost == Some(0) {
+            return Err("max_cost: 0 would store nothing; give a size such as 100Mi, or use mode disabled".to_owned());
+        }
         self.clients.check()?;
         map_settings::check(&self.maps, &self.dmap_name)?;
-        let taken = [self.client_address().port(), self.gossip_port(), self.http_addr.port()];
-        origin::check(&self.origins, &taken)?;
+        origin::check(&self.origins, &[client_port, self.gossip_port(), http_port])?;
         if let Some(loads) = &self.loads {
             if !loads.public && (self.auth.dir.is_none() || self.auth.anonymous) {
-                return Err(SettingsError::Invalid(
+                return Err(
                     "loads: every client could read these tables without a password; set auth without anonymous \
                      clients, or public: true"
                         .to_owned(),
-                ));
+                );
             }
-            loads.check()?;
+            loads.check().map_err(|problem| format!("loads: {problem}"))?;
         }
         let mut warnings = self.check_peers()?;
         if self.mode == Mode::Ha && !self.peers.is_empty() {
@@ -734,18 +724,13 @@ impl Settings {
         Ok(warnings)
     }
 
-    fn check_peers(&self) -> Result<Vec<String>, SettingsError> {
+    fn check_peers(&self) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
         for peer in &self.peers {
-            let port = peer
-                .rsplit_once(':')
-                .filter(|(host, _)| !host.is_empty())
-                .and_then(|(_, port)| port.parse::<u16>().ok());
-            match port {
+            let address = peer.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+            match address.and_then(|(_, port)| port.parse::<u16>().ok()) {
                 None => {
-                    return Err(SettingsError::Invalid(format!(
-                        "peers: '{peer}' must be host:port with the gossip port"
-                    )));
+                    return Err(format!("peers: '{peer}' must be host:port with the gossip port"));
                 }
                 Some(port) if port == self.client_address().port() => warnings.push(format!(
                     "peers: '{peer}' names the client port {port}; peers are reached on the gossip port {} (client \

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{SettingsError, duration, is_default};
+use super::{duration, is_default};
 use crate::invalidation::KeyTemplate;
 
 /// Maximum length of [`Loads::rows`]. Each `GET` is matched against all entries.
@@ -148,42 +148,35 @@ impl Loads {
         (self.max_connections as usize / members.max(1)).max(1)
     }
 
-    pub(super) fn check(&self) -> Result<(), SettingsError> {
-        let invalid = |text: String| Err(SettingsError::Invalid(format!("loads: {text}")));
+    pub(super) fn check(&self) -> Result<(), String> {
         if self.database_dir.is_empty() {
-            return invalid("database_dir: set it to the directory that contains the file 'uri'".to_owned());
+            return Err("database_dir: set it to the directory that contains the file 'uri'".to_owned());
         }
         if !(1..=MAX_CONNECTIONS).contains(&self.max_connections) {
-            return invalid(format!(
-                "max_connections: {} must be between 1 and {MAX_CONNECTIONS}",
-                self.max_connections
-            ));
+            return Err(format!("max_connections: {} must be between 1 and {MAX_CONNECTIONS}", self.max_connections));
         }
         if !self.max_age.is_zero() && self.max_age < MIN_MAX_AGE {
-            return invalid(format!(
-                "max_age: {} ms must be at least 1s; leave it out for none",
-                self.max_age.as_millis()
-            ));
+            return Err(format!("max_age: {} ms must be at least 1s; leave it out for none", self.max_age.as_millis()));
         }
         if !(1..=MAX_ROW_KEYS).contains(&self.rows.len()) {
-            return invalid(format!("rows: list between 1 and {MAX_ROW_KEYS}"));
+            return Err(format!("rows: list between 1 and {MAX_ROW_KEYS}"));
         }
         for (number, Rows { key, table, columns, ttl }) in self.rows.iter().enumerate() {
             if let Some(other) = self.rows[..number].iter().find(|other| other.key.overlaps(key)) {
-                return invalid(format!(
+                return Err(format!(
                     "rows: one key could match '{}' and '{key}'; give them different prefixes",
                     other.key
                 ));
             }
             if table.is_empty() {
-                return invalid(format!("rows: '{key}': name the table, such as public.users"));
+                return Err(format!("rows: '{key}': name the table, such as public.users"));
             }
             let is_repeated = |(at, column): (usize, &String)| columns[..at].contains(column);
             if !(1..=MAX_COLUMNS).contains(&columns.len()) || columns.iter().enumerate().any(is_repeated) {
-                return invalid(format!("rows: '{key}': list between 1 and {MAX_COLUMNS} columns, each once"));
+                return Err(format!("rows: '{key}': list between 1 and {MAX_COLUMNS} columns, each once"));
             }
             if ttl.is_zero() || *ttl > MAX_TTL {
-                return invalid(format!("rows: '{key}': ttl must be above 0 and at most 366 days"));
+                return Err(format!("rows: '{key}': ttl must be above 0 and at most 366 days"));
             }
         }
         Ok(())

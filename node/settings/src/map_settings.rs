@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{SettingsError, deserialize_bytes, duration, is_default};
+use super::{deserialize_bytes, duration, is_default};
 
 /// Duration of a fill lease if neither `FETCH … LEASE` nor a rule sets it.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
@@ -129,69 +129,68 @@ pub struct Drill {
     pub delay: Duration,
 }
 
-pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), SettingsError> {
-    let invalid = |text: String| Err(SettingsError::Invalid(text));
+pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), String> {
     let name_of = |map: &MapSettings| map.name.clone().unwrap_or_else(|| default_map.to_owned());
     for (number, map) in maps.iter().enumerate() {
         let name = name_of(map);
         // Users of Redis don't know that their keys are in a map.
         let of_map = if name == default_map { String::new() } else { format!("map {name}: ") };
         if maps[..number].iter().any(|other| name_of(other) == name) {
-            return invalid(format!("maps: {name} is listed twice; put all of its rules into one entry"));
+            return Err(format!("maps: {name} is listed twice; put all of its rules into one entry"));
         }
         if map.default_ttl > LONGEST {
-            return invalid(format!("{of_map}default_ttl: use at most 366 days, or none"));
+            return Err(format!("{of_map}default_ttl: use at most 366 days, or none"));
         }
         if map.max_concurrent_fills > MAX_FILLS {
-            return invalid(format!("{of_map}max_concurrent_fills: use at most {MAX_FILLS}, or none"));
+            return Err(format!("{of_map}max_concurrent_fills: use at most {MAX_FILLS}, or none"));
         }
         if map.max_concurrent_fills > 0 && name != default_map {
-            return invalid(format!("{of_map}max_concurrent_fills works for Redis clients only"));
+            return Err(format!("{of_map}max_concurrent_fills works for Redis clients only"));
         }
         for (number, rule) in map.rules.iter().enumerate() {
             let prefix = &rule.prefix;
             if map.rules[..number].iter().any(|other| other.prefix == *prefix && other.database == rule.database) {
-                return invalid(format!("{of_map}rules: the prefix '{prefix}' has two rules; merge them"));
+                return Err(format!("{of_map}rules: the prefix '{prefix}' has two rules; merge them"));
             }
             if rule.database.is_some_and(|database| database > 15 || name != default_map) {
-                return invalid(format!(
+                return Err(format!(
                     "{of_map}rules: '{prefix}': database must be 0 to 15, and works for Redis clients only"
                 ));
             }
             if let Some((start, _)) = prefix.split_once('*') {
-                return invalid(format!(
+                return Err(format!(
                     "{of_map}rules: the prefix '{prefix}' is not a glob pattern: '*' works only at its end, as in \
                      '{start}*'"
                 ));
             }
             if !(rule.serve_stale + rule.fill_window + rule.fill_timeout).is_zero() && name != default_map {
-                return invalid(format!(
+                return Err(format!(
                     "{of_map}rules: serve_stale, fill_window and fill_timeout work for Redis clients only"
                 ));
             }
             if rule.fill_timeout > MAX_LEASE {
-                return invalid(format!("{of_map}rules: '{prefix}': fill_timeout must be at most 1h"));
+                return Err(format!("{of_map}rules: '{prefix}': fill_timeout must be at most 1h"));
             }
             if rule.jitter > 90 {
-                return invalid(format!("{of_map}rules: '{prefix}': jitter: {} % must be at most 90 %", rule.jitter));
+                return Err(format!("{of_map}rules: '{prefix}': jitter: {} % must be at most 90 %", rule.jitter));
             }
             if rule.enabled_percent.is_some_and(|percent| percent > 100) {
-                return invalid(format!("{of_map}rules: '{prefix}': enabled_percent must be at most 100"));
+                return Err(format!("{of_map}rules: '{prefix}': enabled_percent must be at most 100"));
             }
             if rule.drill.is_some_and(|drill| !(1..=100).contains(&drill.percent)) {
-                return invalid(format!("{of_map}rules: '{prefix}': drill: percent must be between 1 and 100"));
+                return Err(format!("{of_map}rules: '{prefix}': drill: percent must be between 1 and 100"));
             }
             if rule.drill.is_some_and(|drill| drill.delay > LONGEST_DELAY) {
-                return invalid(format!("{of_map}rules: '{prefix}': drill: delay must be at most 10s"));
+                return Err(format!("{of_map}rules: '{prefix}': drill: delay must be at most 10s"));
             }
             if rule.serve_stale.max(rule.negative_ttl).max(rule.fill_window) > LONGEST {
-                return invalid(format!("{of_map}rules: '{prefix}': use at most 366 days"));
+                return Err(format!("{of_map}rules: '{prefix}': use at most 366 days"));
             }
         }
     }
     let rules: usize = maps.iter().map(|map| map.rules.len()).sum();
     if rules > MAX_RULES {
-        return invalid(format!("{rules} rules are too many; use at most {MAX_RULES}"));
+        return Err(format!("{rules} rules are too many; use at most {MAX_RULES}"));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{SettingsError, duration, is_default};
+use super::{duration, is_default};
 
 /// Prefix of the keys that stand for the tags of responses.
 pub const TAG_PREFIX: &str = "http-tag:";
@@ -65,8 +65,28 @@ impl Origin {
         [Self::key_prefix(name), format!("{TAG_PREFIX}{name}:")]
     }
 
-    /// Validates the caching options. The error names the setting and the fix.
-    fn check_caching(&self) -> Result<(), String> {
+    /// Validates everything but the name. The error names the setting and the fix.
+    fn check(&self, earlier: &[Self], taken: &[u16]) -> Result<(), String> {
+        let port = self.port;
+        if earlier.iter().any(|other| other.name == self.name || other.port == port) {
+            return Err(format!("another origin has the same name or the port {port}; make both unique"));
+        }
+        if port == 0 || taken.contains(&port) {
+            return Err(format!("port {port} is taken by the node; choose another one"));
+        }
+        let is_address = |url: &String| {
+            ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()))
+        };
+        // The messages don't quote a URL, because it may contain a password.
+        if !is_address(&self.url) {
+            return Err("url must be an address such as http://catalog.default.svc:8080".to_owned());
+        }
+        if !self.warm_caches.iter().all(is_address) {
+            return Err("warm_caches must be addresses such as https://cache.eu.example.com".to_owned());
+        }
+        if self.max_concurrent_requests == Some(0) {
+            return Err("max_concurrent_requests must be at least 1; leave it out for no limit".to_owned());
+        }
         // HTTP counts lifetimes in seconds.
         let lifetimes = [("default_ttl", self.default_ttl), ("error_ttl", self.error_ttl)];
         if let Some((setting, ttl)) = lifetimes.iter().find(|(_, ttl)| ttl.subsec_nanos() != 0) {
@@ -128,43 +148,17 @@ pub struct RequestBodies {
 }
 
 /// Validates the origins. `taken` lists the ports that the node itself listens on.
-pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), SettingsError> {
-    let invalid = |text: String| Err(SettingsError::Invalid(text));
+pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), String> {
     if origins.len() > MAX_ORIGINS {
-        return invalid(format!("origins: {} are too many; use at most {MAX_ORIGINS}", origins.len()));
+        return Err(format!("origins: {} are too many; use at most {MAX_ORIGINS}", origins.len()));
     }
     for (number, origin) in origins.iter().enumerate() {
-        let Origin { name, port, url, .. } = origin;
+        let name = &origin.name;
         let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if name.is_empty() || !name.chars().all(is_name) {
-            return invalid(format!("origins: the name '{name}' needs lower-case letters, digits or '-'"));
+            return Err(format!("origins: the name '{name}' needs lower-case letters, digits or '-'"));
         }
-        if origins[..number].iter().any(|other| other.name == *name || other.port == *port) {
-            return invalid(format!(
-                "origins: {name}: another origin has the same name or the port {port}; make both unique"
-            ));
-        }
-        if *port == 0 || taken.contains(port) {
-            return invalid(format!("origins: {name}: port {port} is taken by the node; choose another one"));
-        }
-        let is_address = |url: &String| {
-            ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()))
-        };
-        // The messages don't quote a URL, because it may contain a password.
-        if !is_address(url) {
-            return invalid(format!("origins: {name}: url must be an address such as http://catalog.default.svc:8080"));
-        }
-        if !origin.warm_caches.iter().all(is_address) {
-            return invalid(format!(
-                "origins: {name}: warm_caches must be addresses such as https://cache.eu.example.com"
-            ));
-        }
-        if origin.max_concurrent_requests == Some(0) {
-            return invalid(format!(
-                "origins: {name}: max_concurrent_requests must be at least 1; leave it out for no limit"
-            ));
-        }
-        origin.check_caching().map_err(|problem| SettingsError::Invalid(format!("origins: {name}: {problem}")))?;
+        origin.check(&origins[..number], taken).map_err(|problem| format!("origins: {name}: {problem}"))?;
     }
     Ok(())
 }

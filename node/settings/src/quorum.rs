@@ -70,16 +70,13 @@ impl<'de> Deserialize<'de> for MemberQuorum {
             Number(i64),
             Text(String),
         }
-        match Raw::deserialize(from)? {
+        let quorum = match Raw::deserialize(from)? {
             Raw::Number(n @ 1..=MAX_FIXED) => Ok(Self::Fixed(n as u32)),
             Raw::Text(text) if text == "auto" => Ok(Self::Auto),
-            Raw::Number(n) => Err(serde::de::Error::custom(format!(
-                "member_count_quorum: {n} must be between 1 and {MAX_FIXED}, or auto"
-            ))),
-            Raw::Text(text) => {
-                Err(serde::de::Error::custom(format!("member_count_quorum: '{text}' must be a number or auto")))
-            }
-        }
+            Raw::Number(n) => Err(format!("{n} must be between 1 and {MAX_FIXED}, or auto")),
+            Raw::Text(text) => Err(format!("'{text}' must be a number or auto")),
+        };
+        quorum.map_err(|problem| serde::de::Error::custom(format!("member_count_quorum: {problem}")))
     }
 }
 

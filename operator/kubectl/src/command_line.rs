@@ -9,7 +9,7 @@ use crate::{
     cli, completion, doctor, firewall,
     kubernetes::{KubectlFlags, Kubernetes},
     migrate,
-    output::Format,
+    output::{self, Format},
     plan, report, sql, status, top, warm,
 };
 
@@ -74,7 +74,7 @@ pub(crate) async fn run() -> Result<ExitCode> {
         Verb::Warm(verb) => Box::pin(warm::run(verb, &kubernetes().await?, format)).await?,
         Verb::Completion(verb) => {
             ensure!(format.is_none(), "completion prints a shell script: remove --output");
-            completion::run(verb, Arguments::command())?;
+            output::write(&completion::script(verb.shell, Arguments::command()))?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -35,11 +35,7 @@ To complete the plugin behind kubectl, including the names of caches, create thi
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
-    shell: Shell,
-}
-
-pub(crate) fn run(arguments: &Arguments, command: Command) -> Result<()> {
-    output::write(&script(arguments.shell, command))
+    pub(crate) shell: Shell,
 }
 
 pub(crate) fn script(shell: Shell, mut command: Command) -> String {

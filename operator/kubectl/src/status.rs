@@ -145,11 +145,8 @@ impl Status {
         let mut findings: Vec<String> = urgent.take(MAX_SHOWN_FINDINGS).map(Finding::text).collect();
         let others: Vec<&str> = self.findings[findings.len()..].iter().map(|finding| finding.code.as_str()).collect();
         if !others.is_empty() {
-            findings.push(format!(
-                "Also: {}. Details: kubectl mizuya doctor {} {scope}\n",
-                printable(&others.join(", ")),
-                self.name
-            ));
+            let others = printable(&others.join(", "));
+            findings.push(format!("Also: {others}. Details: kubectl mizuya doctor {} {scope}\n", self.name));
         }
         let sections = [headline, findings.concat(), self.summary(), self.pod_table()];
         sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
@@ -158,12 +155,8 @@ impl Status {
     fn summary(&self) -> String {
         let usage = self.usage.as_ref();
         let copies = |quorum: &QuorumStatus| {
-            format!(
-                "{} of each key, {}, quorum of {}",
-                quorum.copies,
-                quorum.consistency,
-                counted(quorum.members as u64, "pod")
-            )
+            let pods = counted(quorum.members as u64, "pod");
+            format!("{} of each key, {}, quorum of {pods}", quorum.copies, quorum.consistency)
         };
         let lines = [
             ("Address", self.endpoint.as_ref().map(|endpoint| format!("{endpoint} ({})", self.security))),

@@ -14,7 +14,7 @@ use crate::{
     control::{Control, inventory::Loss, missing::MissingMembers, volume::Volume},
     membership::member::{Member, MemberName, MemberState},
     replica::MAX_QUEUE_WAIT,
-    topology::{Topology, memory_map::MemoryMap},
+    topology::{Assignment, Topology, memory_map::MemoryMap},
 };
 
 /// How long a copy may be silent before it is reported.
@@ -67,24 +67,19 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         problems.push(Problem::new(Reason::TooFewMembers, name, too_few_members(control, now)));
     }
     if let Some((other, _)) = &control.cluster_merge.gave_way {
-        problems.push(Problem::new(
-            Reason::ClustersMerged,
-            other.as_str(),
-            format!("{other} could not reach {name} and had started another cluster; writes to that cluster are lost"),
-        ));
+        let message =
+            format!("{other} could not reach {name} and had started another cluster; writes to that cluster are lost");
+        problems.push(Problem::new(Reason::ClustersMerged, other.as_str(), message));
     }
     problems.extend(of_the_volume(name, &control.volume));
     problems.extend(shared.task_resources.report.problems(name, now));
     for (prefix, drill) in shared.partitions.protection.stopped_drills() {
-        problems.push(Problem::new(
-            Reason::DrillStopped,
-            name,
-            format!(
-                "the drill for keys with the prefix '{prefix}' was stopped on this node: it exceeded this node's share \
-                 of the limit of {} misses per second; raise the limit, or remove the drill",
-                drill.max_reads_per_second
-            ),
-        ));
+        let message = format!(
+            "the drill for keys with the prefix '{prefix}' was stopped on this node: it exceeded this node's share \
+             of the limit of {} misses per second; raise the limit, or remove the drill",
+            drill.max_reads_per_second
+        );
+        problems.push(Problem::new(Reason::DrillStopped, name, message));
     }
     problems.extend(of_the_memory(name, shared, now));
     problems.extend(control.inventory.recent_loss(now).map(|loss| partitions_lost(loss, shared)));
@@ -177,13 +172,8 @@ pub(crate) fn copies_without_memory(
     memory: &MemoryMap,
     missing: &MissingMembers,
 ) -> Option<Problem> {
-    let lacking = || {
-        topology
-            .partitions
-            .iter()
-            .enumerate()
-            .filter(|(_, each)| each.lacks_memory && topology.is_under_replicated(each))
-    };
+    let is_lacking = |each: &Assignment| each.lacks_memory && topology.is_under_replicated(each);
+    let lacking = || topology.partitions.iter().enumerate().filter(|(_, each)| is_lacking(each));
     let mebibytes = lacking().map(|(partition, _)| memory.size(partition)).reduce(Add::add)?.bytes.div_ceil(1 << 20);
     let absent = || topology.members.iter().filter(|member| !member.state.is_live());
     let evicted = match absent().map(|member| missing.until_repair(member).as_secs()).max() {

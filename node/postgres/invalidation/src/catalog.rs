@@ -183,11 +183,8 @@ impl Catalog {
                 return Some(Problem::new(Reason::LoadRefused, key.to_string(), message));
             }
             let name = &table.templates.name;
-            Some(Problem::new(
-                Reason::InvalidationStopped,
-                name,
-                format!("cached values may be stale: {name} {reason}"),
-            ))
+            let message = format!("cached values may be stale: {name} {reason}");
+            Some(Problem::new(Reason::InvalidationStopped, name, message))
         };
         self.tables.iter().filter_map(problem).collect()
     }

@@ -7,7 +7,6 @@ use std::{
     convert::Infallible,
     net::SocketAddr,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -21,6 +20,7 @@ use mizuya_wire::{
     Reason,
     admin::{ClockReading, ConfirmChangesRequest, CoveredRows, InvalidateRequest, Problem},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -61,43 +61,37 @@ pub(crate) struct Confirmations {
 
 impl Confirmations {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let freshness = Mutex::new(Freshness::new(settings, Instant::now()));
-        let database = Mutex::new((String::new(), Instant::now()));
         Self {
             news: watch::Sender::default(),
             readings: Mutex::default(),
-            freshness,
+            freshness: Mutex::new(Freshness::new(settings, Instant::now())),
             position: Mutex::default(),
-            database,
+            database: Mutex::new((String::new(), Instant::now())),
         }
     }
 
     /// Announces the identity of the database that is streamed, or an empty text if the connection has ended.
     pub(crate) fn set_database(&self, identity: String) {
-        *self.lock_database() = (identity, Instant::now());
+        *self.database.lock() = (identity, Instant::now());
         self.news.send_modify(|_| {});
     }
 
     pub(crate) fn record_connected(&self) {
-        self.lock_database().1 = Instant::now();
+        self.database.lock().1 = Instant::now();
     }
 
     /// Returns the identity that loads must match. Empty if the server may have been replaced since it last answered.
     fn current_database(&self) -> String {
-        let (identity, answered) = &*self.lock_database();
+        let (identity, answered) = &*self.database.lock();
         if answered.elapsed() < DATABASE_SILENCE { identity.clone() } else { String::new() }
     }
 
-    fn lock_database(&self) -> MutexGuard<'_, (String, Instant)> {
-        self.database.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.freshness.lock()
     }
 
     pub(crate) fn position(&self) -> MutexGuard<'_, Position> {
-        self.position.lock().unwrap_or_else(PoisonError::into_inner)
+        self.position.lock()
     }
 
     /// Announces the result of the table checks. Clears the confirmed readings, which applied to the previous tables.
@@ -108,7 +102,7 @@ impl Confirmations {
     }
 
     pub(crate) fn readings(&self) -> Readings {
-        self.lock_readings().clone()
+        self.readings.lock().clone()
     }
 
     /// Announces that every change that was visible before these readings has invalidated its keys.
@@ -140,7 +134,7 @@ impl Confirmations {
                 }
                 Some(address) = calls.next() => {
                     called.remove(&address);
-                    self.lock_readings().remove(&address);
+                    self.readings.lock().remove(&address);
                 }
             }
         }
@@ -161,7 +155,7 @@ impl Confirmations {
             });
             if let Some(request) = request {
                 let reading = client.confirm_changes(request).await?.into_inner();
-                self.lock_readings().insert(address, reading);
+                self.readings.lock().insert(address, reading);
                 if let Some(position) = &position {
                     self.position().record_saved(position);
                 }
@@ -175,9 +169,5 @@ impl Confirmations {
             // A new confirmation or refusal is sent immediately, without waiting for the interval.
             let _ = timeout(interval, news.changed()).await;
         }
-    }
-
-    fn lock_readings(&self) -> MutexGuard<'_, Readings> {
-        self.readings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

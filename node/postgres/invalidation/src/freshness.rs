@@ -73,11 +73,8 @@ impl Freshness {
         if self.current_at.unwrap_or(self.started) + TOLERATED_LAG < now || reason == Reason::CommitsWaitForCache {
             for table in &self.tables {
                 if problems.iter().all(|problem| problem.subject != *table) {
-                    problems.push(Problem::new(
-                        reason,
-                        table,
-                        format!("cached values of {table} may be stale: {cause}"),
-                    ));
+                    let message = format!("cached values of {table} may be stale: {cause}");
+                    problems.push(Problem::new(reason, table, message));
                 }
             }
         } else if self.current_at.is_none() {

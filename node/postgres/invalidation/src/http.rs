@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -13,6 +13,7 @@ use axum::{
     routing::get,
 };
 use mizuya_settings::both_families;
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::text::encode,
     metrics::{counter::Counter, gauge::Gauge},
@@ -52,7 +53,7 @@ impl ReaderProgress {
     }
 
     pub(crate) fn set_problem(&self, problem: Option<String>) {
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.problem.lock() = problem;
     }
 
     /// Records the delay between a transaction's commit and the invalidation of its keys.
@@ -75,7 +76,7 @@ pub(crate) async fn serve(address: SocketAddr, progress: Arc<ReaderProgress>) ->
 }
 
 async fn ready(State(progress): State<Arc<ReaderProgress>>) -> (StatusCode, String) {
-    match &*progress.problem.lock().unwrap_or_else(PoisonError::into_inner) {
+    match &*progress.problem.lock() {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
     }

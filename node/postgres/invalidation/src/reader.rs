@@ -138,12 +138,8 @@ impl<'a> Reader<'a> {
     pub(crate) fn receive(&mut self, event: ReplicationEvent) -> Result<bool> {
         match event {
             ReplicationEvent::Begin { xid, final_lsn, commit_time_micros } => {
-                self.open = Some(Transaction {
-                    id: xid,
-                    commit: final_lsn,
-                    committed_at: commit_time_micros,
-                    ended: Ended::default(),
-                });
+                let ended = Ended::default();
+                self.open = Some(Transaction { id: xid, commit: final_lsn, committed_at: commit_time_micros, ended });
             }
             ReplicationEvent::XLogData { data, .. } => {
                 let open = self.open.as_mut().context("PostgreSQL sent a change without its transaction")?;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use mizuya_settings::invalidation::{EVERY_TAG, KeyTemplate, MAX_PREFIX, Table};
-use pg_walstream::protocol::{ColumnData, LogicalReplicationMessage as Message, LogicalReplicationParser, TupleData};
+use pg_walstream::protocol::{
+    ColumnData, ColumnInfo, LogicalReplicationMessage as Message, LogicalReplicationParser, TupleData,
+};
 
 /// Version of the `pgoutput` protocol. Version 1 sends whole transactions after their commit.
 const PROTOCOL: u32 = 1;
@@ -70,17 +72,11 @@ impl Ended {
     }
 }
 
-/// A column, and whether it is in the replica identity, so that deletions report its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Column {
-    name: String,
-    is_identity: bool,
-}
-
-/// Whether a row's keys can be derived even when the row is deleted or its identity changes.
-fn has_key_columns(table: &Table, columns: &[Column]) -> bool {
+/// Whether a row's keys can be derived even when the row is deleted or its identity changes. Deletions report only the
+/// columns of the replica identity.
+fn has_key_columns(table: &Table, columns: &[ColumnInfo]) -> bool {
     let mut needed = table.keys.iter().chain(&table.tags).flat_map(KeyTemplate::columns);
-    needed.all(|name| columns.iter().any(|column| column.name == name && column.is_identity))
+    needed.all(|name| columns.iter().any(|column| *column.name == *name && column.is_key()))
 }
 
 /// Decodes the change stream. The server describes each table before its first row.
@@ -90,7 +86,7 @@ pub(crate) struct RowChanges {
     tables: BTreeMap<u32, Table>,
     /// The streamed columns by table. `None` if they don't suffice for the templates, as with changes from before a
     /// schema change.
-    columns: BTreeMap<u32, Option<Vec<Column>>>,
+    columns: BTreeMap<u32, Option<Vec<ColumnInfo>>>,
 }
 
 impl RowChanges {
@@ -107,11 +103,6 @@ impl RowChanges {
             .context("PostgreSQL sent an unexpected replication message")?;
         match message.message {
             Message::Relation { relation_id, columns, .. } => {
-                let column = |column: &pg_walstream::protocol::ColumnInfo| Column {
-                    name: column.name.to_string(),
-                    is_identity: column.is_key(),
-                };
-                let columns: Vec<Column> = columns.iter().map(column).collect();
                 let is_complete = self.tables.get(&relation_id).is_none_or(|table| has_key_columns(table, &columns));
                 self.columns.insert(relation_id, is_complete.then_some(columns));
             }
@@ -140,7 +131,7 @@ impl RowChanges {
         };
         for row in rows.into_iter().flatten() {
             let value_of = |name: &str| {
-                let at = columns.iter().position(|column| column.name == name)?;
+                let at = columns.iter().position(|column| *column.name == *name)?;
                 row.get_column(at).filter(|value| value.is_text()).map(ColumnData::as_bytes)
             };
             // If a column has no value, the row has no such key.

@@ -122,9 +122,8 @@ impl Observer {
     }
 
     pub(crate) async fn catalog(&mut self, settings: &Settings) -> Result<Catalog> {
-        timeout(QUERY_TIMEOUT, Catalog::read(&mut self.session, settings, &self.server_run))
-            .await
-            .context("timed out checking the tables")?
+        let catalog = timeout(QUERY_TIMEOUT, Catalog::read(&mut self.session, settings, &self.server_run)).await;
+        catalog.context("timed out checking the tables")?
     }
 
     pub(crate) fn slots(&mut self, settings: &Settings) -> Slots<'_> {

@@ -83,7 +83,9 @@ impl Cache {
     /// Runs one `FETCH` step. Returns [`LoaderReply::Wait`] if the primary doesn't answer in time.
     pub(crate) async fn step(&self, key: &Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
         let takes_token = matches!(step, LoaderStep::Claim(_) | LoaderStep::Compare(_));
-        let mut reply = Box::pin(send_step(self.host.clone(), key.clone(), step));
+        let host = self.host.clone();
+        let words = step.encode(key.clone());
+        let mut reply = Box::pin(async move { LoaderReply::decode(host.call(words).await) });
         if let Ok(reply) = timeout(COMMAND_TIMEOUT, &mut reply).await {
             return reply;
         }
@@ -117,8 +119,4 @@ impl Cache {
         let call = self.host.call(command.encode(key, token));
         timeout(COMMAND_TIMEOUT, call).await.is_ok_and(|reply| was_lease_valid(&reply))
     }
-}
-
-async fn send_step(host: Arc<dyn Host>, key: Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
-    LoaderReply::decode(host.call(step.encode(key)).await)
 }

@@ -146,13 +146,9 @@ impl Connection {
             }
             Ok(())
         };
-        self.transaction(
-            &statement.sql,
-            &[(&values, Type::TEXT_ARRAY), (&(max_bytes as i64), Type::INT8)],
-            lock_timeout,
-            read,
-        )
-        .await?;
+        let max_bytes = max_bytes as i64;
+        let parameters: [(&(dyn ToSql + Sync), Type); 2] = [(&values, Type::TEXT_ARRAY), (&max_bytes, Type::INT8)];
+        self.transaction(&statement.sql, &parameters, lock_timeout, read).await?;
         Ok(identity)
     }
 

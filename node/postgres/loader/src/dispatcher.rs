@@ -190,10 +190,9 @@ impl Dispatcher {
         self.idle.drain(..surplus.min(self.idle.len()));
         if self.shared.cache.host.members() == 0 {
             // Delay the probes until this node has joined, when the other nodes reduce their share of the connections.
-            self.tables
-                .iter_mut()
-                .filter_map(|table| table.next_probe.as_mut())
-                .for_each(|at| *at = now + PROBE_INTERVAL);
+            for at in self.tables.iter_mut().filter_map(|table| table.next_probe.as_mut()) {
+                *at = now + PROBE_INTERVAL;
+            }
         }
         while self.batches.len() < limit {
             let due = |table: &TableLoads| table.next_batch().into_iter().chain(table.next_probe).min();

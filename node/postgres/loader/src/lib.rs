@@ -129,10 +129,8 @@ impl Loader {
             let memory = self.shared.cache.reserve_key(key)?;
             let (sender, receiver) = oneshot::channel();
             let counted = self.shared.counters.waiting_keys.count_one();
-            pending.push(PendingKey::new(
-                key.clone(),
-                Waiter { purpose, deadline, sender, _memory: memory, _counted: counted },
-            ));
+            let waiter = Waiter { purpose, deadline, sender, _memory: memory, _counted: counted };
+            pending.push(PendingKey::new(key.clone(), waiter));
             receivers.push(receiver);
         }
         self.shared.arrivals.lock().append(&mut pending);

@@ -81,10 +81,7 @@ impl Addresses {
     }
 
     fn known(&mut self, host: &str) -> Option<&mut Known> {
-        if !self.known.contains_key(host) {
-            if self.known.len() >= MAX_NAMES {
-                return None;
-            }
+        if !self.known.contains_key(host) && self.known.len() < MAX_NAMES {
             self.known.insert(host.to_owned(), Known::default());
         }
         self.known.get_mut(host)

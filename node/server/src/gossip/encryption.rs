@@ -74,10 +74,7 @@ impl Cipher {
 fn key_id(cipher: &ChaCha20Poly1305) -> [u8; KEY_ID] {
     let mut tag = Vec::new();
     let made = cipher.encrypt_in_place(&Nonce::from([0; NONCE]), b"name of the key", &mut tag);
-    match (made, tag.first_chunk()) {
-        (Ok(()), Some(id)) => *id,
-        _ => [0; KEY_ID],
-    }
+    made.ok().and(tag.first_chunk().copied()).unwrap_or_default()
 }
 
 #[cfg(test)]

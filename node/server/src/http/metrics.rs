@@ -10,7 +10,12 @@ use mizuya_wire::{
 };
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet, text::encode},
-    metrics::{MetricType, counter::Counter, family::Family, gauge::Gauge},
+    metrics::{
+        MetricType,
+        counter::{ConstCounter, Counter},
+        family::Family,
+        gauge::{ConstGauge, Gauge},
+    },
     registry::Registry,
 };
 
@@ -30,7 +35,9 @@ pub(super) struct Values {
     /// In seconds.
     pub(super) evicted_ages: Histogram,
     pub(super) cpu_cores: f64,
-    pub(super) refused: Refused,
+    pub(super) rejected_callers: u64,
+    pub(super) rejected_datagrams: u64,
+    pub(super) refused_requests: u64,
     pub(super) resident: u64,
     pub(super) near_cache_hits: u64,
     pub(super) replica_hits: u64,
@@ -49,13 +56,6 @@ pub(super) struct Values {
     pub(super) http_connections: ConnectionCounts,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
-}
-
-/// Counters of refused requests.
-pub(super) struct Refused {
-    peers: u64,
-    datagrams: u64,
-    requests: u64,
 }
 
 /// All zero without a volume.
@@ -110,11 +110,9 @@ impl Values {
             traffic: clients.shared().traffic(),
             evicted_ages: engine.node().reports().evicted_ages(),
             cpu_cores: usable_cores(clients.thread_count()),
-            refused: Refused {
-                peers: refusals.callers(),
-                datagrams: refusals.datagrams(),
-                requests: gate.access.denials(),
-            },
+            rejected_callers: refusals.callers(),
+            rejected_datagrams: refusals.datagrams(),
+            refused_requests: gate.access.denials(),
             resident: resident(),
             near_cache_hits: engine.node().reports().near_cache_hits(),
             replica_hits: engine.node().reports().replica_hits(),
@@ -153,21 +151,11 @@ pub(super) fn text(values: &Values) -> String {
 }
 
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    let metric = Gauge::<i64>::default();
-    metric.set(i64::try_from(value).unwrap_or(i64::MAX));
-    registry.register(name, help, metric);
-}
-
-fn float_gauge(registry: &mut Registry, name: &str, help: &str, value: f64) {
-    let metric = Gauge::<f64, AtomicU64>::default();
-    metric.set(value);
-    registry.register(name, help, metric);
+    registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
 }
 
 fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    let metric = Counter::<u64>::default();
-    metric.inc_by(value);
-    registry.register(name, help, metric);
+    registry.register(name, help, ConstCounter::new(value));
 }
 
 fn by_label(registry: &mut Registry, name: &str, help: &str, label: &str, values: BTreeMap<String, u64>) {
@@ -179,9 +167,7 @@ fn by_label(registry: &mut Registry, name: &str, help: &str, label: &str, values
 }
 
 fn seconds(registry: &mut Registry, name: &str, help: &str, value: Duration) {
-    let metric = Counter::<f64, AtomicU64>::default();
-    metric.inc_by(value.as_secs_f64());
-    registry.register(name, help, metric);
+    registry.register(name, help, ConstCounter::new(value.as_secs_f64()));
 }
 
 fn counters<'a>(
@@ -218,15 +204,11 @@ impl EncodeMetric for Histograms {
                 buckets[bucket.saturating_sub(self.first_bucket)].1 += count;
             }
             let sum = histogram.sum as f64 / self.per_second;
+            let count = histogram.count();
             if labels.is_empty() {
-                encoder.encode_histogram::<NoLabelSet>(sum, histogram.count(), &buckets, None)?;
+                encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
             } else {
-                encoder.encode_family(labels)?.encode_histogram::<NoLabelSet>(
-                    sum,
-                    histogram.count(),
-                    &buckets,
-                    None,
-                )?;
+                encoder.encode_family(labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
             }
         }
         Ok(())
@@ -259,12 +241,8 @@ fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
     counter(registry, "client_sent_bytes", "Bytes sent to clients", traffic.sent_bytes);
     counter(registry, "rejected_connections", "Client connections that were refused", traffic.rejected_connections);
     gauge(registry, "subscribers", "Connections with a pub/sub subscription", traffic.subscribers);
-    counter(
-        registry,
-        "pushed_messages",
-        "Pub/sub messages pushed, counted once per subscriber",
-        traffic.pushed_messages,
-    );
+    let help = "Pub/sub messages pushed, counted once per subscriber";
+    counter(registry, "pushed_messages", help, traffic.pushed_messages);
     let help = "Subscribers disconnected because they read too slowly or used too expensive a pattern";
     counter(registry, "closed_slow_subscribers", help, traffic.closed_slow_subscribers);
     let help = "Gaps in the event stream, each of which disconnects the affected subscribers";
@@ -279,12 +257,8 @@ fn loads(registry: &mut Registry, values: &Values) {
     counter(registry, "load_keys", "Keys requested by successful load queries", loads.queried_keys);
     seconds(registry, "load_query_seconds", "Total duration of successful load queries", loads.query_time);
     counter(registry, "load_failures", "Failed load queries", loads.failed_queries);
-    counter(
-        registry,
-        "load_waits",
-        "Keys that waited for a query that was already running in the cluster",
-        loads.waits,
-    );
+    let help = "Keys that waited for a query that was already running in the cluster";
+    counter(registry, "load_waits", help, loads.waits);
     counter(registry, "load_timeouts", "Keys that were not loaded within 5 seconds", loads.timeouts);
     counter(registry, "load_stale", "Stale rows that were served because a query was slow or failed", loads.stale_rows);
     counter(registry, "load_warmed_keys", "Loaded keys that other caches have prefetched", loads.warmed_keys);
@@ -299,24 +273,13 @@ fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
     for (kind, result, count) in &values.commands {
         commands.get_or_create(&[("kind", *kind), ("result", *result)]).inc_by(*count);
     }
-    registry.register(
-        "cross_slot",
-        "Scripts, transactions and commands that needed locks in several partitions",
-        commands,
-    );
+    let help = "Scripts, transactions and commands that needed locks in several partitions";
+    registry.register("cross_slot", help, commands);
     counter(registry, "cross_slot_retries", "Retries of cross-slot scripts, transactions and commands", values.retries);
-    seconds(
-        registry,
-        "cross_slot_wait_seconds",
-        "Time that cross-slot operations waited for locks between retries",
-        values.waited,
-    );
-    counter(
-        registry,
-        "expired_lock_leases",
-        "Locks on this node that expired before their owner released them",
-        values.expired_leases,
-    );
+    let help = "Time that cross-slot operations waited for locks between retries";
+    seconds(registry, "cross_slot_wait_seconds", help, values.waited);
+    let help = "Locks on this node that expired before their owner released them";
+    counter(registry, "expired_lock_leases", help, values.expired_leases);
 }
 
 fn http(registry: &mut Registry, services: &[(String, u64, u64)], connections: ConnectionCounts) {
@@ -340,9 +303,13 @@ fn node(registry: &mut Registry, values: &Values) {
     gauge(registry, "connections", "Open client connections", values.connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
     seconds(registry, "process_cpu_seconds", "CPU time of the process", Duration::from_millis(totals.cpu_ms));
-    float_gauge(registry, "cpu_cores", "CPUs that the worker threads can use, within the CPU limit", values.cpu_cores);
+    registry.register(
+        "cpu_cores",
+        "CPUs that the worker threads can use, within the CPU limit",
+        ConstGauge::new(values.cpu_cores),
+    );
     let lag = "How long the oldest unacknowledged write has waited for its replicas";
-    float_gauge(registry, "replication_lag_seconds", lag, totals.replication_lag_ms as f64 / 1000.0);
+    registry.register("replication_lag_seconds", lag, ConstGauge::new(totals.replication_lag_ms as f64 / 1000.0));
     let fills = "Fills assigned to clients, by FETCH or under `serveStale`";
     counter(registry, "fills", fills, totals.fills);
     counter(registry, "oversized_values", "Commands refused because a value was too large", totals.oversized_values);
@@ -375,10 +342,10 @@ fn node(registry: &mut Registry, values: &Values) {
     let diverged = "Replicas on this node that differed from their primary and were rebuilt";
     counter(registry, "diverged_copies", diverged, totals.diverged_copies);
     let callers = "Peer port connections rejected for lack of a cluster certificate";
-    counter(registry, "rejected_callers", callers, values.refused.peers);
-    counter(registry, "rejected_datagrams", "Gossip datagrams that could not be decrypted", values.refused.datagrams);
+    counter(registry, "rejected_callers", callers, values.rejected_callers);
+    counter(registry, "rejected_datagrams", "Gossip datagrams that could not be decrypted", values.rejected_datagrams);
     let refused = "Failed logins, and commands denied by an ACL";
-    counter(registry, "refused_requests", refused, values.refused.requests);
+    counter(registry, "refused_requests", refused, values.refused_requests);
     let version = BTreeMap::from([(values.status.program_version.clone(), 1)]);
     by_label(registry, "build", "Version of the program", "version", version);
 }
@@ -415,28 +382,14 @@ fn cluster(registry: &mut Registry, status: &StatusReply) {
     gauge(registry, "member_quorum", "Voters that must be reachable", u64::from(status.member_quorum));
     gauge(registry, "voters_reachable", "Voters reachable from this node", u64::from(status.voters_reachable));
     gauge(registry, "partitions", "Partitions of the cluster", u64::from(status.partitions));
-    let under_replicated = u64::from(status.partitions_under_replicated);
-    gauge(
-        registry,
-        "partitions_under_replicated",
-        "Partitions with fewer in-sync copies than wanted",
-        under_replicated,
-    );
-    let unavailable = u64::from(status.partitions_unavailable);
-    gauge(
-        registry,
-        "partitions_unavailable",
-        "Partitions whose primary is unavailable, as seen from this node",
-        unavailable,
-    );
+    let help = "Partitions with fewer in-sync copies than wanted";
+    gauge(registry, "partitions_under_replicated", help, u64::from(status.partitions_under_replicated));
+    let help = "Partitions whose primary is unavailable, as seen from this node";
+    gauge(registry, "partitions_unavailable", help, u64::from(status.partitions_unavailable));
     gauge(registry, "partitions_moving", "Partitions whose copies are moving", u64::from(status.partitions_moving));
     let own = status.members.iter().find(|member| member.name == status.member);
-    gauge(
-        registry,
-        "primaries",
-        "Partitions whose primary copy is on this node",
-        own.map_or(0, |own| own.primaries.into()),
-    );
+    let help = "Partitions whose primary copy is on this node";
+    gauge(registry, "primaries", help, own.map_or(0, |own| own.primaries.into()));
     gauge(registry, "replicas", "Replicas on this node", own.map_or(0, |own| own.replicas.into()));
     let syncing = own.map_or(0, |own| own.replicas_syncing.into());
     gauge(registry, "replicas_syncing", "Replicas on this node that are not in sync yet", syncing);
@@ -510,7 +463,9 @@ mod tests {
             },
             evicted_ages: Histogram { counts: vec![0, 0, 2], sum: 7 },
             cpu_cores: 2.0,
-            refused: Refused { peers: 1, datagrams: 4, requests: 5 },
+            rejected_callers: 1,
+            rejected_datagrams: 4,
+            refused_requests: 5,
             resident: 8,
             near_cache_hits: 3,
             replica_hits: 4,

@@ -100,6 +100,24 @@ impl AdminService {
             if (present.factor, present.member_quorum) == (wanted.factor, wanted.member_quorum)
                 && present.generation < wanted.generation)
     }
+
+    /// Runs commands on their partitions, with limited concurrency. Stops at the first error.
+    async fn run_all(&self, commands: Vec<(CommandId, Partition, Vec<Bytes>)>) -> Result<(), Status> {
+        let run = async |(command, partition, args): (CommandId, Partition, Vec<Bytes>)| {
+            self.client.call_partition(command, partition, &borrow_args(&args)).await
+        };
+        let mut replies = stream::iter(commands).map(run).buffer_unordered(CONCURRENT_CHANGES);
+        while let Some(reply) = replies.next().await {
+            if let Reply::Error(error) = reply {
+                return Err(Status::unavailable(error.text()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn set(&self, member: &str, state: MemberState) -> Result<Response<ChangeReply>, Status> {
+        self.request_change(TopologyChange::SetState(MemberName::from(member), state)).await
+    }
 }
 
 #[tonic::async_trait]
@@ -195,7 +213,7 @@ impl Admin for AdminService {
             write_quorum: settings.write_quorum,
             member_quorum: MemberQuorum::from_wire(settings.member_count_quorum),
         };
-        check_settings(&live)?;
+        check_settings(&live).map_err(Status::invalid_argument)?;
         let present = self.topology()?.live;
         if present.generation > live.generation || (present.generation == live.generation && present != live) {
             return Err(Status::failed_precondition(format!(
@@ -237,26 +255,6 @@ impl Admin for AdminService {
     }
 }
 
-impl AdminService {
-    /// Runs commands on their partitions, with limited concurrency. Stops at the first error.
-    async fn run_all(&self, commands: Vec<(CommandId, Partition, Vec<Bytes>)>) -> Result<(), Status> {
-        let run = async |(command, partition, args): (CommandId, Partition, Vec<Bytes>)| {
-            self.client.call_partition(command, partition, &borrow_args(&args)).await
-        };
-        let mut replies = stream::iter(commands).map(run).buffer_unordered(CONCURRENT_CHANGES);
-        while let Some(reply) = replies.next().await {
-            if let Reply::Error(error) = reply {
-                return Err(Status::unavailable(error.text()));
-            }
-        }
-        Ok(())
-    }
-
-    async fn set(&self, member: &str, state: MemberState) -> Result<Response<ChangeReply>, Status> {
-        self.request_change(TopologyChange::SetState(MemberName::from(member), state)).await
-    }
-}
-
 fn wrong_state(member: &str, state: MemberState, rule: &str) -> Status {
     let state = match state {
         MemberState::Joining => "joining",
@@ -269,16 +267,13 @@ fn wrong_state(member: &str, state: MemberState, rule: &str) -> Status {
     Status::failed_precondition(format!("'{member}' is {state}: {rule}"))
 }
 
-fn check_settings(live: &LiveSettings) -> Result<(), Status> {
+fn check_settings(live: &LiveSettings) -> Result<(), String> {
     if live.factor == 0 || live.factor > 16 {
-        return Err(Status::invalid_argument(format!("factor: {} must be between 1 and 16", live.factor)));
+        return Err(format!("factor: {} must be between 1 and 16", live.factor));
     }
     for (name, quorum) in [("read_quorum", live.read_quorum), ("write_quorum", live.write_quorum)] {
         if quorum == 0 || quorum > live.factor {
-            return Err(Status::invalid_argument(format!(
-                "{name}: {quorum} must be between 1 and the factor ({})",
-                live.factor
-            )));
+            return Err(format!("{name}: {quorum} must be between 1 and the factor ({})", live.factor));
         }
     }
     Ok(())

@@ -262,12 +262,8 @@ async fn speaks_resp(mut stream: TcpStream) -> bool {
         stream.write_all(b"PING\r\n").await?;
         stream.read(&mut answer).await
     };
-    match timeout(PING_TIMEOUT, ping).await {
-        Ok(Ok(length)) => {
-            [&b"+PONG"[..], b"-NOAUTH", b"-DENIED", b"-ERR"].iter().any(|start| answer[..length].starts_with(start))
-        }
-        _ => false,
-    }
+    let Ok(Ok(length)) = timeout(PING_TIMEOUT, ping).await else { return false };
+    [&b"+PONG"[..], b"-NOAUTH", b"-DENIED", b"-ERR"].iter().any(|start| answer[..length].starts_with(start))
 }
 
 #[cfg(test)]

@@ -271,12 +271,7 @@ impl Run {
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
-    match text {
-        "single" => Ok(Mode::Single),
-        "ha" => Ok(Mode::Ha),
-        "disabled" => Ok(Mode::Disabled),
-        _ => Err("expected single, ha or disabled".to_owned()),
-    }
+    text.parse().map_err(|_| "expected single, ha or disabled".to_owned())
 }
 
 fn environment(text: &str) -> Result<Environment, String> {
@@ -284,21 +279,11 @@ fn environment(text: &str) -> Result<Environment, String> {
 }
 
 fn read_from(text: &str) -> Result<ReadFrom, String> {
-    match text {
-        "primary" => Ok(ReadFrom::Primary),
-        "nearest" => Ok(ReadFrom::Nearest),
-        _ => Err("expected primary or nearest".to_owned()),
-    }
+    text.parse().map_err(|_| "expected primary or nearest".to_owned())
 }
 
 fn eviction(text: &str) -> Result<Eviction, String> {
-    match text {
-        "auto" => Ok(Eviction::Auto),
-        "lru" => Ok(Eviction::Lru),
-        "lfu" => Ok(Eviction::Lfu),
-        "volatile-lru" => Ok(Eviction::VolatileLru),
-        _ => Err("expected auto, lru, lfu or volatile-lru".to_owned()),
-    }
+    text.parse().map_err(|_| "expected auto, lru, lfu or volatile-lru".to_owned())
 }
 
 fn member_quorum(text: &str) -> Result<MemberQuorum, String> {

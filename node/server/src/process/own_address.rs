@@ -30,14 +30,10 @@ pub async fn remove_from_peers(settings: &mut Settings) -> Vec<String> {
 }
 
 async fn is_own(peer: &str, own: &[IpAddr]) -> bool {
-    match timeout(RESOLVE_TIMEOUT, lookup_host(peer)).await {
-        Ok(Ok(found)) => {
-            let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-            // Keep a name that also resolves to other members, such as a headless Service.
-            !found.is_empty() && found.iter().all(|address| own.contains(address))
-        }
-        Ok(Err(_)) | Err(_) => false,
-    }
+    let Ok(Ok(found)) = timeout(RESOLVE_TIMEOUT, lookup_host(peer)).await else { return false };
+    let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    // Keep a name that also resolves to other members, such as a headless Service.
+    !found.is_empty() && found.iter().all(|address| own.contains(address))
 }
 
 fn interfaces() -> Vec<IpAddr> {

@@ -115,18 +115,16 @@ async fn start(mut settings: Settings, run: &Run, log_filter: LogFilter) -> anyh
     let listeners = Listeners::bind(&settings).await?;
     let for_cpus = || threads::default_count(MemoryLimits::read(settings.entries_limit()).entries, run.cpus);
     let threads = run.threads.map_or_else(for_cpus, NonZeroUsize::get);
-    let server = Server::start(
-        StartOptions {
-            settings,
-            settings_file: SettingsFile::of(run),
-            zone,
-            machine: run.machine.clone(),
-            owns_process: true,
-            threads,
-            log_filter: Some(log_filter),
-        },
-        listeners,
-    )?;
+    let options = StartOptions {
+        settings,
+        settings_file: SettingsFile::of(run),
+        zone,
+        machine: run.machine.clone(),
+        owns_process: true,
+        threads,
+        log_filter: Some(log_filter),
+    };
+    let server = Server::start(options, listeners)?;
     let engine = server.engine();
     tracing::info!(
         name = %engine.identity().name,

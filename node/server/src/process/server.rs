@@ -29,7 +29,7 @@ use crate::{
     http::{self, HttpPort},
     http_cache::{self, Origins},
     log::LogFilter,
-    memory::{self, read_throttle::ReadThrottle},
+    memory::{read_throttle::ReadThrottle, watch::Watch},
     peer::{self, PeerPort},
     security::{SecurityError, refusals::Refusals},
     threads::{Threads, until_next},
@@ -47,6 +47,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a node is started with, other than its sockets.
+#[derive(Default)]
 pub struct StartOptions {
     /// The validated settings, with flags applied.
     pub settings: Settings,
@@ -68,15 +69,7 @@ pub struct StartOptions {
 impl StartOptions {
     /// For a node inside another program: it runs on the caller's runtime, and its settings never change.
     pub fn embedded(settings: Settings) -> Self {
-        Self {
-            settings,
-            settings_file: None,
-            zone: String::new(),
-            machine: String::new(),
-            owns_process: false,
-            threads: 0,
-            log_filter: None,
-        }
+        Self { settings, ..Self::default() }
     }
 }
 
@@ -131,7 +124,8 @@ impl Server {
         let gate = Arc::new(Gate::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
         let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
-        let threads = start_threads(threads)?;
+        let threads =
+            Arc::new(Threads::start(threads).map_err(|source| StartError::Threads { count: threads, source })?);
         let (queue, inbox) = settings.data_dir.is_some().then(VolumeQueue::new).unzip();
         let engine = Arc::new(Engine::new(settings, config, queue, clock));
         if let (Some(folder), Some(inbox)) = (&engine.settings().data_dir, inbox) {
@@ -145,14 +139,10 @@ impl Server {
         let refusals = Arc::<Refusals>::default();
         let (events, stream_events) = mpsc::channel(gossip::MAX_EVENTS);
         let (leave_gossip, leave) = mpsc::channel(1);
+        let clients =
+            ClientPort::new(engine.clone(), threads.clone(), throttle.clone(), gate.clone(), security.clone());
         let mut server = Self {
-            client_port: ClientPort::new(
-                engine.clone(),
-                threads.clone(),
-                throttle.clone(),
-                gate.clone(),
-                security.clone(),
-            ),
+            client_port: clients.clone(),
             leave_gossip,
             stop: CancellationToken::new(),
             tasks: JoinSet::new(),
@@ -161,25 +151,19 @@ impl Server {
         };
         let on_hang = if owns_process { OnHang::Exit } else { OnHang::StopHeartbeats };
         server.spawn_on(threads.control(), tick_control(engine.clone(), threads.clone(), on_hang));
-        server.spawn(tick_data(server.client_port.clone(), refusals.clone()));
+        server.spawn(tick_data(clients.clone(), refusals.clone()));
         server.spawn(security.clone().follow_files());
-        server.spawn(server.client_port.clone().keep_counters());
-        server.spawn_on(threads.least_busy(), server.client_port.clone().dispatch_events());
-        server.spawn_on(threads.least_busy(), server.client_port.clone().check_tracking());
-        server.spawn_on(threads.least_busy(), server.client_port.loads().clone().run());
+        server.spawn(clients.clone().keep_counters());
+        server.spawn_on(threads.least_busy(), clients.clone().dispatch_events());
+        server.spawn_on(threads.least_busy(), clients.clone().check_tracking());
+        server.spawn_on(threads.least_busy(), clients.loads().clone().run());
         let origins = Arc::<Origins>::default();
         let (reloads, live) = watch::channel(engine.settings().clone());
         server.spawn(http_cache::run(engine.clone(), threads.clone(), gate.clone(), origins.clone(), live.clone()));
         server.follow_settings(settings_file, reloads, gate.clone(), log_filter);
         if owns_process {
-            let port = server.client_port.clone();
-            let watch = memory::watch::Watch::new(
-                engine.clone(),
-                threads.clone(),
-                throttle.clone(),
-                port.shared().memory(),
-                live,
-            );
+            let port = clients.clone();
+            let watch = Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.shared().memory(), live);
             server.spawn(watch.run(move |shedding| port.shared().shed_clients(shedding)));
         }
         let peer_port = PeerPort {
@@ -188,19 +172,18 @@ impl Server {
             security: security.clone(),
             refusals: refusals.clone(),
             gate: gate.clone(),
-            clients: server.client_port.clone(),
+            clients: clients.clone(),
             events,
         };
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });
         if let Some(listener) = listeners.http {
-            let clients = server.client_port.clone();
-            let port = HttpPort { engine, refusals, throttle, gate, origins, security, clients };
+            let port = HttpPort { engine, refusals, throttle, gate, origins, security, clients: clients.clone() };
             server.tasks.spawn(http::serve(listener, port, server.stop.clone()));
         }
         if let Some(listener) = listeners.client {
-            server.spawn(client::serve(listener, server.client_port.clone()));
+            server.spawn(client::serve(listener, clients.clone()));
             if server.engine.settings().mode == Mode::Ha {
-                server.spawn(server.client_port.clone().balance());
+                server.spawn(clients.balance());
             }
         }
         Ok(server)
@@ -325,10 +308,6 @@ impl Drop for Server {
         self.client_port.close();
         self.stop.cancel();
     }
-}
-
-fn start_threads(count: usize) -> Result<Arc<Threads>, StartError> {
-    Threads::start(count).map(Arc::new).map_err(|source| StartError::Threads { count, source })
 }
 
 fn watch_ticks(engine: &Arc<Engine>) -> Result<Watchdog, StartError> {

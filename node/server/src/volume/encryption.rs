@@ -152,21 +152,17 @@ impl<'a> BlockReader<'a> {
         let from = File::open(folder.join(name))?;
         let mut start = Vec::new();
         (&from).take(HEADER as u64).read_to_end(&mut start)?;
-        let encrypted = start.strip_prefix(MAGIC).and_then(|rest| rest.split_first_chunk::<2>());
-        let encrypted = match encrypted {
-            None => None,
-            Some((format, file)) => match file.first_chunk() {
-                Some(file) if u16::from_le_bytes(*format) == FORMAT => Some(*file),
-                _ => return Ok(Err(Undecrypted::Format)),
-            },
+        let Some((format, file)) = start.strip_prefix(MAGIC).and_then(|rest| rest.split_first_chunk()) else {
+            return Ok(Ok(Self { folder, from, keys, start, encrypted: None, blocks: 0 }));
         };
-        if encrypted.is_some() {
-            start.clear();
-            if keys.0.is_empty() {
-                return Ok(Err(Undecrypted::NoKey));
-            }
+        let encrypted = file.first_chunk().copied();
+        if encrypted.is_none() || u16::from_le_bytes(*format) != FORMAT {
+            return Ok(Err(Undecrypted::Format));
         }
-        Ok(Ok(Self { folder, from, keys, start, encrypted, blocks: 0 }))
+        if keys.0.is_empty() {
+            return Ok(Err(Undecrypted::NoKey));
+        }
+        Ok(Ok(Self { folder, from, keys, start: Vec::new(), encrypted, blocks: 0 }))
     }
 
     /// Returns the next piece, which is empty at the end of the file.

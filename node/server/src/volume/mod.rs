@@ -209,22 +209,17 @@ impl TopologyWriter {
             }
             let Some(engine) = self.engine.upgrade() else { return };
             let restore = engine.settings().restore;
-            let works = match self.write(&persist.topology, restore) {
-                Ok(()) => {
-                    let in_time = engine
-                        .call(|node, clock, _, effects| node.volume().topology_written(persist.number, clock, effects));
-                    if !in_time {
-                        // The write was too slow, and the node has continued without the volume.
-                        self.disown(restore);
-                    }
-                    in_time
-                }
-                Err(error) => {
-                    self.disown(restore);
-                    self.report(&engine, &error);
-                    false
-                }
-            };
+            let number = persist.number;
+            let written = self.write(&persist.topology, restore);
+            // After a write that was too slow, the node has continued without the volume.
+            let works = written.is_ok()
+                && engine.call(|node, clock, _, effects| node.volume().topology_written(number, clock, effects));
+            if !works {
+                self.disown(restore);
+            }
+            if let Err(error) = written {
+                self.report(&engine, &error);
+            }
             drop(engine);
             if !works && !self.wait_until_writable(&persist.topology) {
                 return;
@@ -346,16 +341,14 @@ impl SnapshotWriter {
 
     /// Removes the snapshot, and returns whether that succeeded.
     fn erase(&self, engine: &Engine) -> bool {
-        let erased = self
-            .folder
-            .claim()
-            .and_then(|()| snapshot_file::erase(self.folder.path()))
-            .and_then(|()| unserved::remove(self.folder.path()));
+        let folder = self.folder.path();
+        let erased =
+            self.folder.claim().and_then(|()| snapshot_file::erase(folder)).and_then(|()| unserved::remove(folder));
         // A departing member doesn't wait for a failing volume: its peers know that it has left, and won't use its
         // snapshot.
         engine.node().volume().snapshot_erased();
         if let Err(error) = &erased {
-            let reason = format!("cannot remove the snapshot in {}: {error}", self.folder.path().display());
+            let reason = format!("cannot remove the snapshot in {}: {error}", folder.display());
             tracing::error!("{reason}");
             engine.node().volume().snapshot_failed(reason);
         }

@@ -131,11 +131,10 @@ impl Permissions {
         {
             return Some(Refusal::Database(other.number().to_string()));
         }
+        let is_refused = |channel: &&&[u8]| !self.allows_channel(channel);
         let refused_channel = match command.id {
-            CommandId::Publish | CommandId::Spublish => args[1..2].iter().find(|channel| !self.allows_channel(channel)),
-            CommandId::Subscribe | CommandId::Ssubscribe => {
-                args[1..].iter().find(|channel| !self.allows_channel(channel))
-            }
+            CommandId::Publish | CommandId::Spublish => args[1..2].iter().find(is_refused),
+            CommandId::Subscribe | CommandId::Ssubscribe => args[1..].iter().find(is_refused),
             CommandId::Psubscribe => args[1..].iter().find(|pattern| !self.allows_channel_pattern(pattern)),
             _ => None,
         };
@@ -252,12 +251,11 @@ pub fn authorize_script(
             let parsed = Permissions::parse("", &String::from_utf8_lossy(permissions));
             *last = parsed.ok().map(|parsed| (permissions.to_vec(), parsed));
         }
-        match last {
-            Some((_, permissions)) => {
-                permissions.refuse(command, args, database, default_map).map(|refusal| refusal.reply_to(command.name))
-            }
-            None => Some(Refusal::Command(command.name.to_owned()).reply_to(command.name)),
-        }
+        let refusal = match last {
+            Some((_, permissions)) => permissions.refuse(command, args, database, default_map)?,
+            None => Refusal::Command(command.name.to_owned()),
+        };
+        Some(refusal.reply_to(command.name))
     })
 }
 

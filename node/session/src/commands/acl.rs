@@ -108,25 +108,17 @@ fn dry_run(user: &User, request: &[Bytes], context: &CommandContext<'_>) -> Repl
     };
     let map = context.backend.settings().dmap_name.as_bytes();
     let permissions = user.permissions.as_ref().filter(|_| !command.is_for_login());
-    match permissions.and_then(|permissions| permissions.refuse(command, &args, context.database, map)) {
-        None => Reply::OK,
-        Some(Refusal::Key(key)) => {
-            Reply::text(&format!("This user has no permissions to access the '{}' key", String::from_utf8_lossy(&key)))
-        }
-        Some(Refusal::Channel(channel)) => Reply::text(&format!(
-            "This user has no permissions to access the '{}' channel",
-            String::from_utf8_lossy(&channel)
-        )),
-        Some(Refusal::AllKeys) => Reply::text("This user has no permissions to invalidate all keys"),
-        Some(Refusal::KeyNames) => Reply::text("This user has no permissions to read all keys"),
-        Some(Refusal::Database(number)) => {
-            Reply::text(&format!("This user has no permissions to access database {number}"))
-        }
-        Some(Refusal::Command(name)) => {
-            Reply::text(&format!("This user has no permissions to run the '{name}' command"))
-        }
-        Some(refusal @ Refusal::NotAuthenticated) => refusal.reply_to(command.name),
-    }
+    let action = match permissions.and_then(|permissions| permissions.refuse(command, &args, context.database, map)) {
+        None => return Reply::OK,
+        Some(refusal @ Refusal::NotAuthenticated) => return refusal.reply_to(command.name),
+        Some(Refusal::Key(key)) => format!("access the '{}' key", String::from_utf8_lossy(&key)),
+        Some(Refusal::Channel(channel)) => format!("access the '{}' channel", String::from_utf8_lossy(&channel)),
+        Some(Refusal::AllKeys) => "invalidate all keys".to_owned(),
+        Some(Refusal::KeyNames) => "read all keys".to_owned(),
+        Some(Refusal::Database(number)) => format!("access database {number}"),
+        Some(Refusal::Command(name)) => format!("run the '{name}' command"),
+    };
+    Reply::text(&format!("This user has no permissions to {action}"))
 }
 
 /// ACL LOG [count | RESET]

@@ -69,7 +69,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             switch.store(is_on, Ordering::Relaxed);
             Reply::OK
         }
-        "setinfo" => set_info(args, context),
+        "setinfo" => set_info(args, context).err().unwrap_or(Reply::OK),
         "setname" => match label(&args[2], BAD_NAME) {
             Ok(name) => {
                 client.labels.lock().name = name;
@@ -91,20 +91,15 @@ pub(super) fn label(text: &[u8], error: &str) -> Result<String, Reply> {
 }
 
 /// CLIENT SETINFO (LIB-NAME | LIB-VER) value
-fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
+fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Result<(), Reply> {
     let option = String::from_utf8_lossy(&args[2]).to_ascii_lowercase();
     if option != "lib-name" && option != "lib-ver" {
-        let option = String::from_utf8_lossy(&args[2]);
-        return Reply::error(format!("ERR Unrecognized option '{option}'"));
+        return Err(Reply::error(format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(&args[2]))));
     }
-    match label(&args[3], &format!("ERR {option} cannot contain spaces, newlines or special characters.")) {
-        Err(error) => error,
-        Ok(value) => {
-            let library = &mut context.client.labels.lock().library;
-            *(if option == "lib-name" { &mut library.0 } else { &mut library.1 }) = value;
-            Reply::OK
-        }
-    }
+    let value = label(&args[3], &format!("ERR {option} cannot contain spaces, newlines or special characters."))?;
+    let library = &mut context.client.labels.lock().library;
+    *(if option == "lib-name" { &mut library.0 } else { &mut library.1 }) = value;
+    Ok(())
 }
 
 fn syntax_error() -> Reply {

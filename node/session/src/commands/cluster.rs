@@ -37,7 +37,7 @@ const HELP: &[&str] = &[
 /// CLUSTER subcommand [argument ...]
 pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     let committed = context.backend.node().routing().topology.clone();
-    let View { topology, own } = &View::new(context, committed.clone());
+    let (topology, own) = &client_view(context, committed.clone());
     let topology = topology.as_deref();
     // Clients look for this node in the reply, and take an empty one for a cluster without slots.
     let if_member = |reply: &dyn Fn(&Topology) -> Reply| {
@@ -54,23 +54,16 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     }
 }
 
-/// The cluster as one client sees it.
-struct View {
-    topology: Option<Arc<Topology>>,
-    own: MemberName,
-}
-
-impl View {
-    fn new(context: &CommandContext<'_>, topology: Option<Arc<Topology>>) -> Self {
-        let own = &context.backend.identity().name;
-        let client = context.client;
-        let ends = ConnectionEnds { peer: client.peer().ip(), local: client.local_address(), node_name: own.as_str() };
-        let Some(endpoint) = single_endpoint(&context.access.connections.settings(), ends) else {
-            return Self { topology, own: own.clone() };
-        };
-        let topology = topology.and_then(|topology| single_node(&topology, &endpoint)).map(Arc::new);
-        Self { topology, own: MemberName::from(endpoint.host.as_str()) }
-    }
+/// Returns the topology and this node's name, as the client sees them.
+fn client_view(context: &CommandContext<'_>, topology: Option<Arc<Topology>>) -> (Option<Arc<Topology>>, MemberName) {
+    let own = &context.backend.identity().name;
+    let client = context.client;
+    let ends = ConnectionEnds { peer: client.peer().ip(), local: client.local_address(), node_name: own.as_str() };
+    let Some(endpoint) = single_endpoint(&context.access.connections.settings(), ends) else {
+        return (topology, own.clone());
+    };
+    let topology = topology.and_then(|topology| single_node(&topology, &endpoint)).map(Arc::new);
+    (topology, MemberName::from(endpoint.host.as_str()))
 }
 
 /// Builds a topology of one member at `endpoint` that owns all slots. It is identical on every node, so the client may
@@ -150,11 +143,8 @@ fn shards(topology: &Topology) -> Vec<Reply> {
         }
     }
     let shard = |(copies, slots): (Vec<MemberId>, Vec<Reply>)| {
-        let nodes = copies
-            .iter()
-            .enumerate()
-            .filter_map(|(place, id)| Some(shard_node(topology, topology.member(*id)?, place)));
-        let nodes = Reply::Array(nodes.collect());
+        let node = |(place, id): (usize, &MemberId)| Some(shard_node(topology, topology.member(*id)?, place));
+        let nodes = Reply::Array(copies.iter().enumerate().filter_map(node).collect());
         Reply::Map(vec![(Reply::text("slots"), Reply::Array(slots)), (Reply::text("nodes"), nodes)])
     };
     shards.into_iter().map(shard).collect()

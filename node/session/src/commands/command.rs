@@ -58,12 +58,11 @@ fn names_of(which: impl Fn(&Command) -> bool) -> Reply {
 
 /// COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]
 fn list(options: &[Bytes]) -> Reply {
-    let [by, kind, value] = options else {
-        return if options.is_empty() { names_of(|_| true) } else { Reply::error("ERR syntax error") };
+    let (kind, value) = match options {
+        [] => return names_of(|_| true),
+        [by, kind, value] if by.eq_ignore_ascii_case(b"filterby") => (kind, value),
+        _ => return Reply::error("ERR syntax error"),
     };
-    if !by.eq_ignore_ascii_case(b"filterby") {
-        return Reply::error("ERR syntax error");
-    }
     match &kind.to_ascii_lowercase()[..] {
         b"module" => names_of(|_| false),
         b"pattern" if value.len() > MAX_PATTERN_BYTES => patterns_too_long(),

@@ -39,18 +39,16 @@ pub(super) fn auth(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
 }
 
 /// HELLO [version [AUTH user password] [SETNAME name]]
-pub(super) fn hello(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
-    match options(&args[1..], context) {
-        Err(error) => error,
-        Ok(_) if !context.login.is_authenticated() => Refusal::NotAuthenticated.reply_to("hello"),
-        Ok((protocol, name)) => {
-            if let Some(name) = name {
-                context.client.labels.lock().name = name;
-            }
-            context.set_protocol(protocol.unwrap_or(context.protocol));
-            greeting(context)
-        }
+pub(super) fn hello(args: &[Bytes], context: &mut CommandContext<'_>) -> Result<Reply, Reply> {
+    let (protocol, name) = options(&args[1..], context)?;
+    if !context.login.is_authenticated() {
+        return Err(Refusal::NotAuthenticated.reply_to("hello"));
     }
+    if let Some(name) = name {
+        context.client.labels.lock().name = name;
+    }
+    context.set_protocol(protocol.unwrap_or(context.protocol));
+    Ok(greeting(context))
 }
 
 fn options(args: &[Bytes], context: &mut CommandContext<'_>) -> Result<(Option<Protocol>, Option<String>), Reply> {

@@ -161,7 +161,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         CommandId::ClusterRoutingtable => olric::routing_table(context),
         CommandId::Command => command::answer(args),
         CommandId::Echo => Reply::Bulk(args[1].clone()),
-        CommandId::Hello => hello::hello(args, context),
+        CommandId::Hello => hello::hello(args, context).unwrap_or_else(|error| error),
         CommandId::Ping => ping(args),
         CommandId::Pubsub => pubsub::answer(args, context),
         CommandId::Quit => {
@@ -180,7 +180,13 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
             Reply::Simple("RESET")
         }
         CommandId::Role => Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
-        CommandId::Select => select(args, context),
+        CommandId::Select => match parse_database(&args[1]) {
+            Ok(database) => {
+                context.select(database);
+                Reply::OK
+            }
+            Err(error) => error,
+        },
         CommandId::Time => {
             script::time(context.backend.node().task_resources().time_in_micros(context.backend.clock()))
         }
@@ -222,17 +228,6 @@ fn wait(args: &[Bytes], backend: &Backend) -> Reply {
             let replicas = partitions.map(|assignment| assignment.in_sync().count().saturating_sub(1));
             Reply::Integer(replicas.min().unwrap_or(0) as i64)
         }
-    }
-}
-
-/// SELECT index
-fn select(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
-    match parse_database(&args[1]) {
-        Ok(database) => {
-            context.select(database);
-            Reply::OK
-        }
-        Err(error) => error,
     }
 }
 

@@ -98,13 +98,8 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
         low_hit_ratio(now),
         no_clients(now),
     ];
-    of_cache
-        .into_iter()
-        .flatten()
-        .chain(unreachable_origins(&readings))
-        .chain(error_replies(&readings))
-        .chain(of_pods(now))
-        .collect()
+    let of_cache = of_cache.into_iter().flatten().collect();
+    [of_cache, unreachable_origins(&readings), error_replies(&readings), of_pods(now)].concat()
 }
 
 fn oversized_values(readings: &Readings<'_>) -> Option<Finding> {
@@ -279,12 +274,8 @@ fn sizing(snapshot: &Snapshot) -> Option<Finding> {
     let fix = match (sizing.reason, snapshot.cache.spec.autoscaling) {
         (SizingReason::AtMaximum, Some(_)) => "raise spec.autoscaling.maxReplicas".to_owned(),
         (_, None) if sizing.recommended_replicas > sizing.observed_replicas.max(snapshot.cache.spec.replicas) => {
-            format!(
-                "kubectl {} scale cc/{} --replicas {}",
-                snapshot.scope,
-                snapshot.name(),
-                sizing.recommended_replicas
-            )
+            let replicas = sizing.recommended_replicas;
+            format!("kubectl {} scale cc/{} --replicas {replicas}", snapshot.scope, snapshot.name())
         }
         _ => return None,
     };

@@ -57,12 +57,8 @@ impl Finding {
             _ => format!(" ({})", self.subjects.join(", ")),
         };
         let fix = if self.fix.is_empty() { String::new() } else { format!("  fix: {}\n", printable(&self.fix)) };
-        format!(
-            "{label}: {}{}\n  {}\n{fix}",
-            Tone::Heading.paint(&self.code),
-            printable(&subjects),
-            printable(&self.cause)
-        )
+        let code = Tone::Heading.paint(&self.code);
+        format!("{label}: {code}{}\n  {}\n{fix}", printable(&subjects), printable(&self.cause))
     }
 }
 

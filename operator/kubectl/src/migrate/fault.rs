@@ -10,38 +10,29 @@ const MAX_BYTES: usize = 4 << 20;
 const FAULT_BYTES: usize = 256;
 const MAX_SHOWN_KEY_BYTES: usize = 200;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     /// A stream, or a type of a module.
+    #[error("the type {} is not supported", printable(.0))]
     Type(String),
-    TooLarge {
-        limit: u64,
-    },
+    #[error("the value is larger than {}", units::bytes(*.limit))]
+    TooLarge { limit: u64 },
     /// The key exists, but a read of its elements misses or finds another type.
+    #[error("a rule such as shadow hides the elements, or the key keeps changing")]
     Unreadable,
     /// An error reply, with the side that has sent it.
+    #[error("{}", printable(.0))]
     Rejected(String),
+    #[error("the target has no such database")]
     NoDatabase,
+    #[error("missing in the target")]
     Missing,
+    #[error("exists only in the target")]
     Extra,
+    #[error("the values differ")]
     Value,
+    #[error("the TTLs differ")]
     Ttl,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Type(name) => write!(f, "the type {} is not supported", printable(name)),
-            Self::TooLarge { limit } => write!(f, "the value is larger than {}", units::bytes(*limit)),
-            Self::Unreadable => f.write_str("a rule such as shadow hides the elements, or the key keeps changing"),
-            Self::Rejected(error) => f.write_str(&printable(error)),
-            Self::NoDatabase => f.write_str("the target has no such database"),
-            Self::Missing => f.write_str("missing in the target"),
-            Self::Extra => f.write_str("exists only in the target"),
-            Self::Value => f.write_str("the values differ"),
-            Self::Ttl => f.write_str("the TTLs differ"),
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

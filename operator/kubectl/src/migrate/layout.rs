@@ -1,6 +1,6 @@
 //! Which connection serves a key: the only one, or that to a primary of a Redis Cluster.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use crc::{CRC_16_XMODEM, Crc};
 use redis::{Value, from_redis_value_ref};
 
@@ -32,10 +32,10 @@ impl Layout {
         let mut layout = Self::default();
         for (first, last, primary) in ranges {
             ensure!(first == layout.owners.len() && last < SLOTS, "no primary has the slot {}", layout.owners.len());
-            if !layout.primaries.contains(&primary) {
-                layout.primaries.push(primary.clone());
+            let index = layout.primaries.iter().position(|known| *known == primary).unwrap_or(layout.primaries.len());
+            if index == layout.primaries.len() {
+                layout.primaries.push(primary);
             }
-            let index = layout.primaries.iter().position(|known| *known == primary).context("unknown primary")?;
             layout.owners.resize(last + 1, index);
         }
         ensure!(layout.owners.len() == SLOTS, "no primary has the slot {}", layout.owners.len());

@@ -43,9 +43,9 @@ impl Scan {
             let sizes: BTreeMap<_, _> = sizes.into_iter().filter(|(number, _)| databases.contains(number)).collect();
             total += sizes.values().sum::<u64>();
             let nodes = pair.side(role).node_count();
-            parts.extend(
-                sizes.into_keys().flat_map(|database| (0..nodes).map(move |node| Part { role, database, node })),
-            );
+            for database in sizes.into_keys() {
+                parts.extend((0..nodes).map(|node| Part { role, database, node }));
+            }
         }
         Ok(Self { parts, cursor: FIRST_CURSOR.to_owned(), scanned: 0, total: scope.prefix.is_empty().then_some(total) })
     }

@@ -44,16 +44,9 @@ impl fmt::Display for Role {
 }
 
 /// An error reply that passes by itself. The connection stays usable, and has missed no invalidation.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct Unavailable(String);
-
-impl fmt::Display for Unavailable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unavailable {}
 
 /// Commands on one key, which run in their order.
 pub(super) struct Request<'a> {

@@ -50,11 +50,8 @@ pub(super) fn object(value: &mut Value) {
             fields.remove("managedFields");
             // A terminated container writes its own message, and the events of failed probes and hooks quote their
             // output.
-            let quotes_container = fields.contains_key("exitCode")
-                || fields
-                    .get("reason")
-                    .and_then(Value::as_str)
-                    .is_some_and(|it| it == "Unhealthy" || it.ends_with("Hook"));
+            let reason = fields.get("reason").and_then(Value::as_str).unwrap_or_default();
+            let quotes_container = fields.contains_key("exitCode") || reason == "Unhealthy" || reason.ends_with("Hook");
             for (name, value) in fields {
                 if FREE_TEXT.contains(&name.as_str())
                     || (quotes_container && ["message", "note"].contains(&name.as_str()))
@@ -74,10 +71,9 @@ fn remove_text(value: &mut Value) {
         Value::String(text) => REMOVED.clone_into(text),
         Value::Array(items) => items.iter_mut().for_each(remove_text),
         Value::Object(fields) => {
-            fields
-                .iter_mut()
-                .filter(|(name, _)| !name.starts_with(OWN_ANNOTATIONS))
-                .for_each(|(_, value)| remove_text(value));
+            for (_, value) in fields.iter_mut().filter(|(name, _)| !name.starts_with(OWN_ANNOTATIONS)) {
+                remove_text(value);
+            }
         }
         _ => {}
     }
@@ -127,10 +123,8 @@ fn without_url_details(text: &str) -> String {
         let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
         // With an `@`, the host can't be told reliably from a password or a path.
         let host_end = if rest.contains('@') { Some(0) } else { rest.find(['/', '?', '#']) };
-        host_end.map_or_else(
-            || word.to_owned(),
-            |end| format!("{scheme}://{}{}{REMOVED}", &rest[..end], if end > 0 { "/" } else { "" }),
-        )
+        let Some(end) = host_end else { return word.to_owned() };
+        format!("{scheme}://{}{}{REMOVED}", &rest[..end], if end > 0 { "/" } else { "" })
     };
     text.split(' ').map(redact).collect::<Vec<_>>().join(" ")
 }

@@ -126,11 +126,8 @@ impl Sampler {
 async fn read(cache: &Cache, reader: &mut ActivityReader) -> Result<Reading> {
     let error = match reader.read(cache).await {
         Ok(activity) => {
-            let notice = cache
-                .spec()
-                .placement
-                .per_node
-                .then(|| "the pods are independent caches: showing only one of them".to_owned());
+            let is_per_node = cache.spec().placement.per_node;
+            let notice = is_per_node.then(|| "the pods are independent caches: showing only one of them".to_owned());
             return Ok(Reading { at: Timestamp::now(), activity, notice });
         }
         Err(error) => error_line(&error),
@@ -158,9 +155,6 @@ async fn pod_names(kubernetes: &Kubernetes) -> Result<BTreeMap<String, String>> 
     let running = ListParams::default().fields("status.phase=Running").limit(MAX_CLIENT_PODS);
     let pods = kubernetes.request(kubernetes.api::<Pod>().list(&running)).await?;
     let has_own_address = |pod: &&Pod| pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
-    let named = pods
-        .iter()
-        .filter(has_own_address)
-        .filter_map(|pod| Some((pod.status.as_ref()?.pod_ip.clone()?, pod.name_any())));
-    Ok(named.collect())
+    let named = |pod: &Pod| Some((pod.status.as_ref()?.pod_ip.clone()?, pod.name_any()));
+    Ok(pods.iter().filter(has_own_address).filter_map(named).collect())
 }

@@ -106,10 +106,8 @@ fn pods(view: &View) -> Table<11> {
         Number("OUT/S"),
     ]);
     for name in &view.unreachable {
-        table.add(
-            Tone::Error,
-            std::array::from_fn(|column| if column == 0 { name.clone() } else { UNKNOWN.to_owned() }),
-        );
+        let cell = |column| if column == 0 { name.clone() } else { UNKNOWN.to_owned() };
+        table.add(Tone::Error, std::array::from_fn(cell));
     }
     for pod in &view.pods {
         let rates = &pod.rates;
@@ -134,10 +132,8 @@ fn pods(view: &View) -> Table<11> {
 fn commands(view: &View) -> Table<3> {
     let mut table = Table::new([Text("COMMAND"), Number("CALLS/S"), Number("P99")]);
     for command in &view.commands {
-        table.add(
-            Tone::Plain,
-            [command.name.clone(), rate(command.calls_per_second), or_unknown(command.p99_micros, micros)],
-        );
+        let cells = [command.name.clone(), rate(command.calls_per_second), or_unknown(command.p99_micros, micros)];
+        table.add(Tone::Plain, cells);
     }
     table
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -34,10 +34,5 @@ impl WarmProgress {
         // Unused time does not accumulate, so a stall is not followed by a burst.
         self.next = self.next.max(Instant::now()) + Duration::from_secs(1) * keys as u32 / self.rate;
         self.next
-    }
-
-    /// Calls [`WarmProgress::add`], and waits for the rate limit.
-    pub(super) async fn wait_after(&mut self, keys: usize) {
-        sleep_until(self.add(keys)).await;
     }
 }

@@ -5,6 +5,7 @@ use std::{fmt, path::Path};
 use anyhow::{Context, Result};
 use redis::cmd;
 use serde::Serialize;
+use tokio::time::sleep_until;
 
 use super::{connection::Connection, progress::WarmProgress};
 use crate::{loaded_keys::LoadedKeys, replies::FIRST_CURSOR};
@@ -44,7 +45,7 @@ pub(super) async fn load(
         let rows: u64 = cache.call(cmd("PREFETCH").arg(keys)).await.context("cannot load rows")?;
         loaded.rows += rows;
         loaded.keys_without_row += (keys.len() as u64).saturating_sub(rows);
-        progress.wait_after(keys.len()).await;
+        sleep_until(progress.add(keys.len())).await;
     }
     Ok(())
 }
