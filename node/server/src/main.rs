@@ -3,10 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use mizuya_node::process::{arguments::Arguments, program};
+use mizuya_node::{
+    memory::thread_cache::CachingAllocator,
+    process::{arguments::Arguments, program},
+};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 fn main() -> ExitCode {
     match program::run(Arguments::parse()) {

@@ -33,7 +33,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::engine::now;
+use crate::{engine::now, memory::thread_cache};
 
 /// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;
@@ -235,6 +235,7 @@ fn start_runtime(name: String, stop: CancellationToken) -> io::Result<Handle> {
     let serve = move || match build() {
         Ok(runtime) => {
             let _ = started.send(Ok(runtime.handle().clone()));
+            thread_cache::enable();
             runtime.block_on(stop.cancelled());
         }
         Err(error) => drop(started.send(Err(error))),

@@ -1,0 +1,206 @@
+//! A small cache of freed blocks in front of mimalloc, for the threads that serve connections.
+//!
+//! mimalloc reuses a freed block only after the other free blocks of its page, so a buffer that lives for one command
+//! is rarely in the CPU's cache. This cache returns the block that was freed last, like the `tcache` of glibc and
+//! jemalloc. Other threads bypass it, so defragmentation still gets its blocks from full pages.
+
+#![allow(unsafe_code)] // a global allocator can't be written without it
+
+use std::{
+    alloc::{GlobalAlloc, Layout},
+    cell::Cell,
+    ptr,
+};
+
+use mimalloc::MiMalloc;
+
+/// All sizes are multiples of this, and all cached blocks have this alignment.
+const UNIT: usize = 16;
+const MAX_BLOCK: usize = 64 << 10;
+/// The classes up to [`MAX_BLOCK`].
+const CLASSES: usize = 44;
+/// The bytes that a thread keeps in each class, so less than 3 MiB in all.
+const CLASS_BYTES: usize = 64 << 10;
+
+/// The free blocks of one size. Each begins with the address of the next.
+struct FreeList {
+    first: Cell<*mut u8>,
+    /// The bytes that may still be added.
+    room: Cell<usize>,
+}
+
+thread_local! {
+    static FREE: [FreeList; CLASSES] =
+        const { [const { FreeList { first: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASSES] };
+}
+
+/// One of mimalloc's sizes: multiples of 16 up to 128, and then four for each doubling.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Class {
+    index: usize,
+    size: usize,
+}
+
+impl Class {
+    /// Returns `None` for a block that is never cached.
+    #[inline]
+    fn of(size: usize, align: usize) -> Option<Self> {
+        let units = size.wrapping_sub(1) / UNIT;
+        let shift = (units | 4).ilog2() as usize - 2;
+        (units < MAX_BLOCK / UNIT && align <= UNIT)
+            .then(|| Self { index: 4 * shift + (units >> shift), size: (((units >> shift) + 1) << shift) * UNIT })
+    }
+
+    #[inline]
+    fn layout(self) -> Layout {
+        // SAFETY: `UNIT` is a power of two, and the size is at most `MAX_BLOCK`.
+        unsafe { Layout::from_size_align_unchecked(self.size, UNIT) }
+    }
+
+    #[inline]
+    fn pop(self) -> Option<*mut u8> {
+        FREE.with(|lists| {
+            let FreeList { first, room } = &lists[self.index];
+            let block = Some(first.get()).filter(|block| !block.is_null())?;
+            // SAFETY: the list owns its blocks, and `dealloc` has written an address to each.
+            first.set(unsafe { block.cast::<*mut u8>().read_unaligned() });
+            room.set(room.get() + self.size);
+            Some(block)
+        })
+    }
+}
+
+/// Gives the calling thread a cache, whose blocks are lost if the thread ends before the process.
+pub(crate) fn enable() {
+    FREE.with(|lists| lists.iter().for_each(|list| list.room.set(CLASS_BYTES)));
+}
+
+/// Returns the calling thread's cached blocks to mimalloc.
+pub(crate) fn release() {
+    let mut size = 0;
+    while let Some(class) = Class::of(size + 1, UNIT) {
+        while let Some(block) = class.pop() {
+            // SAFETY: a cached block was allocated with the layout of its class.
+            unsafe { MiMalloc.dealloc(block, class.layout()) };
+        }
+        size = class.size;
+    }
+}
+
+/// The global allocator of the node's program.
+pub struct CachingAllocator;
+
+// SAFETY: a block that has a class is always allocated with the layout of that class, so it fits any request of the
+// class. A cached block belongs to one list of one thread. Nothing here allocates or unwinds.
+unsafe impl GlobalAlloc for CachingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let class = Class::of(layout.size(), layout.align());
+        // SAFETY: neither layout is empty.
+        class.and_then(Class::pop).unwrap_or_else(|| unsafe { MiMalloc.alloc(class.map_or(layout, Class::layout)) })
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: neither layout is empty.
+        unsafe { MiMalloc.alloc_zeroed(Class::of(layout.size(), layout.align()).map_or(layout, Class::layout)) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let class = Class::of(layout.size(), layout.align());
+        FREE.with(|lists| match class.map(|class| (&lists[class.index], class.size)) {
+            Some((FreeList { first, room }, size)) if size <= room.get() => {
+                room.set(room.get() - size);
+                // SAFETY: the caller has given the block up, and it has at least `UNIT` bytes.
+                unsafe { block.cast::<*mut u8>().write_unaligned(first.replace(block)) };
+            }
+            // SAFETY: the block was allocated with this layout.
+            _ => unsafe { MiMalloc.dealloc(block, class.map_or(layout, Class::layout)) },
+        });
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller guarantees the block's layout, and that the new one is valid.
+        unsafe {
+            match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
+                [old, None] => MiMalloc.realloc(block, old.map_or(layout, Class::layout), size),
+                [old, new] if old == new => block,
+                _ => {
+                    let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                    if !moved.is_null() {
+                        ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{slice, thread};
+
+    use super::*;
+
+    fn layout(size: usize) -> Layout {
+        Layout::from_size_align(size, 8).unwrap()
+    }
+
+    #[test]
+    fn each_size_has_the_smallest_class_that_fits() {
+        let mut last = Class { index: 0, size: UNIT };
+        for size in 1..=MAX_BLOCK {
+            let class = Class::of(size, 1).unwrap();
+            assert!(if size <= last.size {
+                class == last
+            } else {
+                class.index == last.index + 1 && class.size >= size
+            });
+            last = class;
+        }
+        assert!(last == Class { index: CLASSES - 1, size: MAX_BLOCK });
+        assert!(Class::of(MAX_BLOCK + 1, 1).is_none() && Class::of(64, 2 * UNIT).is_none());
+    }
+
+    #[test]
+    fn the_last_freed_block_is_reused_and_a_class_keeps_a_limited_number() {
+        const SIZE: usize = CLASS_BYTES / 2;
+        let test = || unsafe {
+            let class = Class::of(SIZE, 1).unwrap();
+            CachingAllocator.dealloc(CachingAllocator.alloc(layout(SIZE)), layout(SIZE));
+            assert_eq!(class.pop(), None);
+            enable();
+            let blocks = [(); 3].map(|()| CachingAllocator.alloc(layout(SIZE)));
+            for block in blocks {
+                CachingAllocator.dealloc(block, layout(SIZE));
+            }
+            assert_eq!(CachingAllocator.alloc(layout(SIZE - 100)), blocks[1]);
+            CachingAllocator.dealloc(blocks[1], layout(SIZE - 100));
+            release();
+            assert_eq!(class.pop(), None);
+        };
+        thread::spawn(test).join().unwrap();
+    }
+
+    #[test]
+    fn a_block_keeps_its_bytes_while_it_grows_and_shrinks() {
+        let test = || unsafe {
+            enable();
+            let mut size = 3;
+            let mut block = CachingAllocator.alloc_zeroed(layout(size));
+            assert_eq!(slice::from_raw_parts(block, size), [0; 3]);
+            for (next, byte) in [9, 100, 5000, MAX_BLOCK, 3 * MAX_BLOCK, 2 * MAX_BLOCK, 700, 1].into_iter().zip(1..) {
+                block.write_bytes(byte, size);
+                block = CachingAllocator.realloc(block, layout(size), next);
+                assert!(slice::from_raw_parts(block, size.min(next)).iter().all(|kept| *kept == byte));
+                size = next;
+            }
+            CachingAllocator.dealloc(block, layout(size));
+            release();
+        };
+        thread::spawn(test).join().unwrap();
+    }
+}
