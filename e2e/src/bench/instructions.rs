@@ -43,6 +43,7 @@ const BASELINE: &str = "e2e/instructions.json";
 /// A count fails from this multiple of its baseline on.
 const MAX_GROWTH: f64 = 1.05;
 const COLUMNS: [&str; 2] = ["per command", "background, per tick"];
+const ALL_BACKGROUNDS: &str = "the background of all rows";
 const IDLE: &str = "no client";
 /// Callgrind counts each byte of `rep movsb` and `rep stosb` as an instruction, so glibc must not use them.
 const GLIBC_TUNABLES: &str =
@@ -155,13 +156,21 @@ impl Counts {
         Ok(())
     }
 
+    /// The background of a single row is too noisy, so that of all rows is compared as one sum.
     fn grown_since(&self, baseline: &Self) -> Vec<String> {
-        let grown = self.0.iter().filter_map(|(name, count)| {
-            let (count, former) = (*count as f64, baseline.0.get(name).copied().unwrap_or_default() as f64);
-            let text = format!("{name}: {} instead of {}", format_number(count), format_number(former));
-            (count >= former * MAX_GROWTH).then_some(text)
-        });
-        grown.collect()
+        let mut sums = BTreeMap::<&str, [f64; 2]>::new();
+        for (name, count) in &self.0 {
+            let [now, former] =
+                sums.entry(if name.ends_with(COLUMNS[1]) { ALL_BACKGROUNDS } else { name }).or_default();
+            *now += *count as f64;
+            *former += baseline.0.get(name).copied().unwrap_or_default() as f64;
+        }
+        sums.retain(|_, [now, former]| *now >= *former * MAX_GROWTH);
+        let describe = |(name, counts): (&str, [f64; 2])| {
+            let [now, former] = counts.map(format_number);
+            format!("{name}: {now} instead of {former}")
+        };
+        sums.into_iter().map(describe).collect()
     }
 }
 
@@ -333,6 +342,18 @@ mod tests {
         let baseline = counts(&[("a", 1000), ("b", 1000), ("c", 1000)]);
         let grown = counts(&[("a", 1049), ("b", 1050), ("c", 500), ("d", 700)]).grown_since(&baseline);
         assert_eq!(grown, ["b: 1,050 instead of 1,000", "d: 700 instead of 0.00"]);
+    }
+
+    #[test]
+    fn the_backgrounds_of_all_rows_fail_together() {
+        let counts = |all: [u64; 2]| {
+            Counts(["a", "b"].map(|row| format!("{row}: {}", COLUMNS[1])).into_iter().zip(all).collect())
+        };
+        assert!(counts([1070, 1000]).grown_since(&counts([1000; 2])).is_empty());
+        assert_eq!(
+            counts([1070, 1040]).grown_since(&counts([1000; 2])),
+            [format!("{ALL_BACKGROUNDS}: 2,110 instead of 2,000")]
+        );
     }
 
     #[test]
