@@ -49,6 +49,8 @@ pub struct Config {
     pub near_cache: NearCacheConfig,
     /// Bytes always reserved for replies from other members (rule M1, long replies).
     pub total_reply_credit: u64,
+    /// The number of gathers that are skipped after one has failed (rule F6, gathered reads).
+    pub gather_backoff: u32,
     /// Bytes per second that transfers get even while clients keep the node busy (rule U7, transfers).
     pub min_transfer_rate: u64,
     /// The level at the start (rule X11, levels).

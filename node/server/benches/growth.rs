@@ -441,6 +441,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
         is_disabled: false,
+        gather_backoff: 1,
         min_transfer_rate: 2 << 20,
     }
 }

@@ -219,6 +219,11 @@ impl ReplyQueue {
         is_written
     }
 
+    /// Records that this many requests were answered through [`ReplyQueue::writer`].
+    pub(crate) fn count_written(&mut self, requests: usize) {
+        self.first += requests as u64;
+    }
+
     /// Adds a request that is already answered, and writes its reply unless earlier replies are pending.
     pub(crate) fn push_ready(&mut self, reply: Reply) {
         let reply = self.scope.restrict(reply);

@@ -7,13 +7,14 @@
 //! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
 //! processed until it is sent.
 //!
-//! [`Session`] has its methods in four files: this one processes the input, [`permissions`] checks a command,
-//! [`dispatch`] executes it, and [`tasks`] resumes blocked commands. Each of the other files has one part of a
-//! session's state and its logic. Those don't depend on `Session`: they take their dependencies as arguments, such as
-//! the `Outbox` for replies.
+//! [`Session`] has its methods in five files: this one processes the input, [`permissions`] checks a command,
+//! [`dispatch`] executes it, [`gather`] executes many reads together, and [`tasks`] resumes blocked commands. Each of
+//! the other files has one part of a session's state and its logic. Those don't depend on `Session`: they take their
+//! dependencies as arguments, such as the `Outbox` for replies.
 
 mod confirmation;
 mod dispatch;
+mod gather;
 mod loads;
 mod monitor;
 mod outbox;
@@ -46,9 +47,10 @@ use mizuya_store::{
 pub(crate) use self::outbox::CloseState;
 pub use self::outbox::MAX_IN_FLIGHT;
 use self::{
+    gather::OF_GATHER,
     loads::PendingLoads,
     outbox::Outbox,
-    parsing::{CommandGroup, ParsedKind, limits},
+    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
     pushes::PushState,
     timing::Timings,
     tracking::ClientTracking,
@@ -197,6 +199,19 @@ impl Session {
         self.waits.deadline().into_iter().chain(self.pushes.tracking().and_then(ClientTracking::deadline)).min()
     }
 
+    /// Returns how many late replies must arrive before there is anything to do, short of a deadline. Each member
+    /// answers separately, and waking for each would cost more than the commands.
+    #[inline]
+    pub(crate) fn replies_to_continue(&self) -> usize {
+        match self.waits.gather() {
+            Some(gather) => gather.unanswered(),
+            None if self.waits.is_empty() && self.loads.is_empty() && self.outbox.is_delayed_for_all_replies() => {
+                self.outbox.queue.awaited().len()
+            }
+            None => 1,
+        }
+    }
+
     #[inline]
     fn gets_pushes(&self) -> bool {
         self.pushes.has_mailbox()
@@ -301,6 +316,13 @@ impl Session {
             if group.commands.is_empty() {
                 break;
             }
+            if group.read_bytes == input.len() - taken && !is_observed && self.try_gather(&mut batch, &group) {
+                taken = input.len();
+                executed += group.commands.len() as u64;
+                last = group.commands.last().and_then(ParsedCommand::command);
+                self.has_unprocessed_input = true;
+                break;
+            }
             group.prefetch(&self.port.backend);
             batch.context.expect(group.commands.len());
             for parsed in &group.commands {
@@ -395,6 +417,7 @@ impl Session {
     pub(crate) fn receive_replies(&mut self, replies: LateReplies) {
         for (id, reply) in replies {
             match reply {
+                LateReply::Whole(reply) if id.request & OF_GATHER == OF_GATHER => self.waits.receive_list(id, reply),
                 reply if id.request & OF_TASK != 0 => match (self.waits.resume(id), reply) {
                     (Some(task), LateReply::Whole(reply)) => task.receive(id.part, reply),
                     (Some(task), LateReply::Long(event)) => task.receive_long(id.part, event),

@@ -124,6 +124,7 @@ impl Cluster {
             restore: self.world.disks.restore,
             near_cache: NearCacheConfig { ttl: Duration::from_millis(near_cache_ttl), hot_reads: 1 },
             total_reply_credit: spec.total_reply_credit,
+            gather_backoff: 1,
             min_transfer_rate: 2 << 20,
             isolation: self.isolation,
             is_disabled: false,

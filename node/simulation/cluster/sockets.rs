@@ -291,15 +291,19 @@ impl Socket {
     /// Reports the first event that the connection waits for, in the server's order. Returns false if there is none.
     fn end_wait(&mut self, connection: &mut Connection, now: u64) -> bool {
         let Some((wait, until)) = &self.wait else { return true };
+        let is_readable = wait.read > 0 && self.kernel.is_readable();
+        let is_over = until.is_some_and(|until| now >= until);
+        let has_signal = self.late_replies.iter().any(|(_, reply)| !matches!(reply, LateReply::Whole(_)));
+        let is_woken = is_readable || is_over || has_signal || self.late_replies.len() >= wait.replies;
         if wait.write && self.kernel.is_writable() {
             self.write(connection);
-        } else if !self.late_replies.is_empty() {
+        } else if is_woken && !self.late_replies.is_empty() {
             connection.receive_replies(std::mem::take(&mut self.late_replies));
-        } else if wait.read > 0 && self.kernel.is_readable() {
+        } else if is_readable {
             let bytes = self.kernel.to_node.split_to(wait.read.min(self.kernel.to_node.len()));
             connection.buffers().0.reserve(wait.read).extend_from_slice(&bytes);
             connection.received(bytes.len());
-        } else if until.is_some_and(|until| now >= until) {
+        } else if is_over {
             connection.timed_out();
         } else {
             return false;

@@ -15,7 +15,7 @@ use mizuya_cluster::{
     topology::{Ballot, SyncState, Topology},
 };
 use mizuya_store::{
-    commands::{Access, command_table},
+    commands::{Access, command_table, request::Request},
     version::PartitionEpoch,
 };
 
@@ -126,6 +126,7 @@ impl Monitor {
             }
             Message::Prepare(epoch) => self.topology_proposed(*epoch, statistics),
             Message::Forward(forward) => {
+                statistics.key_lists += u64::from(matches!(forward.body, Request::Keys(_)));
                 let writes = forward.body.access() == Access::Write;
                 self.forwards.insert((from, forward.id), (forward.partition.index(), writes, forward.reply_credit));
             }

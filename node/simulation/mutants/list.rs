@@ -20,9 +20,15 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 const SESSION_HISTORIES: &str = "scenarios::sessions::no_history_breaks_a_promise_of_a_session";
 
 pub(crate) const MUTANTS: &[Mutant] = &[
-    // C3, C8 to C10, E7, F2, L3, M1, P2 and X11: the session
+    // C3, C8 to C10, E7, F2, F6, L3, M1, P2 and X11: the session
     mutant("transaction_is_never_isolated", SESSION_HISTORIES),
     mutant("split_write_says_not_executed", SESSION_HISTORIES),
+    mutant("gather_overtakes_earlier_commands", SESSION_HISTORIES),
+    mutant("strict_reads_are_gathered", SESSION_HISTORIES),
+    mutant(
+        "gather_waits_for_a_paused_member",
+        "scenarios::gathers::a_paused_member_delays_only_the_reads_of_its_own_keys",
+    ),
     mutant(
         "task_that_has_written_says_not_executed",
         "scenarios::not_executed::a_script_without_isolation_is_not_executed_only_if_it_has_not_written",

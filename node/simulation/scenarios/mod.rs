@@ -6,6 +6,7 @@ mod collections;
 mod commits;
 mod eviction;
 mod failures;
+mod gathers;
 mod interrupted_starts;
 mod isolation;
 mod late_pods;

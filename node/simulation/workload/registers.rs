@@ -119,7 +119,8 @@ impl Registers {
         let key = rng.random_range(PAIRS);
         let several = PAIRS.filter(|other| *other == key || rng.random_bool(0.5)).collect();
         let (keys, first_word): (Vec<u32>, _) = match rng.random_range(0..40) {
-            0..3 => (several, "MGET"),
+            0..2 => (several, "MGET"),
+            2 => (PAIRS.collect(), "MGET"),
             3..6 => (several, "MSET"),
             6 => (PAIRS.collect(), "KEYS"),
             7 => (PAIRS.collect(), "FLUSHDB"),

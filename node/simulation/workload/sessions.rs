@@ -32,6 +32,10 @@ const PAIR: [u32; 2] = [KEYS, KEYS + 1];
 const EXCHANGE_ALL: &str =
     "local r = {} for i, key in ipairs(KEYS) do r[i] = redis.call('GETSET', key, ARGV[1]) end return r";
 
+/// Enough keys to be gathered, and to be read in steps.
+const WIDE_LIST: Form = Form::Padded(3);
+const LONG_LIST: Form = Form::Padded(MAX_KEYS_AT_ONCE);
+
 /// How operations are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
@@ -40,8 +44,8 @@ enum Form {
     Announced,
     /// `MGET` or `MSET`.
     List,
-    /// An `MGET` with enough missing keys after the first to be read in steps.
-    LongList,
+    /// An `MGET` with this many missing keys after the first.
+    Padded(usize),
     Transaction,
     /// `WATCH`, `MGET`, and a transaction that sets the keys: an exchange, unless `EXEC` fails.
     Watched,
@@ -93,15 +97,15 @@ impl SessionLoad {
 
     /// Returns a random request of a connection, and appends its bytes to `out`.
     pub(crate) fn invoke(&mut self, connection: u64, now: u64, rng: &mut StdRng, out: &mut BytesMut) -> Request {
-        use Form::{Announced, List, LongList, Script, Single, Transaction, Watched};
+        use Form::{Announced, List, Padded, Script, Single, Transaction, Watched};
         let value = self.next_value();
         let is_pair = rng.random_ratio(1, 5);
         let forms: &[Form] = match self.isolation {
-            _ if !is_pair && rng.random_ratio(1, 30) => &[LongList],
-            _ if !is_pair => &[Single, Single, Single, Announced, List, List, Transaction, Watched, Script],
+            _ if !is_pair && rng.random_ratio(1, 30) => &[LONG_LIST],
+            _ if !is_pair => &[Single, Single, Single, Announced, List, List, WIDE_LIST, Transaction, Watched, Script],
             Isolation::Auto => &[Script, Watched],
             Isolation::Transactions => &[Script, Watched, Transaction],
-            Isolation::Strict => &[Script, Watched, Transaction, List, List],
+            Isolation::Strict => &[Script, Watched, Transaction, List, List, WIDE_LIST],
         };
         let form = *forms.choose(rng).unwrap();
         let count = if matches!(form, Single | Announced) { 1 } else { rng.random_range(1..=3) };
@@ -111,7 +115,7 @@ impl SessionLoad {
         let mut command = || match form {
             Script | Watched => Command::Exchange(value),
             Announced => Command::Set(value),
-            LongList => Command::Get,
+            Padded(_) => Command::Get,
             _ if is_pair || form == List => for_all,
             _ => *any.choose(rng).unwrap(),
         };
@@ -210,7 +214,7 @@ impl SessionLoad {
                 [singles, vec![words(&[&["PUBLISH", CHANNEL, &format!("{} {value}", operations[0].0)]])]].concat()
             }
             Form::List => vec![if operations[0].1 == Command::Get { mget } else { mset }],
-            Form::LongList => vec![words(&[&["MGET"], &keys[..1], &["-"; MAX_KEYS_AT_ONCE], &keys[1..]])],
+            Form::Padded(missing) => vec![words(&[&["MGET"], &keys[..1], &vec!["-"; missing], &keys[1..]])],
             Form::Transaction => [vec![multi], singles, vec![exec]].concat(),
             Form::Watched => vec![words(&[&["WATCH"], &keys]), mget, multi, mset, exec],
             Form::Script => vec![words(&[&["EVAL", EXCHANGE_ALL, &keys.len().to_string()], &keys, &[value]])],
@@ -308,8 +312,8 @@ fn items_of(request: &Request, reply: &Reply) -> Vec<Reply> {
         Reply::Array(items) => items.clone(),
         _ => return vec![reply.clone(); request.operations.len()],
     };
-    if request.form == Form::LongList {
-        assert!(items.drain(1..=MAX_KEYS_AT_ONCE).all(|item| item == Reply::Nil || item.is_error()), "{reply:?}");
+    if let Form::Padded(missing) = request.form {
+        assert!(items.drain(1..=missing).all(|item| item == Reply::Nil || item.is_error()), "{reply:?}");
     }
     assert_eq!(items.len(), request.operations.len(), "{reply:?} is no reply to {request:?}");
     items

@@ -20,6 +20,7 @@ pub(crate) struct Statistics {
     pub(crate) replica_reads: u64,
     pub(crate) fetched_replies: u64,
     pub(crate) batched_commands: u64,
+    pub(crate) key_lists: u64,
     pub(crate) encoded_messages: u64,
     pub(crate) emptied_partitions: u64,
     pub(crate) operations: u64,
@@ -51,6 +52,7 @@ impl Statistics {
         self.replica_reads += other.replica_reads;
         self.fetched_replies += other.fetched_replies;
         self.batched_commands += other.batched_commands;
+        self.key_lists += other.key_lists;
         self.encoded_messages += other.encoded_messages;
         self.emptied_partitions += other.emptied_partitions;
         self.operations += other.operations;
@@ -69,7 +71,7 @@ impl Statistics {
     }
 
     /// Returns the events that a run of many histories must cover at least once, with their counts.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 15] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 16] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -85,6 +87,7 @@ impl Statistics {
             ("reads answered by a replica", self.replica_reads),
             ("replies that another node held", self.fetched_replies),
             ("commands that shared a batch with an earlier one", self.batched_commands),
+            ("lists of keys for one member", self.key_lists),
             ("messages that were encoded as protobuf", self.encoded_messages),
         ]
     }

@@ -21,6 +21,7 @@ use crate::{
             local_reads::{ListPart, try_local_mget, try_local_read},
             scripts::LocalScript,
         },
+        gather::Gather,
     },
 };
 
@@ -37,8 +38,7 @@ impl RequestsApi<'_> {
     }
 
     /// Executes or forwards one command of a batch. `None` means that the reply comes later, in [`Effects::replies`].
-    /// A command for another primary waits in `batch` for [`Self::send_forwards`]. An `MGET` counts as a part, whose
-    /// reply has to be [merged](mizuya_store::commands::ReplyMerge).
+    /// A command for another primary waits in `batch` for [`Self::send_forwards`].
     #[inline]
     pub fn submit_in_batch(
         self,
@@ -84,6 +84,23 @@ impl RequestsApi<'_> {
         writer: &mut impl ValueWriter,
     ) -> bool {
         try_local_mget(&self.node.requests.queues, batch, keys, part, writer, &self.node.shared)
+    }
+
+    /// Starts to read keys of the default map with one request for each member. The replies differ from `id` only in
+    /// their part number. Returns `None` if the commands have to be submitted, as when all keys are on this member.
+    pub fn gather(
+        self,
+        batch: &mut BatchContext,
+        id: RequestId,
+        keys: &Args<'_>,
+        effects: &mut Effects,
+    ) -> Option<Gather> {
+        self.node.requests.gather(batch, id, keys, &self.node.shared, effects)
+    }
+
+    /// Reports that a [`Gather`] has failed or timed out, so that the next ones are skipped.
+    pub fn give_up_gather(self) {
+        self.node.requests.give_up_gather(&self.node.shared);
     }
 
     /// Sends the commands that wait in `batch`. Call it after the last [`Self::submit_in_batch`], and before a [`Task`]

@@ -240,12 +240,19 @@ impl Partitions {
         LookupHint::new(self.order.position(key))
     }
 
+    /// Loads a partition's lock into the CPU cache. Unlike the locking itself, several such loads overlap.
+    #[inline]
+    pub(crate) fn prefetch_lock(&self, partition: Partition) {
+        std::hint::black_box(self.replicas[partition.index()].is_locked());
+    }
+
     /// Prefetches into the CPU cache what the lookups of these keys will read. The first pass loads the hash buckets
     /// and the second the entries, so that the CPU cache misses of many lookups overlap.
     ///
     /// `key_of` returns an item's partition, which must exist, and its hint. The hint is updated with the entry's
     /// position.
     pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
+        items.iter_mut().filter_map(&key_of).for_each(|(partition, _)| self.prefetch_lock(partition));
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
             self.lock_to_read(partition).store.prefetch_bucket(*hint);
         }

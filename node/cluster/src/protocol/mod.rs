@@ -12,6 +12,7 @@
 pub mod codec;
 pub mod event;
 pub mod forward_batch;
+pub(crate) mod key_list;
 pub mod message;
 pub mod origin;
 pub mod replication;

@@ -62,6 +62,12 @@ impl AwaitedPartitions {
         }
     }
 
+    /// The number of unanswered requests and parts.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.unanswered as usize
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.unanswered == 0

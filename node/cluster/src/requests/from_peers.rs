@@ -1,10 +1,6 @@
 //! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
 
-use mizuya_store::{
-    commands::{command_table::CommandId, request::Request},
-    partition::Partition,
-    resp::Reply,
-};
+use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
 use smallvec::SmallVec;
 
 use super::{
@@ -33,8 +29,12 @@ impl Requests {
         if !cx.shared.partitions.has(partition) || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
-        let request = Envelope { options, token: Some(token), ..self.envelope(origin, partition, body, cx.clock) };
         let admitted = self.fences.admit(token);
+        if let Request::Keys(keys) = &body {
+            drop(admitted);
+            return self.receive_list(from, origin, keys, cx);
+        }
+        let request = Envelope { options, token: Some(token), ..self.envelope(origin, partition, body, cx.clock) };
         if request.is_plain_write() && (admitted.is_none() || is_down(from, cx)) {
             return cx.reply(request.origin, not_begun(partition));
         }
@@ -125,10 +125,7 @@ impl Requests {
         self.outcomes().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
         for (&(id, encoded), &batched) in in_order.iter().zip(&batched) {
-            if let Some(CommandEntry { request_id, command, partition, .. }) = batched {
-                // See `ResponsePolicy::InOrder`.
-                let encoded =
-                    encoded.strip_prefix(b"*1\r\n").filter(|_| command.id == CommandId::Mget).unwrap_or(encoded);
+            if let Some(CommandEntry { request_id, partition, .. }) = batched {
                 let reply = Reply::from_resp3_in(&replies.0, encoded).unwrap_or_else(unreadable_reply);
                 cx.effects.replies.push((request_id, reply));
                 self.forward_ended(partition, cx);

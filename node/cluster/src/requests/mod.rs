@@ -13,8 +13,9 @@
 //! commands), unless they are delayed.
 //!
 //! [`Requests`] owns the state and chooses the path. Its methods are in this file for clients, in `from_peers` for
-//! other members' messages, in `serve` for requests that may have to wait, and in `attempt_commits` for the node's
-//! own requests. The other modules do the work, borrow only the state that they need, and never call back:
+//! other members' messages, in `serve` for requests that may have to wait, in [`gather`] for reads of many keys, and in
+//! `attempt_commits` for the node's own requests. The other modules do the work, borrow only the state that they need,
+//! and never call back:
 //!
 //! | work | modules |
 //! |---|---|
@@ -28,6 +29,7 @@ mod delayed;
 pub mod execute;
 mod forward;
 mod from_peers;
+pub mod gather;
 pub mod near_cache;
 mod queue;
 mod serve;
@@ -35,7 +37,7 @@ mod serve;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -100,6 +102,7 @@ pub(crate) struct Requests {
     pub(crate) near_cache: NearCache,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
+    gathers_to_skip: AtomicU32,
 }
 
 /// A request for one partition that has to wait or travel, and so owns its arguments.
@@ -181,7 +184,11 @@ impl Envelope {
 
     /// Whether the request is ordered with the other requests of its partition.
     fn keeps_order(&self) -> bool {
-        self.call().is_none() || mutant!("calls_wait_in_queues")
+        !self.is_list() && (self.call().is_none() || mutant!("calls_wait_in_queues"))
+    }
+
+    fn is_list(&self) -> bool {
+        matches!(self.body, Request::Keys(_))
     }
 
     /// Whether the request is a write that takes effect by itself, unlike a step of an isolated command.
@@ -317,6 +324,7 @@ impl Requests {
             fences: Fences::new(config.identity.generation),
             near_cache: NearCache::new(config.near_cache, config.partitions),
             next: AtomicU64::new(0),
+            gathers_to_skip: AtomicU32::new(0),
         }
     }
 
@@ -489,7 +497,7 @@ impl Requests {
     }
 }
 
-/// The reply to a call that can be neither executed nor forwarded now.
+/// The reply to a call or a list that can be neither executed nor forwarded now.
 const NOT_NOW: Reply = Declined::NotNow.reply();
 
 fn overloaded() -> Reply {

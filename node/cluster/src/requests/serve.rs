@@ -8,7 +8,7 @@ use mizuya_store::{
 };
 
 use super::{
-    Envelope, Execution, LATE_AFTER, Requests,
+    Envelope, Execution, LATE_AFTER, NOT_NOW, Requests,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     overloaded,
@@ -102,7 +102,7 @@ impl Requests {
         let assignment = topology.assignment(partition);
         let Some(primary) = assignment.primary() else { return Err(NotServed::Later(request)) };
         if Some(primary) != routing.me {
-            let Some(member) = topology.member(primary).filter(|member| member.state.is_live()) else {
+            let Some(owner) = Owner::of(partition, &routing) else {
                 // A member that is down may be the holder itself, and a call is retried by its owner.
                 if routing.me.is_none() || !request.keeps_order() || !topology.awaits_holder(assignment) {
                     return Err(NotServed::Later(request));
@@ -110,7 +110,6 @@ impl Requests {
                 cx.reply(request.origin, awaits_holder(partition));
                 return Ok(());
             };
-            let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
             return self.forwarder().forward(request, owner, cx).map_err(NotServed::Later);
         }
         if request.keeps_order() {
@@ -126,9 +125,9 @@ impl Requests {
             Request::Command(_) => execute_queued(&request, &self.near_cache, cx),
             Request::Script(_) | Request::Transaction(_) => execute_together(&request, cx),
             Request::Call(call) => RoutedCall { scope: Scope::of(&request), call, wanted: waiters.keys() }.execute(cx),
-            Request::KillScripts => {
-                Execution::Answered { reply: cx.shared.task_resources.running_scripts.kill(), near_cache_ms: 0 }
-            }
+            // A list is answered as it arrives, or never.
+            Request::Keys(_) => Execution::of(Some(NOT_NOW)),
+            Request::KillScripts => Execution::of(Some(cx.shared.task_resources.running_scripts.kill())),
         };
         match execution {
             Execution::Answered { reply, near_cache_ms } => {

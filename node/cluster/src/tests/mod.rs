@@ -240,6 +240,7 @@ pub(crate) fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, 
         total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
         is_disabled: false,
+        gather_backoff: 1,
         min_transfer_rate: 2 << 20,
     }
 }

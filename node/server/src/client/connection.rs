@@ -183,7 +183,8 @@ impl Driver {
                 return Poll::Ready(Ok(()));
             }
             self.flush(cx)?;
-            let has_replies = self.inbox.poll(cx).map(|replies| self.connection.receive_replies(replies)).is_ready();
+            let replies = self.inbox.poll(cx, wait.replies);
+            let has_replies = replies.map(|replies| self.connection.receive_replies(replies)).is_ready();
             if throttle.take_if(|throttle| throttle.poll_unpin(cx).is_ready()).is_some() {
                 self.socket.unthrottled_bytes = 0;
             }

@@ -80,7 +80,7 @@ impl LocalClient {
     /// Must be called in a Tokio runtime.
     pub fn new(engine: Arc<Engine>) -> Self {
         let (connection, inbox) = engine.replies().open();
-        let mut replies = stream::poll_fn(move |cx| inbox.poll(cx).map(Some)).flat_map(stream::iter);
+        let mut replies = stream::poll_fn(move |cx| inbox.poll(cx, 1).map(Some)).flat_map(stream::iter);
         let waiting = Waiting::default();
         let calls = waiting.clone();
         let answering = engine.clone();

@@ -190,7 +190,8 @@ pub fn read_clock() -> nix::Result<Clock> {
     // On macOS, this clock includes sleep.
     #[cfg(not(target_os = "linux"))]
     const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
-    let (boot, wall) = (nanos(SINCE_BOOT)?, nanos(ClockId::CLOCK_REALTIME)?);
+    let boot = nanos(SINCE_BOOT)?;
+    let wall = nanos(ClockId::CLOCK_REALTIME)?;
     // Align the millisecond boundaries of the two clocks. Otherwise an expiry that was given as a Unix time could be
     // read back a millisecond off.
     let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);

@@ -16,22 +16,31 @@ use parking_lot::{Mutex, RwLock};
 /// One connection's late replies. `MAX_IN_FLIGHT` limits their number. Unlike a channel, an inbox allocates nothing for
 /// a single reply, and hands over all replies at once.
 #[derive(Default)]
-pub struct Inbox(Mutex<(LateReplies, Option<Waker>)>);
+pub struct Inbox(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    replies: LateReplies,
+    waker: Option<Waker>,
+    /// The number of whole replies that wake the connection.
+    enough: usize,
+}
 
 impl Inbox {
-    /// Takes all replies, if there are any. Only the last caller is woken.
-    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<LateReplies> {
-        let (replies, waker) = &mut *self.0.lock();
-        waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
-        if replies.is_empty() { Poll::Pending } else { Poll::Ready(std::mem::take(replies)) }
+    /// Takes all replies, if there are any. The last caller is woken by `enough` whole replies, or by any other message.
+    pub fn poll(&self, cx: &mut Context<'_>, enough: usize) -> Poll<LateReplies> {
+        let waiting = &mut *self.0.lock();
+        waiting.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        waiting.enough = enough;
+        if waiting.replies.is_empty() { Poll::Pending } else { Poll::Ready(std::mem::take(&mut waiting.replies)) }
     }
 
     fn add(&self, new: impl IntoIterator<Item = (RequestId, LateReply)>) {
-        let (replies, waker) = &mut *self.0.lock();
-        if let Some(waker) = waker.as_ref().filter(|_| replies.is_empty()) {
-            waker.wake_by_ref();
-        }
+        let Waiting { replies, waker, enough } = &mut *self.0.lock();
         replies.extend(new);
+        if replies.len() >= *enough || !matches!(replies.last(), Some((_, LateReply::Whole(_)))) {
+            waker.iter().for_each(Waker::wake_by_ref);
+        }
     }
 }
 

@@ -17,6 +17,9 @@ use crate::{memory::limit::MemoryLimits, threads::usable_cores};
 const MIN_TRANSFER_RATE_PER_CORE: f64 = 48e6;
 /// However busy a node is, it can send all its entries in this many seconds.
 const LONGEST_TRANSFER: u64 = 600;
+/// Some keys make every gather fail, such as those with long values. A failure costs a round trip and counts some reads
+/// twice, which this keeps below 2 % of them.
+const GATHER_BACKOFF: u32 = 64;
 
 /// Builds the protocol's configuration. `zone` and `machine` are empty if unknown. Logs a warning if the memory budget
 /// is a guess.
@@ -66,6 +69,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         is_disabled: settings.mode == Mode::Disabled,
         near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
         total_reply_credit: REPLY_CREDIT.of(max_bytes) as u64,
+        gather_backoff: GATHER_BACKOFF,
         min_transfer_rate: ((usable_cores(1) * MIN_TRANSFER_RATE_PER_CORE) as u64).max(max_bytes / LONGEST_TRANSFER),
     }
 }

@@ -80,6 +80,7 @@ impl Connection {
         Step::Wait(Wait {
             read: if self.has_input_ended { 0 } else { DISCARDED_AT_ONCE },
             is_throttled: false,
+            replies: 1,
             write: matches!(self.state, State::Flushing { .. }),
             timeout: self.state.deadline(false, now).map(|deadline| self.time_until(deadline)),
         })

@@ -85,6 +85,8 @@ pub struct Wait {
     pub is_throttled: bool,
     /// Whether to write the output as soon as the socket is writable.
     pub write: bool,
+    /// Fewer whole replies than this need not end the wait. Above 1 only with a timeout.
+    pub replies: usize,
     pub timeout: Option<Duration>,
 }
 
@@ -366,6 +368,7 @@ impl Connection {
             wait.shorten(self.time_until(deadline));
         }
         if let State::Open { is_idle } = &mut self.state {
+            wait.replies = self.session.replies_to_continue();
             let waits_for_client = has_replied && !is_held_back && wait.timeout.is_none();
             let idle_timeout = self.session.idle_timeout().filter(|_| waits_for_client);
             *is_idle = idle_timeout.is_some();

@@ -47,13 +47,7 @@ use crate::{
 impl Session {
     /// Executes a command of a group, or defers it if it must wait.
     pub(super) fn execute_parsed(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
-        let is_special = !self.login.is_unrestricted()
-            || self.transaction.is_open()
-            || batch.has_loads
-            || batch.has_origins
-            || batch.lateness.is_some()
-            || self.gets_pushes();
-        if is_special
+        if self.is_special(batch)
             && let Some((command, args)) = group.resolve(parsed)
             && self.reject_or_queue(batch, command, args)
         {
@@ -83,6 +77,17 @@ impl Session {
                 self.outbox.close(CloseState::Refused);
             }
         }
+    }
+
+    /// Whether each command has to pass [`Session::reject_or_queue`].
+    #[inline]
+    pub(super) fn is_special(&self, batch: &Batch) -> bool {
+        !self.login.is_unrestricted()
+            || self.transaction.is_open()
+            || batch.has_loads
+            || batch.has_origins
+            || batch.lateness.is_some()
+            || self.gets_pushes()
     }
 
     /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key or

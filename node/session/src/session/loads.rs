@@ -41,6 +41,10 @@ struct Read {
 }
 
 impl PendingLoads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Records an unanswered part of the newest command, if a miss of that part must be loaded from the database.
     #[inline]
     pub(super) fn expect_miss(

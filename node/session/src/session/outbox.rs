@@ -149,6 +149,11 @@ impl Outbox {
         self.write_delay.as_ref().map(|delay| delay.until)
     }
 
+    #[inline]
+    pub(super) fn is_delayed_for_all_replies(&self) -> bool {
+        self.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests == Some(self.queue.next_request()))
+    }
+
     /// Holds the output back until all commands so far are answered, at most for `MAX_PIPELINE_DELAY`. Writes nothing
     /// itself. The replies then leave in one write, as Redis answers one read with one write. They come from several
     /// nodes, and a write per node would cost more than the commands.

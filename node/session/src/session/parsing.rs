@@ -8,7 +8,7 @@ use mizuya_settings::memory::REQUEST;
 use mizuya_store::{
     commands::{
         self, Args,
-        command_table::{self, Command},
+        command_table::{self, Command, CommandId},
     },
     entries::LookupHint,
     partition::Partition,
@@ -21,6 +21,8 @@ use crate::{access::Login, backend::Backend, port::Port};
 /// Maximum number of commands in a group. The next constant is its approximate limit in bytes.
 const GROUP: usize = 16;
 const GROUP_BYTES: usize = 64 << 10;
+/// Input up to this size is one group as long as it has only reads, so that they can be [gathered](super::gather).
+const READ_GROUP_BYTES: usize = 8 << 10;
 /// The parser's limits for unauthenticated clients.
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
 /// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
@@ -43,6 +45,8 @@ pub(super) struct CommandGroup<'a> {
     pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
     /// The arguments of all commands, one after the other.
     pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
+    /// Bytes of the input that the `GET` and `MGET` commands take.
+    pub(super) read_bytes: usize,
 }
 
 pub(super) struct ParsedCommand {
@@ -94,8 +98,11 @@ impl<'a> CommandGroup<'a> {
         batch: &BatchContext,
     ) {
         let mut at = 0;
-        let max = GROUP.min(max_commands);
-        while self.commands.len() < max && at < GROUP_BYTES.min(buffer.len()) && inline.get().is_none() {
+        while self.commands.len() < max_commands
+            && (self.commands.len() < GROUP || self.read_bytes == at && buffer.len() <= READ_GROUP_BYTES)
+            && at < GROUP_BYTES.min(buffer.len())
+            && inline.get().is_none()
+        {
             let first = self.args.len();
             let (kind, length) = match parser.next(&buffer[at..], |arg| self.args.push(arg)) {
                 Ok(None) => break,
@@ -110,6 +117,10 @@ impl<'a> CommandGroup<'a> {
                     return self.commands.push(ParsedCommand { kind: ParsedKind::ProtocolError(error), length: 0 });
                 }
             };
+            if matches!(kind, ParsedKind::Valid { command, .. } if matches!(command.id, CommandId::Get | CommandId::Mget))
+            {
+                self.read_bytes += length;
+            }
             self.commands.push(ParsedCommand { kind, length });
             at += length;
         }

@@ -128,7 +128,7 @@ impl Session {
         }
         if let Some(lateness) = batch.lateness
             && !self.waits.is_blocked()
-            && matches!(wait, Wait::Begin(_) | Wait::Output(Output::Command(_)))
+            && wait.may_start_write()
         {
             self.answer(lateness.error());
             return true;
@@ -155,6 +155,7 @@ impl Session {
                 self.read_step(batch, list);
                 return true;
             }
+            Err(Wait::Reads(reads)) if self.finish_gather(&reads, batch.context.clock().now) => return true,
             Err(Wait::Nodes) if self.outbox.queue.is_empty() => return true,
             Err(Wait::Interests(confirmation)) if confirmation.is_done() || self.outbox.discards => return true,
             Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {

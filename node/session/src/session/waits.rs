@@ -5,10 +5,19 @@ use std::collections::VecDeque;
 use mizuya_cluster::{
     multi::{Output, Task, TaskProgress},
     protocol::origin::RequestId,
+    requests::gather::Gather,
 };
-use mizuya_store::{clock::Millis, commands::request::size_of_args, mutant, resp::Reply};
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        command_table::{self, Command},
+        request::size_of_args,
+    },
+    mutant,
+    resp::Reply,
+};
 
-use super::{confirmation::Confirmation, plan::LongList};
+use super::{confirmation::Confirmation, gather::Reads, plan::LongList};
 use crate::{
     backend::{Backend, Batch},
     jobs::Job,
@@ -31,6 +40,8 @@ pub(super) enum Wait {
     Replies { task: Task, until: Option<Millis> },
     /// The next step of a long `MGET` waits until the client has read the values before it.
     List(LongList),
+    /// Reads wait for the values that other members have.
+    Reads(Box<Reads>),
     /// A command waits for the replies of all nodes.
     Nodes,
     /// A command waits until all members know the connection's interests.
@@ -40,7 +51,7 @@ pub(super) enum Wait {
 impl Wait {
     fn task(&mut self) -> Option<&mut Task> {
         match self {
-            Self::Output(_) | Self::List(_) | Self::Nodes | Self::Interests(_) => None,
+            Self::Output(_) | Self::List(_) | Self::Reads(_) | Self::Nodes | Self::Interests(_) => None,
             Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => Some(task),
         }
     }
@@ -49,9 +60,16 @@ impl Wait {
         match self {
             Self::Output(Output::Command(args)) => size_of_args(args),
             Self::List(list) => list.steps.bytes(),
+            Self::Reads(reads) => reads.gather.key_bytes(),
             Self::Output(_) | Self::Nodes | Self::Interests(_) => 0,
             Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => task.request_bytes,
         }
+    }
+
+    /// Whether this is a command that has not begun, and may write.
+    pub(super) fn may_start_write(&self) -> bool {
+        let Self::Output(Output::Command(args)) = self else { return matches!(self, Self::Begin(_)) };
+        !command_table::find(&args[0]).is_some_and(Command::is_plain_read)
     }
 
     /// Returns the task if it can continue now, or else the unchanged wait as `Err`.
@@ -110,6 +128,7 @@ impl Waits {
         let bytes = |wait: &Wait| match wait {
             Wait::Output(Output::Reply(reply)) => reply.size_hint(),
             Wait::Turn(task) => task.reply_bytes(),
+            Wait::Reads(reads) => reads.gather.value_bytes(),
             _ => 0,
         };
         self.0.iter().flat_map(|waits| &waits.stack).map(bytes).sum()
@@ -129,6 +148,7 @@ impl Waits {
     pub(super) fn deadline(&self) -> Option<Millis> {
         let until = |wait: &Wait| match wait {
             Wait::Replies { until, .. } => *until,
+            Wait::Reads(reads) => Some(reads.until),
             Wait::Interests(confirmation) => Some(confirmation.until),
             _ => None,
         };
@@ -189,6 +209,20 @@ impl Waits {
             }
             wait.task()
         })
+    }
+
+    #[inline]
+    pub(super) fn gather(&self) -> Option<&Gather> {
+        if let Wait::Reads(reads) = self.0.as_ref()?.stack.last()? { Some(&reads.gather) } else { None }
+    }
+
+    /// Gives a reply to the gather that has asked for it, unless that has ended.
+    pub(super) fn receive_list(&mut self, id: RequestId, reply: Reply) {
+        if let Some(Wait::Reads(reads)) = self.0.as_mut().and_then(|waits| waits.stack.last_mut())
+            && reads.number == id.request
+        {
+            reads.gather.receive(id.part, reply);
+        }
     }
 
     /// Releases the locks of all tasks.

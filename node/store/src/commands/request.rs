@@ -21,6 +21,9 @@ pub enum Request {
     Transaction(Box<Transaction>),
     /// One step of a command that is isolated across partitions (rules X1 to X4, isolation).
     Call(Box<Call>),
+    /// Packed keys of the default map, in any partitions of one member (rule F6, gathered reads). The reply is a bulk
+    /// string with their packed values.
+    Keys(Bytes),
     /// `SCRIPT KILL`. It concerns the primary's node, not the partition.
     KillScripts,
 }
@@ -279,7 +282,7 @@ impl Request {
             Self::Script(script) => script.access,
             Self::Transaction(transaction) => transaction.access(),
             Self::Call(call) if matches!(call.action, CallAction::Commit { .. }) => Access::Write,
-            Self::Call(_) | Self::KillScripts => Access::Read,
+            Self::Call(_) | Self::Keys(_) | Self::KillScripts => Access::Read,
         }
     }
 
@@ -289,7 +292,7 @@ impl Request {
             Self::Script(_) => Cost::Large,
             Self::Transaction(transaction) => transaction.cost(),
             Self::Call(call) => call.commands().map_or(Cost::Small, Transaction::cost),
-            Self::KillScripts => Cost::Small,
+            Self::Keys(_) | Self::KillScripts => Cost::Small,
         }
     }
 
@@ -304,13 +307,18 @@ impl Request {
                 CallAction::Lock(set) => set.keys.keys().map(Bytes::as_ref).collect(),
                 CallAction::Commit { .. } | CallAction::Release => Vec::new(),
             },
+            Self::Keys(keys) => vec![keys],
             Self::KillScripts => Vec::new(),
         }
     }
 
     /// Bytes of its [words](Self::words).
     pub fn size(&self) -> usize {
-        if let Self::Command(args) = self { size_of_args(args) } else { size_of_args(&self.words()) }
+        match self {
+            Self::Command(args) => size_of_args(args),
+            Self::Keys(keys) => keys.len(),
+            _ => size_of_args(&self.words()),
+        }
     }
 }
 

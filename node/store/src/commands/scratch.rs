@@ -42,7 +42,7 @@ impl Scratch {
             Request::Call(call) => call.commands().map_or(Reply::OK, |commands| {
                 RunReply { lease: u32::MAX.into(), needs_commit: None, reply: self.answer_steps(commands) }.into_reply()
             }),
-            Request::KillScripts => Reply::Nil,
+            Request::Keys(_) | Request::KillScripts => Reply::Nil,
         }
     }
 

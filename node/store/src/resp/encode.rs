@@ -194,6 +194,10 @@ pub trait ValueWriter {
     fn shared_bulk(&mut self, value: &Bytes);
     /// Adds the reply for a key that doesn't exist.
     fn nil(&mut self);
+    /// Adds the item of a list for a key that holds a collection.
+    fn collection(&mut self) {
+        self.nil();
+    }
 }
 
 /// Writes values to a connection's output without building a [`Reply`].

@@ -60,6 +60,7 @@ pub(super) fn forward_out(forward: Forward) -> wire::Forward {
         Request::Script(script) => Some(Body::Script(Box::new(script_out(*script)))),
         Request::Transaction(transaction) => Some(Body::Transaction(Box::new(transaction_out(*transaction)))),
         Request::Call(call) => Some(Body::Call(Box::new(call_out(*call)))),
+        Request::Keys(keys) => Some(Body::Keys(keys)),
         Request::KillScripts => Some(Body::KillScripts(wire::KillScripts {})),
     };
     wire::Forward {
@@ -87,6 +88,7 @@ pub(super) fn forward_in(forward: wire::Forward) -> Result<Forward, Malformed> {
         Some(Body::Script(script)) => Request::Script(Box::new(script_in(*script))),
         Some(Body::Transaction(transaction)) => Request::Transaction(Box::new(transaction_in(*transaction)?)),
         Some(Body::Call(call)) => Request::Call(Box::new(call_in(*call)?)),
+        Some(Body::Keys(keys)) => Request::Keys(keys),
         Some(Body::KillScripts(wire::KillScripts {})) => Request::KillScripts,
     };
     Ok(Forward {

@@ -73,6 +73,7 @@ fn request() -> impl Strategy<Value = Request> {
                 5 => call(CallAction::Lock(KeySet { keys, is_everything: false })),
                 6 => call(CallAction::Commit { repeats: Some(PartitionEpoch(3)) }),
                 7 => call(CallAction::Release),
+                _ if flag => Request::Keys(args[0].clone()),
                 _ => Request::KillScripts,
             }
         },

@@ -5,10 +5,10 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::{self, Args, Lookup, command_table::CommandId, loaded::is_unusable_row},
+    commands::{self, Args, Lookup, MAX_KEYS_AT_ONCE, command_table::CommandId, loaded::is_unusable_row},
     entries::{Key, LookupHint},
     partition::Partition,
-    resp::ValueWriter,
+    resp::{Reply, ValueWriter},
 };
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
@@ -18,10 +18,16 @@ use super::{
     check_clean,
 };
 use crate::{
-    call::Shared,
+    call::{CallContext, Shared},
+    protocol::key_list::{Items, ValueList},
     replica::PartitionCopy,
-    requests::{BatchContext, ReadSource, RoutedCommand, queue::Queues},
+    requests::{BatchContext, NOT_NOW, ReadSource, RoutedCommand, queue::Queues},
 };
+
+/// Maximum bytes of the values of a list, which are copied under the locks of all their partitions.
+const MAX_LIST_BYTES: usize = 256 << 10;
+/// Estimated nanoseconds for a key of a list.
+const KEY_WORK: usize = 200;
 
 /// Which part of an array reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,8 +105,8 @@ pub(crate) fn try_local_read(
     true
 }
 
-/// Reads these keys of the default map atomically, if that needs no other member. The connection must have no
-/// unanswered request (rule H6, own requests). No other code locks more than one partition.
+/// Reads at most [`MAX_KEYS_AT_ONCE`] keys of the default map atomically, if that needs no other member. The connection
+/// must have no unanswered request (rule H6, own requests). No other code locks more than one partition.
 pub(crate) fn try_local_mget(
     queues: &Queues,
     batch: &BatchContext,
@@ -110,20 +116,22 @@ pub(crate) fn try_local_mget(
     shared: &Shared,
 ) -> bool {
     let partitions = &shared.partitions;
-    let mut order: SmallVec<[(Partition, usize); 64]> = SmallVec::with_capacity(keys.len());
-    for (at, key) in keys.iter().enumerate() {
+    // One number for each key, which sorts fastest: its partition, and its position in 16 bits.
+    let mut order: SmallVec<[u32; 64]> = SmallVec::with_capacity(keys.len());
+    for (key, at) in keys.iter().zip(0..) {
         let Ok(partition) = commands::partition(key, shared.config.partitions) else { return false };
         if !batch.routing.has_readable_replica(partition) && !queues.can_execute_locally(&batch.routing, partition) {
             return false;
         }
-        order.push((partition, at));
+        partitions.prefetch_lock(partition);
+        order.push(u32::from(partition.0) << 16 | at);
     }
     let mut sought: SmallVec<[(LookupHint, usize); 64]> = keys.iter().map(|key| (partitions.hint(key), 0)).collect();
     // Partitions are locked in ascending order, so that two such reads can't deadlock.
     order.sort_unstable();
-    let mut copies: Vec<MutexGuard<'_, PartitionCopy>> = Vec::with_capacity(keys.len());
+    let mut copies: SmallVec<[MutexGuard<'_, PartitionCopy>; 64]> = SmallVec::new();
     let mut last = None;
-    for (partition, at) in order {
+    for (partition, at) in order.iter().map(|key| (Partition((key >> 16) as u16), usize::from(*key as u16))) {
         if last.replace(partition) != Some(partition) {
             copies.push(partitions.lock_to_read(partition));
         }
@@ -139,6 +147,19 @@ pub(crate) fn try_local_mget(
     }
     let keys = keys.iter().zip(&sought).map(|(key, (hint, place))| (Key::at(key, *hint), *place));
     write_list(&mut copies, keys, part, batch.clock.now, writer, shared)
+}
+
+/// Answers a [`Request::Keys`](mizuya_store::commands::request::Request::Keys) with at most `reply_credit` bytes, or
+/// declines it (rule F6, gathered reads).
+pub(crate) fn read_list(queues: &Queues, keys: &[u8], reply_credit: u32, cx: &mut CallContext<'_>) -> Reply {
+    let keys: SmallVec<[&[u8]; 64]> = Items(keys).flatten().take(MAX_KEYS_AT_ONCE).collect();
+    let framing = Reply::text("").size_hint();
+    let mut values = ValueList::new(MAX_LIST_BYTES.min((reply_credit as usize).saturating_sub(framing)));
+    let batch = BatchContext::new(cx.shared, cx.clock, cx.random);
+    let is_read = try_local_mget(queues, &batch, &keys, ListPart::Whole, &mut values, cx.shared);
+    let reply = values.finish().filter(|_| is_read).map_or(NOT_NOW, Reply::Bulk);
+    cx.effects.work += keys.len() * KEY_WORK + reply.size_hint() / 4;
+    reply
 }
 
 /// Writes the value of each key, or nil, unless one of them needs the general way. Each key comes with the index of its
@@ -178,8 +199,10 @@ fn write_list<'a>(
         let copy = &mut *copies[place];
         check_clean(copy, map, [key], now, shared);
         let found = commands::write_value(&mut copy.store, map, key, now, writer);
-        if found != Lookup::Hit {
-            writer.nil();
+        match found {
+            Lookup::Hit => {}
+            Lookup::Miss => writer.nil(),
+            Lookup::WrongKind => writer.collection(),
         }
         copy.counts.count_read(found != Lookup::Miss);
         if !copy.is_primary() {

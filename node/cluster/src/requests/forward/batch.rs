@@ -56,7 +56,8 @@ impl UnsentBatches {
             let primary = topology.member(member).filter(|member| member.state.is_live())?.name.clone();
             // Twice a member's share, because growing would copy the batch.
             let commands = (2 * self.expected / topology.members.len()).clamp(1, MAX_COMMANDS);
-            let (encoded, entries) = (CommandWriter::expecting(commands, args), Vec::with_capacity(commands));
+            let encoded = CommandWriter::expecting(commands, args);
+            let entries = Vec::with_capacity(commands);
             self.batches.push(UnsentBatch { member, primary, session, encoded, entries });
         }
         let index = usable.unwrap_or(self.batches.len() - 1);

@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::{
     commands::{Access, request::CallAction},
+    partition::Partition,
     version::PartitionEpoch,
 };
 use parking_lot::Mutex;
@@ -32,12 +33,15 @@ use crate::{
         message::{Forward, Forwarded, Message},
         origin::{Origin, Sender, WHOLE_REPLY},
     },
+    topology::Routing,
 };
 
 /// A command takes at most two hops: to a member that isn't the primary, and from there to the primary.
 pub(super) const MAX_HOPS: u8 = 2;
 /// Maximum number of forwards in flight.
 pub(super) const MAX_FORWARDS: usize = 65_536;
+/// The values of a list get as much credit as this many replies.
+const LIST_CREDITS: usize = 4;
 /// How long a forward may stay without an answer.
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -48,6 +52,16 @@ pub(super) struct Owner {
     pub(super) since: PartitionEpoch,
     /// Counter of the topology that names this primary.
     pub(super) epoch: u64,
+}
+
+impl Owner {
+    /// Returns `None` unless the partition has a live primary.
+    pub(super) fn of(partition: Partition, routing: &Routing) -> Option<Self> {
+        let topology = routing.topology.as_ref()?;
+        let assignment = topology.assignment(partition);
+        let member = topology.member(assignment.primary()?).filter(|member| member.state.is_live())?;
+        Some(Self { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch })
+    }
 }
 
 /// Sends requests to other members, and tracks them so that later requests stay in order.
@@ -79,7 +93,7 @@ impl Forwarder<'_> {
         }
         let keeps_order = request.keeps_order();
         let mut forwards = self.forwards.lock();
-        if forwards.unanswered() >= MAX_FORWARDS && keeps_order {
+        if forwards.unanswered() >= MAX_FORWARDS && request.call().is_none() {
             drop(forwards);
             cx.reply(request.origin, overloaded());
             return Ok(());
@@ -103,7 +117,9 @@ impl Forwarder<'_> {
         let read = self.near_cache.forwarded(&request, number, since, cx.now());
         let Envelope { partition, options, body, hot, origin, accepts_long_reply, .. } = &request;
         let wants_near_cache = *hot && via == primary;
-        let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { WHOLE_REPLY };
+        let credits = if request.is_list() { LIST_CREDITS } else { 1 };
+        let reply_credit =
+            if *accepts_long_reply { forwards.credits.reserve(credits) * credits as u32 } else { WHOLE_REPLY };
         let generation = cx.shared.config.identity.generation;
         let forward = Forward {
             id,

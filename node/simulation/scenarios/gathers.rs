@@ -1,0 +1,84 @@
+//! Reads that take one request for each member (rule F6, gathered reads).
+
+use bytes::BytesMut;
+use mizuya_store::resp::Reply;
+
+use super::isolation::{cluster_with_keys, with_keys};
+use crate::{
+    cluster::Cluster,
+    spec::ClusterSpec,
+    workload::resp::{encode, take_reply},
+};
+
+impl Cluster {
+    /// Sends commands as client libraries do, because an inline command is never gathered with later ones.
+    fn send_commands(&mut self, socket: u64, lines: &str) {
+        let mut bytes = BytesMut::new();
+        lines.lines().for_each(|line| encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes));
+        self.send_bytes(socket, &bytes);
+    }
+
+    fn ask_together(&mut self, lines: &str) -> Vec<Reply> {
+        let socket = self.open_socket(0, usize::MAX);
+        self.send_commands(socket, lines);
+        self.replies(socket, lines.lines().count())
+    }
+}
+
+#[test]
+fn a_long_pipeline_of_reads_takes_one_request_for_each_other_member() {
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 1);
+    let keys: Vec<_> = (0..50).map(|number| format!("key{number}")).collect();
+    for key in &keys {
+        cluster.ask(1, &format!("SET {key} {key}"));
+    }
+    let gets: Vec<_> = keys.iter().map(|key| format!("GET {key}")).collect();
+    let replies = cluster.ask_together(&format!("{}\nMGET {} missing", gets.join("\n"), keys.join(" ")));
+    let values: Vec<_> = keys.iter().map(|key| Reply::text(key)).collect();
+    assert_eq!(replies[..keys.len()], values);
+    assert_eq!(replies[keys.len()], Reply::Array([values, vec![Reply::Nil]].concat()));
+    let statistics = &cluster.world.statistics;
+    assert_eq!((statistics.key_lists, statistics.batched_commands), (2, 0));
+}
+
+#[test]
+fn after_a_declined_list_the_commands_are_repeated_and_the_next_gather_is_skipped() {
+    let spec = ClusterSpec { total_reply_credit: 64, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [own, long, hash]) = with_keys(Cluster::seeded(spec, 2));
+    cluster.pipeline(0, &format!("SET {own} a\nSET {long} {}\nHSET {hash} field value", "v".repeat(1000)));
+    for lists in [2, 2, 4] {
+        let replies = cluster.ask_together(&format!("GET {long}\nGET {hash}\nMGET {hash} {own}"));
+        assert_eq!(replies[0], Reply::text(&"v".repeat(1000)));
+        assert!(replies[1].starts_with("WRONGTYPE"), "{replies:?}");
+        assert_eq!(replies[2], Reply::Array(vec![Reply::Nil, Reply::text("a")]));
+        assert_eq!(cluster.world.statistics.key_lists, lists);
+    }
+}
+
+#[test]
+fn a_read_that_is_repeated_does_not_see_a_later_write_of_its_connection() {
+    for seed in 10..20 {
+        let (mut cluster, [own, one, other]) = cluster_with_keys(seed);
+        cluster.ask(0, &format!("MSET {own} old {one} old {other} old"));
+        let socket = cluster.open_socket(0, usize::MAX);
+        cluster.world.network.extra_delay[1][0] += 30;
+        cluster.send_commands(socket, &format!("MGET {own} {one} {other} {own}"));
+        cluster.run_for(10);
+        cluster.send_commands(socket, &format!("MSET {own} new {other} new"));
+        cluster.run_for(seed - 5);
+        cluster.break_stream(1, 0);
+        assert_eq!(cluster.replies(socket, 2), [Reply::Array(vec![Reply::text("old"); 4]), Reply::OK], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_paused_member_delays_only_the_reads_of_its_own_keys() {
+    let (mut cluster, [own, paused, other]) = cluster_with_keys(3);
+    cluster.pause(1, 600);
+    let socket = cluster.open_socket(0, usize::MAX);
+    cluster.send_commands(socket, &format!("GET {own}\nGET {other}\nGET {own}\nGET {paused}"));
+    cluster.run_for(300);
+    let mut received = cluster.read_bytes(socket);
+    assert_eq!(std::iter::from_fn(|| take_reply(&mut received)).count(), 3);
+    assert_eq!(cluster.replies(socket, 1), [Reply::Nil]);
+}
