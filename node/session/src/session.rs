@@ -102,6 +102,8 @@ pub(crate) struct Session {
     pushes: PushState,
     /// Oldest first.
     jobs: VecDeque<Job>,
+    /// The number of the last gather.
+    gathers: u32,
     /// Bytes of the client's names, which are behind a lock in `client`.
     label_bytes: u16,
     /// A limit stopped processing before the end of the input.
@@ -127,6 +129,7 @@ impl Session {
             loads: PendingLoads::default(),
             pushes: PushState::default(),
             jobs: VecDeque::new(),
+            gathers: 0,
             label_bytes: 0,
             has_unprocessed_input: false,
             yields: false,

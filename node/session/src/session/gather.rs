@@ -28,7 +28,7 @@ use super::{
 };
 use crate::backend::Batch;
 
-/// Marks the requests of a gather, whose late replies must reach no task.
+/// Marks the requests of a gather. The other bits are its number, so that a late reply reaches no task or other gather.
 pub(super) const OF_GATHER: u64 = OF_TASK | 1 << 62;
 /// After this time the commands are repeated, so that a paused member delays only its own keys. It is shorter than
 /// [`LATE_AFTER`](mizuya_cluster::LATE_AFTER).
@@ -61,11 +61,11 @@ impl Session {
         let commands = || group.commands.iter().filter_map(|parsed| group.resolve(parsed));
         let mut keys = SmallVec::<[&[u8]; 64]>::new();
         commands().for_each(|(_, args)| keys.extend_from_slice(&args[1..]));
-        let first = self.outbox.queue.next_request();
-        let id = RequestId { connection: self.client.id, request: OF_GATHER | first, part: 0 };
+        self.gathers = self.gathers.wrapping_add(1);
+        let id = RequestId { connection: self.client.id, request: OF_GATHER | u64::from(self.gathers), part: 0 };
         let Some(gather) = requests.gather(&mut batch.context, id, &keys, &mut batch.effects) else { return false };
         let mut lengths = SmallVec::new();
-        for ((command, args), request) in commands().zip(first..) {
+        for ((command, args), request) in commands().zip(self.outbox.queue.next_request()..) {
             if self.port.command_stats.count_call(command) {
                 self.timings.start(&self.port, request, command, args);
             }
