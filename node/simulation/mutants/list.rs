@@ -27,7 +27,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("strict_reads_are_gathered", SESSION_HISTORIES),
     mutant(
         "gather_waits_for_a_paused_member",
-        "scenarios::gathers::a_paused_member_delays_only_the_reads_of_its_own_keys",
+        "scenarios::gathers::a_paused_member_delays_the_keys_of_others_only_briefly",
     ),
     mutant(
         "task_that_has_written_says_not_executed",

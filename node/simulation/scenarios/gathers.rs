@@ -72,7 +72,7 @@ fn a_read_that_is_repeated_does_not_see_a_later_write_of_its_connection() {
 }
 
 #[test]
-fn a_paused_member_delays_only_the_reads_of_its_own_keys() {
+fn a_paused_member_delays_the_keys_of_others_only_briefly() {
     let (mut cluster, [own, paused, other]) = cluster_with_keys(3);
     cluster.pause(1, 600);
     let socket = cluster.open_socket(0, usize::MAX);

@@ -87,15 +87,17 @@ impl RequestsApi<'_> {
     }
 
     /// Starts to read keys of the default map with one request for each member. The replies differ from `id` only in
-    /// their part number. Returns `None` if the commands have to be submitted, as when all keys are on this member.
+    /// their part number. Returns `None` if the commands have to be submitted, as when all keys are on this member,
+    /// or their values here exceed `max_local_bytes`.
     pub fn gather(
         self,
         batch: &mut BatchContext,
         id: RequestId,
         keys: &Args<'_>,
+        max_local_bytes: usize,
         effects: &mut Effects,
     ) -> Option<Gather> {
-        self.node.requests.gather(batch, id, keys, &self.node.shared, effects)
+        self.node.requests.gather(batch, id, keys, max_local_bytes, &self.node.shared, effects)
     }
 
     /// Reports that a [`Gather`] has failed or timed out, so that the next ones are skipped.

@@ -21,7 +21,7 @@ use crate::{
     membership::member::{MemberId, MemberName},
     protocol::{
         key_list::{Items, push_item},
-        origin::{Origin, RequestId, WHOLE_REPLY},
+        origin::{Origin, RequestId},
     },
 };
 
@@ -101,6 +101,7 @@ impl Requests {
         batch: &mut BatchContext,
         id: RequestId,
         keys: &[&[u8]],
+        max_local_bytes: usize,
         shared: &Shared,
         effects: &mut Effects,
     ) -> Option<Gather> {
@@ -138,7 +139,7 @@ impl Requests {
             let keys = Bytes::from(keys);
             gather.lists.push(List { keys: keys.clone(), length, values: None });
             if member.is_none() {
-                gather.receive(part, read_list(&self.queues, &keys, WHOLE_REPLY, cx));
+                gather.receive(part, read_list(&self.queues, &keys, max_local_bytes, cx));
             } else {
                 let origin = Origin::Client(RequestId { part, ..id });
                 let list = self.envelope(origin, partition, Request::Keys(keys), cx.clock);
@@ -157,7 +158,7 @@ impl Requests {
     /// Answers another member's list, or declines it.
     pub(super) fn receive_list(&self, from: &MemberName, origin: Origin, keys: &[u8], cx: &mut CallContext<'_>) {
         let Origin::Peer { id, reply_credit, .. } = origin else { return };
-        let reply = read_list(&self.queues, keys, reply_credit, cx);
+        let reply = read_list(&self.queues, keys, reply_credit as usize, cx);
         let mut replies = cx.shared.outboxes.outbox(from).take_replies();
         if !replies.push(id, &reply, reply_credit) {
             cx.reply(origin, reply);

@@ -30,7 +30,7 @@ use crate::backend::Batch;
 
 /// Marks the requests of a gather. The other bits are its number, so that a late reply reaches no task or other gather.
 pub(super) const OF_GATHER: u64 = OF_TASK | 1 << 62;
-/// After this time the commands are repeated, so that a paused member delays only its own keys. It is shorter than
+/// The longest time for which a paused member delays the keys of other members, and later commands. It is shorter than
 /// [`LATE_AFTER`](mizuya_cluster::LATE_AFTER).
 const GATHER_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -63,7 +63,9 @@ impl Session {
         commands().for_each(|(_, args)| keys.extend_from_slice(&args[1..]));
         self.gathers = self.gathers.wrapping_add(1);
         let id = RequestId { connection: self.client.id, request: OF_GATHER | u64::from(self.gathers), part: 0 };
-        let Some(gather) = requests.gather(&mut batch.context, id, &keys, &mut batch.effects) else { return false };
+        let room = self.port.memory.replies.limit().saturating_sub(self.outbox.queue.unread_bytes());
+        let gather = requests.gather(&mut batch.context, id, &keys, room, &mut batch.effects);
+        let Some(gather) = gather else { return false };
         let mut lengths = SmallVec::new();
         for ((command, args), request) in commands().zip(self.outbox.queue.next_request()..) {
             if self.port.command_stats.count_call(command) {

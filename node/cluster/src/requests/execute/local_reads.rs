@@ -149,12 +149,12 @@ pub(crate) fn try_local_mget(
     write_list(&mut copies, keys, part, batch.clock.now, writer, shared)
 }
 
-/// Answers a [`Request::Keys`](mizuya_store::commands::request::Request::Keys) with at most `reply_credit` bytes, or
+/// Answers a [`Request::Keys`](mizuya_store::commands::request::Request::Keys) with at most `max_bytes`, or
 /// declines it (rule F6, gathered reads).
-pub(crate) fn read_list(queues: &Queues, keys: &[u8], reply_credit: u32, cx: &mut CallContext<'_>) -> Reply {
+pub(crate) fn read_list(queues: &Queues, keys: &[u8], max_bytes: usize, cx: &mut CallContext<'_>) -> Reply {
     let keys: SmallVec<[&[u8]; 64]> = Items(keys).flatten().take(MAX_KEYS_AT_ONCE).collect();
     let framing = Reply::text("").size_hint();
-    let mut values = ValueList::new(MAX_LIST_BYTES.min((reply_credit as usize).saturating_sub(framing)));
+    let mut values = ValueList::new(MAX_LIST_BYTES.min(max_bytes.saturating_sub(framing)));
     let batch = BatchContext::new(cx.shared, cx.clock, cx.random);
     let is_read = try_local_mget(queues, &batch, &keys, ListPart::Whole, &mut values, cx.shared);
     let reply = values.finish().filter(|_| is_read).map_or(NOT_NOW, Reply::Bulk);
