@@ -35,6 +35,7 @@
 //! | `watched_tables` | notices that the invalidation pod has fallen silent |
 //! | [`engine`] | calls the protocol and applies its effects |
 //! | [`memory`] | keeps the process under its memory limit |
+//! | [`thread_cache`] | lets the threads that serve connections reuse freed blocks |
 //! | `open_files` | how many connections the process may have |
 //! | [`security`] | certificates and the gossip key |
 
@@ -50,6 +51,7 @@ mod open_files;
 pub mod peer;
 pub mod process;
 pub mod security;
+pub mod thread_cache;
 mod threads;
 mod volume;
 mod watched_tables;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mizuya_node::{
-    memory::thread_cache::CachingAllocator,
     process::{arguments::Arguments, program},
+    thread_cache::CachingAllocator,
 };
 
 #[global_allocator]

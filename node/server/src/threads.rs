@@ -33,7 +33,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{engine::now, memory::thread_cache};
+use crate::{engine::now, thread_cache};
 
 /// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;

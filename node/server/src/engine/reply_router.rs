@@ -27,7 +27,7 @@ struct Waiting {
 }
 
 impl Inbox {
-    /// Takes all replies, if there are any. The last caller is woken by `enough` whole replies, or by any other message.
+    /// Takes all replies, if there are any. The last caller is woken by `enough` whole replies, or by another message.
     pub fn poll(&self, cx: &mut Context<'_>, enough: usize) -> Poll<LateReplies> {
         let waiting = &mut *self.0.lock();
         waiting.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());

@@ -22,7 +22,7 @@ pub(crate) fn scan_pages_rarely() {
 /// allocator would purge after a delay. May take some milliseconds.
 #[allow(unsafe_code)] // the allocator's own crate offers this as an `extern` function only
 pub(super) fn return_free_memory() {
-    super::thread_cache::release();
+    crate::thread_cache::release();
     // SAFETY: any thread may call this at any time; memory in use is not touched.
     unsafe { libmimalloc_sys::mi_collect(true) };
 }

@@ -12,9 +12,11 @@ use std::{
     ptr,
 };
 
+use libmimalloc_sys::{mi_free, mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
 
-/// All sizes are multiples of this, and all cached blocks have this alignment.
+/// All sizes are multiples of this. `mi_malloc` aligns such blocks to it, as any `malloc` does. Asking for that
+/// alignment would make mimalloc add padding, and take a block of the next size.
 const UNIT: usize = 16;
 const MAX_BLOCK: usize = 64 << 10;
 /// The classes up to [`MAX_BLOCK`].
@@ -52,12 +54,6 @@ impl Class {
     }
 
     #[inline]
-    fn layout(self) -> Layout {
-        // SAFETY: `UNIT` is a power of two, and the size is at most `MAX_BLOCK`.
-        unsafe { Layout::from_size_align_unchecked(self.size, UNIT) }
-    }
-
-    #[inline]
     fn pop(self) -> Option<*mut u8> {
         FREE.with(|lists| {
             let FreeList { first, room } = &lists[self.index];
@@ -80,8 +76,8 @@ pub(crate) fn release() {
     let mut size = 0;
     while let Some(class) = Class::of(size + 1, UNIT) {
         while let Some(block) = class.pop() {
-            // SAFETY: a cached block was allocated with the layout of its class.
-            unsafe { MiMalloc.dealloc(block, class.layout()) };
+            // SAFETY: the list has owned the block.
+            unsafe { mi_free(block.cast()) };
         }
         size = class.size;
     }
@@ -90,20 +86,25 @@ pub(crate) fn release() {
 /// The global allocator of the node's program.
 pub struct CachingAllocator;
 
-// SAFETY: a block that has a class is always allocated with the layout of that class, so it fits any request of the
+// SAFETY: a block that has a class is always allocated with the size of that class, so it fits any request of the
 // class. A cached block belongs to one list of one thread. Nothing here allocates or unwinds.
 unsafe impl GlobalAlloc for CachingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let class = Class::of(layout.size(), layout.align());
-        // SAFETY: neither layout is empty.
-        class.and_then(Class::pop).unwrap_or_else(|| unsafe { MiMalloc.alloc(class.map_or(layout, Class::layout)) })
+        // SAFETY: the caller guarantees the layout.
+        match Class::of(layout.size(), layout.align()) {
+            Some(class) => class.pop().unwrap_or_else(|| unsafe { mi_malloc(class.size).cast() }),
+            None => unsafe { MiMalloc.alloc(layout) },
+        }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: neither layout is empty.
-        unsafe { MiMalloc.alloc_zeroed(Class::of(layout.size(), layout.align()).map_or(layout, Class::layout)) }
+        // SAFETY: the caller guarantees the layout.
+        match Class::of(layout.size(), layout.align()) {
+            Some(class) => unsafe { mi_zalloc(class.size).cast() },
+            None => unsafe { MiMalloc.alloc_zeroed(layout) },
+        }
     }
 
     #[inline]
@@ -115,8 +116,8 @@ unsafe impl GlobalAlloc for CachingAllocator {
                 // SAFETY: the caller has given the block up, and it has at least `UNIT` bytes.
                 unsafe { block.cast::<*mut u8>().write_unaligned(first.replace(block)) };
             }
-            // SAFETY: the block was allocated with this layout.
-            _ => unsafe { MiMalloc.dealloc(block, class.map_or(layout, Class::layout)) },
+            // SAFETY: every block comes from mimalloc.
+            _ => unsafe { mi_free(block.cast()) },
         });
     }
 
@@ -124,7 +125,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
         // SAFETY: the caller guarantees the block's layout, and that the new one is valid.
         unsafe {
             match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
-                [old, None] => MiMalloc.realloc(block, old.map_or(layout, Class::layout), size),
+                [None, None] => MiMalloc.realloc(block, layout, size),
                 [old, new] if old == new => block,
                 _ => {
                     let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
@@ -163,6 +164,21 @@ mod tests {
         }
         assert!(last == Class { index: CLASSES - 1, size: MAX_BLOCK });
         assert!(Class::of(MAX_BLOCK + 1, 1).is_none() && Class::of(64, 2 * UNIT).is_none());
+    }
+
+    /// The store charges entries by their class, and defragmentation derives their pages from it.
+    #[test]
+    fn a_block_is_aligned_and_no_larger_than_its_class() {
+        for size in (UNIT..=MAX_BLOCK).step_by(UNIT) {
+            let layout = Layout::from_size_align(size, UNIT).unwrap();
+            unsafe {
+                for block in [CachingAllocator.alloc(layout), CachingAllocator.alloc_zeroed(layout)] {
+                    assert_eq!(libmimalloc_sys::mi_usable_size(block.cast()), Class::of(size, UNIT).unwrap().size);
+                    assert!(block.addr().is_multiple_of(UNIT));
+                    CachingAllocator.dealloc(block, layout);
+                }
+            }
+        }
     }
 
     #[test]
