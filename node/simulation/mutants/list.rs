@@ -30,6 +30,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::gathers::a_paused_member_delays_the_keys_of_others_only_briefly",
     ),
     mutant(
+        "own_list_ignores_unread_replies",
+        "scenarios::gathers::while_unread_replies_fill_their_account_a_node_gathers_no_long_list_of_its_own",
+    ),
+    mutant(
         "task_that_has_written_says_not_executed",
         "scenarios::not_executed::a_script_without_isolation_is_not_executed_only_if_it_has_not_written",
     ),

@@ -56,6 +56,22 @@ fn after_a_declined_list_the_commands_are_repeated_and_the_next_gather_is_skippe
 }
 
 #[test]
+fn while_unread_replies_fill_their_account_a_node_gathers_no_long_list_of_its_own() {
+    let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [own, other, _]) = with_keys(Cluster::seeded(spec, 4));
+    cluster.ask(0, &format!("SETRANGE {own} 3000 x"));
+    let mget = format!("MGET {} {other}", [own.as_str(); 40].join(" "));
+    let gathered = cluster.ask_together(&mget);
+    assert_eq!(cluster.world.statistics.key_lists, 1);
+
+    let stalled = cluster.open_socket(0, 1);
+    cluster.send_commands(stalled, &format!("GET {own}\n").repeat(2000));
+    cluster.run_for(100);
+    assert_eq!(cluster.ask_together(&mget), gathered);
+    assert_eq!(cluster.world.statistics.key_lists, 1);
+}
+
+#[test]
 fn a_read_that_is_repeated_does_not_see_a_later_write_of_its_connection() {
     for seed in 10..20 {
         let (mut cluster, [own, one, other]) = cluster_with_keys(seed);

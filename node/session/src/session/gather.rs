@@ -1,6 +1,6 @@
 //! Answers an `MGET` or a pipeline of reads with one request for each member (rule F6, gathered reads).
 //!
-//! The connection has nothing else in flight, and later commands wait. So if the [`Gather`] fails, its commands can be
+//! The connection has nothing else in flight, and later commands wait. So if the gather fails, its commands can be
 //! repeated one by one, and nothing has overtaken them.
 
 use std::time::Duration;
@@ -10,7 +10,6 @@ use mizuya_cluster::{
     MIN_PREFETCH_BATCH,
     multi::Output,
     protocol::origin::{RequestId, RequestOptions},
-    requests::gather::Gather,
 };
 use mizuya_settings::Isolation;
 use mizuya_store::{
@@ -24,7 +23,7 @@ use smallvec::SmallVec;
 use super::{
     Session,
     parsing::CommandGroup,
-    waits::{OF_TASK, Wait},
+    waits::{OF_TASK, Reads, Wait},
 };
 use crate::backend::Batch;
 
@@ -33,16 +32,6 @@ pub(super) const OF_GATHER: u64 = OF_TASK | 1 << 62;
 /// The longest time for which a paused member delays the keys of other members, and later commands. It is shorter than
 /// [`LATE_AFTER`](mizuya_cluster::LATE_AFTER).
 const GATHER_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// `GET` and `MGET` commands that wait for their values.
-pub(super) struct Reads {
-    pub(super) gather: Gather,
-    /// The [`RequestId::request`] of its lists.
-    pub(super) number: u64,
-    pub(super) until: Millis,
-    /// For each command, the number of its keys, or `None` for a `GET`.
-    lengths: SmallVec<[Option<u16>; 16]>,
-}
 
 impl Session {
     /// Starts a group of reads as a gather. Returns false, and starts no command, if they take the general way.
@@ -64,6 +53,7 @@ impl Session {
         self.gathers = self.gathers.wrapping_add(1);
         let id = RequestId { connection: self.client.id, request: OF_GATHER | u64::from(self.gathers), part: 0 };
         let room = self.port.memory.replies.limit().saturating_sub(self.outbox.queue.unread_bytes());
+        let room = if mutant!("own_list_ignores_unread_replies") { usize::MAX } else { room };
         let gather = requests.gather(&mut batch.context, id, &keys, room, &mut batch.effects);
         let Some(gather) = gather else { return false };
         let mut lengths = SmallVec::new();

@@ -16,8 +16,9 @@ use mizuya_store::{
     mutant,
     resp::Reply,
 };
+use smallvec::SmallVec;
 
-use super::{confirmation::Confirmation, gather::Reads, plan::LongList};
+use super::{confirmation::Confirmation, plan::LongList};
 use crate::{
     backend::{Backend, Batch},
     jobs::Job,
@@ -46,6 +47,16 @@ pub(super) enum Wait {
     Nodes,
     /// A command waits until all members know the connection's interests.
     Interests(Confirmation),
+}
+
+/// `GET` and `MGET` commands that wait for their values.
+pub(super) struct Reads {
+    pub(super) gather: Gather,
+    /// The [`RequestId::request`] of its lists.
+    pub(super) number: u64,
+    pub(super) until: Millis,
+    /// For each command, the number of its keys, or `None` for a `GET`.
+    pub(super) lengths: SmallVec<[Option<u16>; 16]>,
 }
 
 impl Wait {
