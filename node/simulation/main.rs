@@ -49,3 +49,6 @@ mod scenarios;
 mod spec;
 mod workload;
 mod world;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
