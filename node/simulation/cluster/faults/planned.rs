@@ -73,8 +73,11 @@ impl Cluster {
         let running = self.nodes.running().len();
         // Where only tolerated faults are allowed, enough members must stay for all copies, even if a late request
         // drains another node too.
-        let needed =
-            if self.fault_model.is_tolerated() { spec.factor + 1 } else { spec.read_quorum.max(spec.write_quorum) };
+        let needed = if self.fault_model.is_tolerated() {
+            spec.factor + 1 + self.late_drains()
+        } else {
+            spec.read_quorum.max(spec.write_quorum)
+        };
         let is_harmless = cancelled_after.is_some() && running > 1 && !self.fault_model.is_tolerated();
         let is_possible = running > needed as usize || is_harmless;
         if !is_possible || self.faults.has_planned_change() || spec.member_quorum != MemberQuorum::Auto {
@@ -88,6 +91,12 @@ impl Cluster {
         let departure = Departure { host, since, cancelled_at, leaving_since: None };
         self.faults.active.push(ActiveFault::Departure(departure));
         true
+    }
+
+    /// Counts the nodes whose drain was committed after its cancellation, and so goes on.
+    fn late_drains(&self) -> u32 {
+        let departs = |host: &usize| self.nodes.state(*host) == Some(MemberState::Leaving(Intent::Depart));
+        self.nodes.running().into_iter().filter(departs).count() as u32
     }
 
     /// With probability 1/2, starts moving partitions during another fault. Returns false if it tried and could not.
