@@ -24,7 +24,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("transaction_is_never_isolated", SESSION_HISTORIES),
     mutant("split_write_says_not_executed", SESSION_HISTORIES),
     mutant("gather_overtakes_earlier_commands", SESSION_HISTORIES),
-    mutant("strict_reads_are_gathered", SESSION_HISTORIES),
+    mutant(
+        "strict_reads_are_gathered",
+        "scenarios::gathers::with_strict_an_mget_that_sees_a_write_also_sees_the_write_before_it",
+    ),
     mutant(
         "gather_waits_for_a_paused_member",
         "scenarios::gathers::a_paused_member_delays_the_keys_of_others_only_briefly",

@@ -1,6 +1,7 @@
 //! Reads that take one request for each member (rule F6, gathered reads).
 
 use bytes::BytesMut;
+use mizuya_settings::Isolation;
 use mizuya_store::resp::Reply;
 
 use super::isolation::{cluster_with_keys, with_keys};
@@ -85,6 +86,25 @@ fn a_read_that_is_repeated_does_not_see_a_later_write_of_its_connection() {
         cluster.break_stream(1, 0);
         assert_eq!(cluster.replies(socket, 2), [Reply::Array(vec![Reply::text("old"); 4]), Reply::OK], "seed {seed}");
     }
+}
+
+#[test]
+fn with_strict_an_mget_that_sees_a_write_also_sees_the_write_before_it() {
+    let mut cluster = Cluster::seeded(ClusterSpec { factor: 1, ..ClusterSpec::THREE_NODES }, 5);
+    cluster.isolation = Isolation::Strict;
+    cluster.wait_until_healthy();
+    let (mut cluster, [first, second, _]) = with_keys(cluster);
+    cluster.ask(0, &format!("MSET {first} old {second} old"));
+    cluster.world.network.extra_delay[0][1] += 80;
+    let reader = cluster.open_socket(0, usize::MAX);
+    cluster.send_commands(reader, &format!("MGET {first} {second} {first} {second}"));
+    cluster.run_for(10);
+    cluster.ask(2, &format!("SET {first} new"));
+    cluster.ask(2, &format!("SET {second} new"));
+    let possible = [["old", "old"], ["new", "old"], ["new", "new"]];
+    let possible = possible.map(|values| Reply::Array(values.repeat(2).into_iter().map(Reply::text).collect()));
+    let replies = cluster.replies(reader, 1);
+    assert!(possible.contains(&replies[0]), "{replies:?}");
 }
 
 #[test]
