@@ -19,6 +19,8 @@ const RECOVERY_TIMEOUT: u64 = 60_000;
 /// How long queues may take to become empty after the last command, in milliseconds: longer than a node holds a command
 /// or waits for another node that executes it.
 const DRAIN_TIMEOUT: u64 = 8500;
+/// How long a topology that was proposed during a fault may take to be committed afterwards, in milliseconds.
+const PENDING_PROPOSAL: u64 = 500;
 /// One of this many histories encodes its messages. No variation is chosen by this divisor, so each gets its share.
 const ENCODED_ONE_IN: u64 = 7;
 /// An invariant without a file: no node panics.
@@ -141,6 +143,7 @@ fn recover_and_check(cluster: &mut Cluster) {
     // A delayed request to drain a node must not take effect during the final reads.
     cluster.clients.stop();
     cluster.run_until(DRAIN_TIMEOUT, |cluster| cluster.clients.are_idle());
+    cluster.run_for(PENDING_PROPOSAL);
     become_healthy(cluster, 5000);
     cluster.check_clients();
     // Entries expire and are evicted at any time, so copies may differ for a moment.
