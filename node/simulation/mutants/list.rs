@@ -470,6 +470,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::load::no_scan_looks_at_all_entries_of_a_partition_at_once",
     ),
     // V, T3: a cluster comes back after losses
+    mutant(
+        "down_member_waits_for_a_joiner",
+        "control::tests::guards::a_member_that_is_down_restarts_without_a_new_node_only_if_all_others_have_ended",
+    ),
+    mutant(
+        "joiner_waits_for_exited_stand_ins",
+        "control::tests::guards::a_joining_member_gives_up_only_if_nobody_is_left_to_admit_it",
+    ),
     mutant("auto_counts_voters", "scenarios::losses::two_nodes_that_are_left_of_three_do_not_both_go_on"),
     mutant(
         "who_is_down_keeps_its_vote",

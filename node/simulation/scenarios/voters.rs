@@ -1,14 +1,17 @@
 //! Some members vote for all others (rule T11, five voters).
 
 use bytes::Bytes;
-use mizuya_cluster::topology::{ClusterId, Topology};
+use mizuya_cluster::{
+    protocol::message::TopologyChange,
+    topology::{ClusterId, Topology},
+};
 use mizuya_settings::quorum::MemberQuorum;
 use mizuya_store::resp::Reply;
 
 use super::failures::write;
 use crate::{
     cluster::Cluster,
-    nodes::host_of,
+    nodes::{host_of, name_of},
     spec::{ClusterSpec, Variation},
     world::{Cut, PARTITIONS},
 };
@@ -155,4 +158,18 @@ fn the_quorum_rises_although_a_rejoining_voter_misses_the_first_proposal() {
         cluster.run_for(6000);
         cluster.wait_until_healthy();
     }
+}
+
+/// No new node comes that could show the member that it waits in vain (rule U2, rejoining).
+#[test]
+fn a_member_restarts_when_the_only_other_one_declares_it_down_and_is_removed() {
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 95);
+    cluster.faults.no_automatic_restarts = true;
+    cluster.run_for(1000);
+    cluster.world.network.extra_delay[1][0] = 200;
+    cluster.pause(1, 6000);
+    cluster.wait_until("the member knows that it is down", |c| c.trace().contains("rejoining"));
+    cluster.crash(0);
+    cluster.request_change(0, TopologyChange::Forget(name_of(0)));
+    cluster.wait_until("the member restarts", |c| c.trace().contains("node-1 must restart"));
 }

@@ -126,10 +126,9 @@ impl Liveness<'_> {
         may_have_decided >= topology.quorum as usize && !mutant!("survivor_is_never_outdated")
     }
 
-    /// Whether this member, which has been down since `since`, only keeps restarted nodes from starting a cluster: no
-    /// member is left that could admit any of them (rule U2, rejoining).
+    /// Whether this member, which has been down since `since`, has to restart: no member is left that could admit it or
+    /// the restarted nodes (rule U2, rejoining).
     pub(super) fn waits_in_vain(&self, topology: &Topology, since: Millis, cx: &CallContext<'_>) -> bool {
-        let Some(joiner_since) = self.handshakes.joiner_waits_since(cx.now()) else { return false };
         let replaced = self.replaced(topology, cx);
         let is_restarted = |member: &Member| {
             self.handshakes.joiners(cx.now()).contains_key(&member.name) && self.handshakes.of(member).is_none()
@@ -137,17 +136,25 @@ impl Liveness<'_> {
         let are_all_gone = topology.live().all(|member| {
             member.state == MemberState::Joining || replaced.contains(&member.id) || is_restarted(member)
         });
-        are_all_gone || since.max(joiner_since) + SILENCE_LIMIT + FORGOTTEN_AFTER <= cx.now()
+        let has_waited = |joiner_since: Millis| since.max(joiner_since) + SILENCE_LIMIT + FORGOTTEN_AFTER <= cx.now();
+        let joiner_since = self.handshakes.joiner_waits_since(cx.now());
+        are_all_gone && mutant!("down_member_waits_for_a_joiner", true, joiner_since.is_some())
+            || joiner_since.is_some_and(has_waited)
     }
 
-    /// Whether this member is still joining and all voters have exited, so that no member can admit it.
+    /// Whether this member is still joining and no member can admit it: all voters have exited, and so have the
+    /// members that could stand in for them.
     pub(super) fn has_lost_all_voters(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let own = cx.shared.config.identity.in_topology(topology);
-        if own.is_none_or(|own| own.state != MemberState::Joining) || !topology.all_vote() {
+        if own.is_none_or(|own| own.state != MemberState::Joining) {
             return false;
         }
         let exited = self.exited(topology, cx);
-        let is_gone = |member| self.handshakes.is_in_other_cluster(topology, member, cx.now());
-        topology.voters().all(|member| exited.contains(&member.id) || is_gone(member))
+        let mut stand_ins = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
+        let has_exited = |member: &Member| {
+            exited.contains(&member.id) || self.handshakes.is_in_other_cluster(topology, member, cx.now())
+        };
+        topology.voters().all(has_exited)
+            && stand_ins.all(|member| has_exited(member) && !mutant!("joiner_waits_for_exited_stand_ins"))
     }
 }

@@ -588,10 +588,12 @@ impl Control {
         let coordinator = self.reachability.coordinator(&topology, cx.now());
         let requests = self.own_requests.take();
         let open = |name: &MemberName| name == cx.own_name() || cx.shared.outboxes.outbox(name).path().is_some();
+        // A member that is down learns from its own request that the last other member is gone (rule U2, rejoining).
+        let listeners = topology.members.iter().filter(|it| it.state.is_live() || it.name == *cx.own_name());
         let to: Vec<&MemberName> = match coordinator.filter(|name| open(name)) {
             Some(coordinator) => vec![coordinator],
             // Without a reachable coordinator, send to all peers: one of them relays the request or stands in.
-            None => topology.live().map(|member| &member.name).filter(|name| open(name)).collect(),
+            None => listeners.map(|member| &member.name).filter(|name| open(name)).collect(),
         };
         for (name, change) in to.iter().flat_map(|name| requests.iter().map(move |change| (name, change))) {
             self.loopback.deliver(name, Message::Request(change.clone()), cx);

@@ -259,7 +259,9 @@ fn a_non_voter_stands_in_for_voters_that_have_saved_a_higher_topology() {
 
 #[test]
 fn a_joining_member_gives_up_only_if_nobody_is_left_to_admit_it() {
-    for (ended, has_vote, gives_up) in [(1..3, true, true), (1..2, true, false), (1..2, false, false)] {
+    for (ended, has_vote, gives_up) in
+        [(1..3, true, true), (1..2, true, false), (1..2, false, false), (1..3, false, true)]
+    {
         let mut topology = topology();
         (topology.members[0].state, topology.members[0].has_vote) = (MemberState::Joining, false);
         topology.members[2].has_vote = has_vote;
@@ -287,5 +289,20 @@ fn a_member_that_is_down_yields_to_new_nodes_once_all_others_have_ended_or_after
         }
         let mut effects = Effects::default();
         assert_eq!(control.liveness().waits_in_vain(&topology, START, &node.call(clock, 1, &mut effects)), yields);
+    }
+}
+
+/// The last other member has declared this one down, and has then left for good.
+#[test]
+fn a_member_that_is_down_restarts_without_a_new_node_only_if_all_others_have_ended() {
+    for (ended, restarts) in [(1..3, true), (1..2, false)] {
+        let mut topology = topology();
+        topology.members[0].state = MemberState::Down;
+        let clock = Clock { now: START + 2 * SILENCE_LIMIT, wall: 0 };
+        let node = Node::new(config(&name(0), &[], LiveSettings::default(), Generation(1)), clock);
+        let mut control = Control::new(node.config(), START);
+        ended.for_each(|number| control.absences.report_ended(&name(number), Generation(1), START));
+        let mut effects = Effects::default();
+        assert_eq!(control.liveness().waits_in_vain(&topology, START, &node.call(clock, 1, &mut effects)), restarts);
     }
 }
