@@ -179,7 +179,7 @@ clients: install ## Test clients of several languages: failed commands in a roll
 	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
 	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
-frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto); VIEW=single or cluster (single).
+frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto); COMPRESS=1; VIEW=single or cluster (single).
 	@.ci/tools $(LANGUAGES) $(FRAMEWORKS) redis-cli=redis-tools
 	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 
@@ -191,7 +191,7 @@ loads: install ## Test that spec.postgres.loads respects maxAge and its connecti
 	@.ci/tools initdb=postgresql
 	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
 
-chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
+chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, and compresses if it is odd; ONLY=part of a fault's name.
 	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
 
 attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.

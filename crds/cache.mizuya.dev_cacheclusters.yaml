@@ -313,7 +313,7 @@ spec:
                     - volatile-lru
                     type: string
                   maxMemory:
-                    description: 'Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at (85 % of the limit) minus 32Mi. A key''s value can take at most an eighth of this memory: a string at most 64Mi, and a hash, set or list at most 1Gi.'
+                    description: 'Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit up to 1Gi, and rises to 85 % from 2Gi on. A small pod keeps 96Mi free, but at most two thirds. A higher setting is capped at 85 % of the limit minus 32Mi, or at the default. A key''s value can take at most an eighth of this memory: a string at most 64Mi, and a hash, set or list at most 1Gi.'
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -1828,6 +1828,9 @@ spec:
                       format: int32
                       maximum: 2147483647.0
                       type: integer
+                    compress:
+                      description: Stores strings of 64 bytes to 256Ki compressed, with a dictionary that the cache trains by itself. JSON and HTML take less than half of the memory; clients notice nothing. A change applies to values that are written from then on. At most 16 rules can have it. `status.statistics.compression` shows the ratio.
+                      type: boolean
                     database:
                       description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
                       format: int32
@@ -2272,7 +2275,7 @@ spec:
               message: 'mode disabled stores nothing: leave storage out, or set mode to ha'
               rule: self.mode != 'disabled' || !has(self.storage)
             - fieldPath: .memory.maxMemory
-              message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it'
+              message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out'
               rule: '!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(self.memory.maxMemory).isLessThan(quantity(''256Mi'')))'
             - fieldPath: .resources
               message: 'resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi'
@@ -2776,6 +2779,25 @@ spec:
                     description: Memory used by all entries, including replicas, in bytes.
                     format: int64
                     type: integer
+                  compression:
+                    description: What each rule with `compress` saves. A rule without entries is left out.
+                    items:
+                      description: What compression saves under one prefix.
+                      properties:
+                        prefix:
+                          description: The rule's prefix.
+                          maxLength: 1024
+                          type: string
+                        ratio:
+                          description: How many times more memory the rule's entries would take without compression, such as `2.6`.
+                          maxLength: 1024
+                          type: string
+                      required:
+                      - prefix
+                      - ratio
+                      type: object
+                    maxItems: 32
+                    type: array
                   evictions:
                     description: Number of entries evicted since the nodes started.
                     format: int64

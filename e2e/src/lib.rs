@@ -13,6 +13,7 @@ pub mod attack;
 pub mod autoscale;
 pub mod bench;
 pub mod chaos;
+pub mod corpus;
 pub mod demo;
 pub mod demo_db;
 pub mod fleet;

@@ -34,6 +34,8 @@ pub(crate) struct ClusterSpec {
     pub(crate) frame_bytes: usize,
     /// Reply credit for other nodes' replies, in bytes. If it is small, values are fetched separately.
     pub(crate) total_reply_credit: u64,
+    /// All keys have a rule with `compress`, and the clients' values are long enough for it.
+    pub(crate) compresses: bool,
     pub(crate) variation: Variation,
 }
 
@@ -70,6 +72,7 @@ impl ClusterSpec {
         max_bytes: UNLIMITED_BYTES,
         frame_bytes: 64 << 10,
         total_reply_credit: 1 << 20,
+        compresses: false,
         variation: Variation::None,
     };
 
@@ -133,6 +136,7 @@ impl ClusterSpec {
         if self.variation == Variation::FewVoters {
             self.members = self.members.max(4);
         }
+        self.compresses = seed % 13 < 3;
         if seed % 3 == 1 && fault_model != FaultModel::Linearizable {
             self.read_from = ReadFrom::Nearest;
             self.read_quorum = 1;

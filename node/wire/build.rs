@@ -1,7 +1,7 @@
 //! Compiles the protobuf of the admin service and of the peer stream with protox, so that no protoc is needed.
 
 /// Messages of the admin service that `/_stats` and `ACTIVITY` send as JSON.
-const JSON_MESSAGES: [&str; 18] = [
+const JSON_MESSAGES: [&str; 19] = [
     "BigKey",
     "CacheActivity",
     "ClientGroup",
@@ -16,6 +16,7 @@ const JSON_MESSAGES: [&str; 18] = [
     "NodeActivity",
     "PrefixStatistics",
     "Problem",
+    "RuleCompression",
     "SizingWindow",
     "SlowCommand",
     "Totals",

@@ -42,8 +42,6 @@ const ATTACK_NICENESS: i32 = 19;
 /// Writes of the load after each attack, so that a pod that dies late is noticed.
 const WRITES_AFTER_ATTACK: u64 = 2_400;
 
-/// More than the pods can hold.
-const FILL_BYTES: usize = 1 << 30;
 /// The prefix of the evictable keys that fill the cache.
 const BALLAST: &str = "ballast:";
 /// The prefix of the keys that the second cache never evicts.
@@ -58,6 +56,8 @@ struct Target {
     flushed: Vec<SocketAddr>,
     /// About half of the largest value size that the pods accept.
     large_value_bytes: usize,
+    /// More than the pods can hold.
+    fill_bytes: usize,
     fullness: Fullness,
 }
 
@@ -175,11 +175,14 @@ async fn attack_all(
     other.apply(&json!({ "resources": { "limits": { "memory": memory } }, "rules": rules })).await?;
     other.wait_until_ready(READY_LIMIT).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
+    let max_bytes = cache.node_status(&cache.pod(0)).await?.totals.unwrap_or_default().max_bytes as usize;
     let mut target = Target {
+        // Three pods with two copies hold half as much again as one.
+        fill_bytes: (max_bytes * 3 / 2).max(1 << 30),
         addresses: cache.pod_addresses().await?,
         tls,
         flushed: other.pod_addresses().await?,
-        large_value_bytes: if memory == "1Gi" { 40 << 20 } else { 9 << 20 },
+        large_value_bytes: if max_bytes >= 512 * MIB { 40 << 20 } else { 9 << 20 },
         fullness: Fullness::Empty,
     };
     let states: &[Fullness] =
@@ -203,7 +206,7 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
     let [cache, _] = caches;
     let fullness = target.fullness;
     if fullness == Fullness::Full {
-        kinds::fill(target, FILL_BYTES).await?;
+        kinds::fill(target, target.fill_bytes).await?;
     }
     let mut load = Load::start(cache.load_options(Retries::Off).await?).await?;
     load.wait_for_writes(WRITES_AFTER_ATTACK).await?;
@@ -252,13 +255,13 @@ async fn refill(cache: &Cache, target: &Target) -> Result<()> {
         Ok(cache.node_statuses().await?.iter().map(|status| status.totals.unwrap_or_default().evictions).sum())
     };
     let before = evictions().await?;
-    for step in 0..FILL_BYTES / STEP_BYTES {
+    for step in 0..target.fill_bytes / STEP_BYTES {
         kinds::add_ballast(target, &format!("{before}:{step}"), STEP_BYTES).await.context("can't refill the cache")?;
         if evictions().await? > before {
             return Ok(());
         }
     }
-    bail!("the cache is not full after {} MiB more: lower MEMORY", FILL_BYTES / MIB)
+    bail!("the cache is not full after {} MiB more", target.fill_bytes / MIB)
 }
 
 /// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU

@@ -138,6 +138,8 @@ impl Deployment {
                 // The node checks the file before it applies the flags.
                 let settings = format!("{{read_from: nearest, replica_count: {}}}", workload.copies);
                 command.arg("--config").arg(self.write_file("settings.yaml", &settings)?);
+            } else if workload.compresses {
+                command.arg("--config").arg(self.write_file("settings.yaml", "maps: [{rules: [{compress: true}]}]")?);
             }
             if self.kind == ServerKind::MizuyaOneThread {
                 command.args(["--threads", "1"]);

@@ -6,6 +6,7 @@
 //! within each of many short rounds, so that slow changes of the machine affect all of them, and cancel in their ratio.
 
 mod baseline;
+mod capacity;
 mod clients;
 mod collections;
 mod comparison;
@@ -130,6 +131,7 @@ async fn measure_rows(run: &Run<'_>) -> Result<Vec<Row>> {
     if run.options.entries > 0 && run.wants(&hashes.name) {
         rows.push(memory(run, &hashes, &run.servers).await?);
     }
+    rows.extend(capacity::measure(run).await?);
     Ok(rows)
 }
 

@@ -107,6 +107,8 @@ pub(super) struct Workload {
     /// Copies of each key if there are several nodes.
     pub(super) copies: usize,
     pub(super) read_from: ReadFrom,
+    /// Whether all keys have a rule with `compress`.
+    pub(super) compresses: bool,
     pub(super) hosts: Hosts,
     /// Whether clients know the cluster's hash slots, and send each command to its key's primary.
     pub(super) knows_slots: bool,
@@ -168,6 +170,7 @@ impl Workload {
             nodes: 1,
             copies: COPIES,
             read_from: ReadFrom::Primary,
+            compresses: false,
             hosts: Hosts::Loopback,
             knows_slots: false,
             two_cores: false,

@@ -53,8 +53,10 @@ pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
 
 async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Duration) -> Result<()> {
     let replication = json!({ "factor": 2, "writeQuorum": 2 });
-    let mut ballast =
-        cache.create_full(&Ballast::spec(json!({ "replicas": 3, "replication": replication, "storage": {} }))).await?;
+    let mut spec = Ballast::spec(json!({ "replicas": 3, "replication": replication, "storage": {} }));
+    // Half of the runs compress the checked values.
+    spec["rules"][0]["compress"] = (seed % 2 == 1).into();
+    let mut ballast = cache.create_full(&spec).await?;
     let mut collections = CollectionLoad::start(cache.service_address().await?);
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
     let start = Instant::now();

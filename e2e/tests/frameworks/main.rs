@@ -66,9 +66,11 @@ fn frameworks_work_unchanged_also_while_pods_are_replaced() {
         let view = View::chosen()?;
         let is_cluster = view == View::RedisCluster;
         let memory = json!({ "eviction": "volatile-lru" });
-        cache
-            .apply(&json!({ "replicas": 3, "isolation": isolation, "memory": memory, "service": view.service() }))
-            .await?;
+        let mut spec = json!({ "replicas": 3, "isolation": isolation, "memory": memory, "service": view.service() });
+        if std::env::var_os("COMPRESS").is_some() {
+            spec["rules"] = json!([{ "prefix": "", "compress": true }]);
+        }
+        cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let pod = IdlePod::start(&scenario.kubernetes, &scenario.namespace).await?;

@@ -13,6 +13,7 @@ mod identity;
 mod invalidation;
 mod live_changes;
 mod loads;
+mod memory_layouts;
 mod migration;
 mod missing_pods;
 mod origins;

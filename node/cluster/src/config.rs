@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mizuya_settings::{Eviction, Isolation, Restore, Settings, Timing};
+use mizuya_store::compression::Sampling;
 
 use crate::{
     membership::{
@@ -53,6 +54,8 @@ pub struct Config {
     pub gather_backoff: u32,
     /// Bytes per second that transfers get even while clients keep the node busy (rule U7, transfers).
     pub min_transfer_rate: u64,
+    /// The samples from which dictionaries are trained (rule D3, training).
+    pub sampling: Sampling,
     /// The level at the start (rule X11, levels).
     pub isolation: Isolation,
     /// Mode `disabled`: every command works as on an empty cache.

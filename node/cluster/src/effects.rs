@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::Access,
+    compression::Training,
     entries::Discarded,
     resp::{Obstacle, Reply},
 };
@@ -52,6 +53,8 @@ pub struct Effects {
     pub keep_unserved: Option<Arc<Topology>>,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
+    /// The server must run this on a thread that serves no client (rule D3, training).
+    pub training: Option<Box<Training>>,
     /// Estimated CPU time in nanoseconds, including the commands'
     /// [`work`](mizuya_store::commands::CommandOutcome::work).
     pub work: usize,

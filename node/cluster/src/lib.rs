@@ -246,6 +246,7 @@ impl Node {
     pub fn tick_data(&self, clock: Clock, random: u64, effects: &mut Effects) {
         self.shared.partitions.take_discarded(effects);
         self.tick_partitions(clock, random, effects);
+        self.shared.partitions.tick_compression(clock.now, effects);
         self.tick_sizing(clock.now);
         self.shared.record_recent_reads(clock.now);
         self.shared.refresh_heartbeat_report(clock.now);

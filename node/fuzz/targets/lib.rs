@@ -31,10 +31,11 @@ use mizuya_node::{
     },
     security::init_secrets,
 };
-use mizuya_settings::{Auth, Environment, Mode, Settings, Tls};
+use mizuya_settings::{Auth, Environment, KeyRule, MapSettings, Mode, Settings, Tls};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{self, Args, CommandOutcome, Context, Database, FillBudget, Route, Samples, borrow_args, command_table},
+    compression::{Dictionary, RuleId},
     entries::Store,
     resp::{Limits, Protocol, Reply, Request, RequestParser},
     rules,
@@ -84,6 +85,7 @@ fn execute(args: &Args<'_>, store: &mut Store) {
     let fills = FillBudget::default();
     let samples = Samples::default();
     let context = Context {
+        may_compress: true,
         database: Database::default(),
         clock: NOW,
         random: 7,
@@ -149,6 +151,7 @@ fn start_node() -> (u16, Server, Runtime) {
     let settings = Settings {
         mode: Mode::Single,
         max_memory: Some(64 << 20),
+        maps: vec![MapSettings { rules: vec![KeyRule { compress: true, ..KeyRule::default() }], ..Default::default() }],
         auth: Auth { dir: Some(path("users")), ..Auth::default() },
         tls: Tls { dir: Some(path("tls")), optional: true, ..Tls::default() },
         ..Settings::default()
@@ -232,7 +235,7 @@ pub fn settings(data: &[u8]) {
 /// The input is the sections of a snapshot, each as kind, body length and body. The target adds valid checksums.
 pub fn snapshots(data: &[u8]) {
     const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
-    let mut reader = snapshot::Reader::new(NOW);
+    let mut reader = snapshot::Reader::checking(NOW);
     let mut file = BytesMut::new();
     let mut rest = data;
     snapshot::write_start(&mut file);
@@ -247,4 +250,9 @@ pub fn snapshots(data: &[u8]) {
     }
     reader.push(&file);
     while let Ok(Some(_)) = reader.next_section() {}
+    // No mutation finds the id that leads from an entry to its dictionary, so these two are also tried directly.
+    let (content, frame) = data.split_at(data.len() / 2);
+    for content in [content, &[]] {
+        drop(Dictionary::new(RuleId(0), content).map(|dictionary| dictionary.expand(frame)));
+    }
 }

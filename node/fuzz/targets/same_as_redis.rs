@@ -29,7 +29,12 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     theirs.pipeline(&start);
     let used = Cell::new(0);
     let choose = |below| usize::from(data.get(used.replace(used.get() + 1)).copied().unwrap_or(2)) % below;
-    let mut generator = Generator::new(if *first < 250 { Suite::Small } else { Suite::Large }, choose);
+    let suite = match first {
+        ..200 => Suite::Small,
+        200..250 => Suite::LongValues,
+        _ => Suite::Large,
+    };
+    let mut generator = Generator::new(suite, choose);
     while used.get() < data.len() {
         compare(&generator.pipeline(), ours, theirs).unwrap_or_else(|difference| panic!("{difference}"));
     }

@@ -82,6 +82,7 @@ impl LocalLeases {
             max_collection: MAX_VALUE_BYTES,
             hint: None,
             rules: &self.rules,
+            may_compress: false,
             reader: self.sequence,
             fills: Some(&self.fills),
             samples: &self.samples,

@@ -89,6 +89,7 @@ impl Conversion {
             Reply::Error(error) => field(lua, &self.fields.err, &*error.text()),
             Reply::Integer(number) => Ok(Value::Number(*number as f64)),
             Reply::Bulk(value) => lua.create_string(value).map(Value::String),
+            Reply::Compressed(_) => self.to_lua(lua, &reply.clone().expanded()),
             Reply::Verbatim(text) => lua.create_string(text).map(Value::String),
             Reply::Nil | Reply::NilArray if is_new => Ok(Value::Nil),
             Reply::Nil | Reply::NilArray => Ok(Value::Boolean(false)),

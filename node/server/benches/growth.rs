@@ -33,7 +33,10 @@ use mizuya_cluster::{
 };
 use mizuya_node::peer::FRAME_BYTES;
 use mizuya_settings::{Environment, Eviction, Isolation};
-use mizuya_store::clock::{Clock, Millis};
+use mizuya_store::{
+    clock::{Clock, Millis},
+    compression::Sampling,
+};
 use mizuya_wire::peer::Frame;
 use nix::time::{ClockId, clock_gettime};
 use prost::Message as _;
@@ -442,6 +445,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         isolation: Isolation::Auto,
         is_disabled: false,
         gather_backoff: 1,
+        sampling: Sampling::default(),
         min_transfer_rate: 2 << 20,
     }
 }

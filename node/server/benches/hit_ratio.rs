@@ -207,6 +207,7 @@ fn put(key: u64) -> Op {
         map: Bytes::from_static(b"m"),
         key,
         value: Bytes::from_static(b"value"),
+        dictionary: None,
         expires: None,
         tags: entries::Tags::default(),
     }

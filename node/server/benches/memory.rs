@@ -1,7 +1,7 @@
 //! Checks that a node stays within its memory limits. Writes values from 16 B to 1 MiB to a real node, and changes
 //! their sizes again and again, so that freed memory never has the size that is needed next; with overwrites, times to
 //! live, deletes and evictions. Fails if the entries exceed `maxMemory`, or the process its own limit: that of the
-//! container, or 100/70 of `maxMemory`.
+//! container, or the one in which `maxMemory` would be the default.
 //!
 //!     cargo bench --bench memory -- --minutes 10
 

@@ -78,7 +78,14 @@ fn store(criterion: &mut Criterion) {
     let mut sequence = 0;
     let mut put = |store: &mut Store, key: &Bytes| {
         sequence += 1;
-        let op = Op::Put { map: map.clone(), key: key.clone(), value: value(), expires: None, tags: Tags::default() };
+        let op = Op::Put {
+            map: map.clone(),
+            key: key.clone(),
+            value: value(),
+            dictionary: None,
+            expires: None,
+            tags: Tags::default(),
+        };
         store.apply(&op, Version { epoch: PartitionEpoch(1), sequence });
     };
     let keys: Vec<Bytes> = (0..ENTRIES).map(key).collect();
@@ -104,7 +111,7 @@ fn store(criterion: &mut Criterion) {
                 let map = Bytes::from_static(map);
                 let key = key.clone();
                 let tags = Tags::default();
-                let op = Op::Put { map, key, value: value(), expires: None, tags };
+                let op = Op::Put { map, key, value: value(), dictionary: None, expires: None, tags };
                 store.apply(&op, Version { epoch: PartitionEpoch(1), sequence: 1 });
             }
         }
@@ -179,7 +186,8 @@ fn frame() -> Message {
     let mut records = Vec::new();
     for number in 0..BATCH {
         let map = Bytes::from_static(b"default");
-        let op = Op::Put { map, key: key(number), value: value(), expires: None, tags: Tags::default() };
+        let op =
+            Op::Put { map, key: key(number), value: value(), dictionary: None, expires: None, tags: Tags::default() };
         write_record(&mut records, version(number), version(number + 1), &mut op.change());
     }
     let append = Append { previous: version(0), records: BATCH as usize, ..Append::default() };

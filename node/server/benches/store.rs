@@ -71,6 +71,7 @@ impl Bench {
             map: self.map.clone(),
             key: Bytes::copy_from_slice(&key),
             value: self.value.clone(),
+            dictionary: None,
             expires,
             tags: Tags::default(),
         };

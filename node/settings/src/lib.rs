@@ -242,7 +242,7 @@ pub struct Settings {
     pub allow_eviction: bool,
     /// Number of partitions of a new cluster. It can't be changed later (rule T8, fixed settings).
     pub partitions: u16,
-    /// Memory for all entries, in bytes or as `256Mi`. Default: 70 % of the container's memory limit,
+    /// Memory for all entries, in bytes or as `256Mi`. Default: 70 to 85 % of the container's limit,
     /// or the limit less 96 MiB if that is lower. A running node follows changes of this setting and of the limit.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_optional_bytes")]
     pub max_memory: Option<u64>,

@@ -14,6 +14,8 @@ pub const MAX_LEASE: Duration = Duration::from_hours(1);
 
 /// Maximum number of rules in all maps together. Each write scans the rules.
 const MAX_RULES: usize = 256;
+/// Maximum number of rules with `compress`. Each takes up to 1.5 MiB on every node for its samples and tables.
+const MAX_COMPRESSING_RULES: usize = 16;
 /// Maximum of `max_concurrent_fills`.
 const MAX_FILLS: u32 = 10_000;
 /// Maximum of any duration in a rule.
@@ -82,6 +84,9 @@ pub struct KeyRule {
     pub max_memory: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub eviction: RuleEviction,
+    /// Stores strings compressed, with a dictionary that each node trains (rule D1, compression).
+    #[serde(skip_serializing_if = "is_default")]
+    pub compress: bool,
     /// Temporarily makes reads of some keys miss or wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
@@ -191,6 +196,11 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Strin
     let rules: usize = maps.iter().map(|map| map.rules.len()).sum();
     if rules > MAX_RULES {
         return Err(format!("{rules} rules are too many; use at most {MAX_RULES}"));
+    }
+    if maps.iter().flat_map(|map| &map.rules).filter(|rule| rule.compress).count() > MAX_COMPRESSING_RULES {
+        return Err(format!(
+            "at most {MAX_COMPRESSING_RULES} rules can have compress; merge some under a shorter prefix"
+        ));
     }
     Ok(())
 }

@@ -168,11 +168,6 @@ impl Quorums {
                 self.members
             ));
         }
-        if self.factor == 1 && self.members > 1 {
-            warnings.push(
-                "a replication factor of 1 loses the keys of every member that fails; set it to 2 or more".to_owned(),
-            );
-        }
         if self.factor > 1 && self.write == self.factor && self.members == self.factor {
             warnings.push(format!(
                 "a write quorum of {} with {} members refuses writes while any member is down; lower it or add a \

@@ -108,6 +108,11 @@ impl Cluster {
                 world.schedule(world.now, Event::StreamBroke(host, to, stream));
             }
         }
+        match (effects.training, &mut self.delayed_trainings) {
+            (Some(training), Some(delayed)) => delayed.push(*training),
+            (Some(training), None) => training.run(),
+            (None, _) => {}
+        }
         self.write(host, effects.persist, effects.erase);
         if effects.topology_changed {
             self.topology_changed(host);

@@ -17,8 +17,8 @@ mod volumes;
 use std::time::Duration;
 
 use mizuya_cluster::{config::RepairPolicy, membership::member::ProtocolRange};
-use mizuya_settings::{Isolation, MapSettings};
-use mizuya_store::resp::Reply;
+use mizuya_settings::{Isolation, KeyRule, MapSettings};
+use mizuya_store::{compression::Training, resp::Reply};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 pub(crate) use self::calls::Caller;
@@ -28,7 +28,7 @@ use crate::{
     nodes::Nodes,
     spec::{ClusterSpec, FaultModel, Variation},
     workload::{Clients, pubsub::PubSub},
-    world::{Event, HOSTS, Trace, World},
+    world::{Event, HOSTS, MAPS, Trace, World},
 };
 
 /// Milliseconds between checks of a condition, and between steps of faults.
@@ -58,12 +58,19 @@ pub(crate) struct Cluster {
     pub(crate) former_size: usize,
     /// Whether every message passes through the protobuf codec. Most random histories save that time.
     pub(crate) encodes_messages: bool,
+    /// If set, trainings wait here instead of running at once.
+    pub(crate) delayed_trainings: Option<Vec<Training>>,
     /// The replies to the scenario's commands.
     pub(crate) answers: Vec<Reply>,
     monitor: Monitor,
     /// Until this time a former primary may not know that it was replaced, so former primaries are checked on every
     /// tick.
     topology_settles_at: u64,
+}
+
+fn compressing_maps() -> Vec<MapSettings> {
+    let rules = vec![KeyRule { compress: true, ..KeyRule::default() }];
+    MAPS.map(|name| MapSettings { name: Some(name.to_owned()), rules: rules.clone(), ..MapSettings::default() }).into()
 }
 
 impl Cluster {
@@ -83,7 +90,8 @@ impl Cluster {
             newest_protocol: ProtocolRange::SUPPORTED.newest,
             isolation: Isolation::Auto,
             repair: RepairPolicy { rejoin_timeout: Duration::from_mins(1), ..RepairPolicy::default() },
-            maps: Vec::new(),
+            maps: if spec.compresses { compressing_maps() } else { Vec::new() },
+            delayed_trainings: None,
             zones: &[""],
             former_size: 0,
             encodes_messages: true,

@@ -16,7 +16,7 @@ use mizuya_session::{
     pulse::Pulse,
 };
 use mizuya_settings::{Eviction, Settings};
-use mizuya_store::{clock::Clock, rules::Rules};
+use mizuya_store::{clock::Clock, compression::Sampling, rules::Rules};
 use rand::RngExt;
 
 use super::Cluster;
@@ -31,6 +31,8 @@ use crate::{
 const TICK: u64 = 20;
 /// Approximate interval, in milliseconds, at which a node reopens missing streams.
 const STREAM_CHECK: u64 = 60;
+/// So few values and so little time that dictionaries come and go within a history.
+const SAMPLING: Sampling = Sampling { bytes: 400, interval: Duration::from_millis(500) };
 const PEER_PORT: u16 = 3322;
 
 impl Cluster {
@@ -125,6 +127,7 @@ impl Cluster {
             near_cache: NearCacheConfig { ttl: Duration::from_millis(near_cache_ttl), hot_reads: 1 },
             total_reply_credit: spec.total_reply_credit,
             gather_backoff: 1,
+            sampling: SAMPLING,
             min_transfer_rate: 2 << 20,
             isolation: self.isolation,
             is_disabled: false,

@@ -36,7 +36,7 @@ impl Cluster {
         if disk.is_slow {
             return;
         }
-        let mut reader = Reader::new(clock);
+        let mut reader = Reader::checking(clock);
         reader.push(disk.snapshot.as_deref().unwrap_or_default());
         let sections: Vec<Section> = std::iter::from_fn(|| reader.next_section().ok().flatten()).collect();
         for section in &sections {

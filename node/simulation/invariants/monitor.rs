@@ -117,6 +117,8 @@ impl Monitor {
                 });
             }
             Message::Chunk(chunk) => statistics.resyncs += u64::from(chunk.from == 0),
+            Message::Dictionary { content, .. } => statistics.sent_dictionaries += u64::from(!content.0.is_empty()),
+            Message::DictionaryUnknown => statistics.unknown_dictionaries += 1,
             Message::Confirms(confirms) => {
                 let replays = confirms.decode().flatten().filter(|confirm| confirm.gap && confirm.needs_from.is_none());
                 statistics.replays += replays.count() as u64;

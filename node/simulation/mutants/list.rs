@@ -70,6 +70,42 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "invalidation_waits_for_slow_commands",
         "scenarios::tracking::tracked_values_are_not_kept_while_their_primary_cannot_reach_the_node",
     ),
+    // D1 to D3: compression
+    mutant(
+        "append_lacks_its_dictionaries",
+        "scenarios::compression::values_of_every_dictionary_survive_each_node_after_the_rule_is_gone",
+    ),
+    mutant(
+        "chunk_lacks_its_dictionaries",
+        "scenarios::compression::values_of_every_dictionary_survive_each_node_after_the_rule_is_gone",
+    ),
+    mutant(
+        "dictionaries_share_an_id",
+        "scenarios::compression::values_of_every_dictionary_survive_each_node_after_the_rule_is_gone",
+    ),
+    mutant("snapshot_lacks_its_dictionaries", "scenarios::compression::a_snapshot_has_the_dictionaries_of_its_values"),
+    mutant(
+        "record_needs_no_dictionary",
+        "scenarios::compression::a_replica_that_has_dropped_a_dictionary_gets_it_again",
+    ),
+    mutant(
+        "unknown_dictionary_is_not_reported",
+        "scenarios::compression::a_replica_that_has_dropped_a_dictionary_gets_it_again",
+    ),
+    mutant("dictionaries_stay_forever", "scenarios::compression::dictionaries_go_with_their_last_value"),
+    mutant(
+        "dictionary_outlives_a_flush",
+        "scenarios::compression::no_dictionary_outlives_a_flush_although_clients_go_on_writing",
+    ),
+    mutant(
+        "training_outlives_a_flush",
+        "scenarios::compression::no_dictionary_outlives_a_flush_although_clients_go_on_writing",
+    ),
+    mutant(
+        "log_keeps_a_dictionary_for_one_record",
+        "replica::log::tests::a_dictionary_stays_until_its_last_record_is_trimmed",
+    ),
+    mutant("chunk_needs_no_dictionary", "protocol::codec::tests::a_chunk_is_complete_only_with_its_dictionaries"),
     // U1 to U9: late members
     mutant("rebuild_evicts_at_once", "scenarios::late_pods::random::no_history_loses_a_key_without_a_reason"),
     mutant("rebuild_evicts_protected_entries", "scenarios::late_pods::sessions_are_never_evicted_for_a_rebuild"),

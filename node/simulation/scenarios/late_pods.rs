@@ -1,6 +1,7 @@
 //! Full caches whose pods are late or paused (rules U1 to U9, late members).
 
 mod cache;
+mod one_copy;
 mod random;
 
 use std::time::Duration;

@@ -4,6 +4,7 @@
 mod batches;
 mod collections;
 mod commits;
+mod compression;
 mod eviction;
 mod failures;
 mod gathers;

@@ -192,7 +192,9 @@ impl Clients {
         // Each partition keeps the invalidation of a prefix or tag, and a few of those would fill a tiny budget.
         let number =
             if self.spec.evicts() && !self.next_value.is_multiple_of(4) { None } else { Some(self.next_value) };
-        self.send(request, write_args(key, value.map(|value| key.value(value, bytes)), ttl, number), world);
+        let is_text = self.spec.compresses && bytes == 0;
+        let value = value.map(|value| if is_text { key.text_value(value) } else { key.value(value, bytes) });
+        self.send(request, write_args(key, value, ttl, number), world);
     }
 
     /// Two keys are used more than others, so that commands for one key overlap.

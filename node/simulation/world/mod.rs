@@ -20,7 +20,7 @@ pub(crate) use self::{
     disk::{Disk, Disks, PendingWrite, SnapshotWrite},
     events::{Arrival, Event, EventQueue, Send},
     host::SimulatedHost,
-    keys::{EntryKey, MAPS, PARTITIONS},
+    keys::{EntryKey, MAPS, PARTITIONS, text},
     network::{Cut, Ends, HOSTS, Network, convert_deadlines},
     socket::Kernel,
     statistics::Statistics,

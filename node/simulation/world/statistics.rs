@@ -22,6 +22,8 @@ pub(crate) struct Statistics {
     pub(crate) batched_commands: u64,
     pub(crate) key_lists: u64,
     pub(crate) encoded_messages: u64,
+    pub(crate) sent_dictionaries: u64,
+    pub(crate) unknown_dictionaries: u64,
     pub(crate) emptied_partitions: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
@@ -54,6 +56,8 @@ impl Statistics {
         self.batched_commands += other.batched_commands;
         self.key_lists += other.key_lists;
         self.encoded_messages += other.encoded_messages;
+        self.sent_dictionaries += other.sent_dictionaries;
+        self.unknown_dictionaries += other.unknown_dictionaries;
         self.emptied_partitions += other.emptied_partitions;
         self.operations += other.operations;
         self.acknowledged += other.acknowledged;
@@ -71,7 +75,7 @@ impl Statistics {
     }
 
     /// Returns the events that a run of many histories must cover at least once, with their counts.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 16] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 18] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -89,6 +93,8 @@ impl Statistics {
             ("commands that shared a batch with an earlier one", self.batched_commands),
             ("lists of keys for one member", self.key_lists),
             ("messages that were encoded as protobuf", self.encoded_messages),
+            ("trained dictionaries that were sent", self.sent_dictionaries),
+            ("messages whose dictionary was unknown", self.unknown_dictionaries),
         ]
     }
 }

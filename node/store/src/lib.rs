@@ -9,7 +9,7 @@
 //! 4. [`entries`] is the partition's keyspace: hash table, expiry and eviction. It applies the changes.
 //!
 //! Commands follow the per-prefix [`rules`], which use [`loaded_keys`] and `negative_entries` to recognize their keys
-//! and values.
+//! and values. A rule may ask for [`compression`].
 //!
 //! The crate `mizuya-cluster` runs the commands, gives each change a [`version`] and replicates it. Start with
 //! [`commands`] to add or change a command, and with [`entries::Store`] to see how data is stored.
@@ -19,6 +19,7 @@ pub mod mutant;
 
 pub mod clock;
 pub mod commands;
+pub mod compression;
 pub mod entries;
 pub mod loaded_keys;
 mod negative_entries;

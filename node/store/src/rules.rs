@@ -3,7 +3,7 @@
 //! Users write these rules in `spec.rules`. `commands/fill/mod.rs` applies most of them, such as `serve_stale`. The
 //! cluster keeps them in its module `protection`, and passes them to each command.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use crc::{CRC_32_ISO_HDLC, Crc, Table};
@@ -11,12 +11,16 @@ use mizuya_settings::{DEFAULT_LEASE, Drill, Eviction, KeyRule, MapSettings, Rule
 
 use crate::{
     clock::{Clock, Millis},
+    compression::{Compression, Compressor, RuleId},
     entries::{Database, GroupRule, Groups, mix},
     loaded_keys::LoadedKeys,
     negative_entries::is_negative_entry,
 };
 
 pub(crate) static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISO_HDLC);
+
+/// A memory limit that no node reaches, and that can be multiplied without an overflow.
+const NO_LIMIT: u64 = 1 << 48;
 
 /// No rules.
 pub static NONE: Rules = Rules {
@@ -27,6 +31,7 @@ pub static NONE: Rules = Rules {
     hide_keys: false,
     pin_keys: false,
     delay_reads: false,
+    compressors: 0,
     loads: LoadedKeys::NONE,
     origin_prefixes: Vec::new(),
 };
@@ -45,6 +50,8 @@ pub struct Rules {
     pin_keys: bool,
     /// A drill delays reads of some keys.
     delay_reads: bool,
+    /// The number of rules that have a compressor.
+    compressors: usize,
     loads: LoadedKeys,
     /// Key prefixes that the HTTP cache owns: of the responses and the tags of each entry of `origins`.
     origin_prefixes: Vec<String>,
@@ -80,9 +87,17 @@ struct Map {
     default_ttl: u64,
     /// Sorted by prefix length, longest first.
     rules: Vec<KeyRule>,
+    /// The compressors of `rules`, in the same order. Empty before [`Rules::with_compression`].
+    compressors: Vec<Option<Arc<Compressor>>>,
 }
 
 impl Map {
+    /// Returns the index of the rule that applies to a key of the map with this name.
+    #[inline]
+    fn position(&self, name: &[u8], key: &[u8]) -> Option<usize> {
+        self.rules.iter().position(|rule| key.starts_with(rule.prefix.as_bytes()) && self.holds_in(rule, name))
+    }
+
     /// Returns the names of the maps in which a rule applies.
     fn names_of(&self, rule: &KeyRule) -> Vec<Bytes> {
         self.names.iter().filter(|name| self.holds_in(rule, name)).cloned().collect()
@@ -108,7 +123,7 @@ impl Rules {
                 let others = Database::all().skip(1).map(|database| database.map(name.as_bytes()));
                 names.extend(others.filter(|other| !is_named(other)).map(Bytes::copy_from_slice));
             }
-            Map { names, default_ttl: settings.default_ttl.as_millis() as u64, rules }
+            Map { names, default_ttl: settings.default_ttl.as_millis() as u64, rules, compressors: Vec::new() }
         };
         let maps: Vec<Map> = settings.iter().map(map).collect();
         let rules = || maps.iter().flat_map(|map| &map.rules);
@@ -134,6 +149,27 @@ impl Rules {
     #[must_use]
     pub fn with_origin_prefixes(self, origin_prefixes: Vec<String>) -> Self {
         Self { origin_prefixes, ..self }
+    }
+
+    /// Gives each rule with `compress` its compressor, and ends the node's compressors of all other rules.
+    #[must_use]
+    pub fn with_compression(mut self, compression: &Compression) -> Self {
+        let all = self.maps.iter().flat_map(|map| map.rules.iter().map(move |rule| (&map.names[0], rule)));
+        let compressing = all.filter(|(_, rule)| rule.compress);
+        let ids = compressing.map(|(map, rule)| (RuleId::new(map, rule.database, &rule.prefix), &rule.prefix[..]));
+        let mut compressors = compression.set_rules(ids).into_iter();
+        self.compressors = compressors.len();
+        for map in &mut self.maps {
+            map.compressors = map.rules.iter().map(|rule| rule.compress.then(|| compressors.next())?).collect();
+        }
+        self
+    }
+
+    /// Returns the compressor of a key's rule, if the rule has one.
+    #[inline]
+    pub(crate) fn compressor(&self, name: &[u8], key: &[u8]) -> Option<&Compressor> {
+        let map = (self.compressors > 0).then(|| self.map_named(name))??;
+        map.compressors.get(map.position(name, key)?)?.as_deref()
     }
 
     #[inline]
@@ -163,14 +199,17 @@ impl Rules {
     /// Extracts the eviction settings of the rules.
     pub fn eviction_rules(&self, eviction: Eviction) -> EvictionRules {
         let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(move |rule| (map, rule)));
+        // The ratio of a rule that compresses needs its bytes, and groups are counted only against a limit.
+        let limit =
+            |rule: &KeyRule| (rule.max_memory > 0).then_some(rule.max_memory).or(rule.compress.then_some(NO_LIMIT));
         let groups = all().map(|(map, rule)| GroupRule {
             maps: map.names_of(rule),
             prefix: Bytes::from(rule.prefix.clone()),
-            is_limited: rule.max_memory > 0,
+            is_limited: limit(rule).is_some(),
             eviction: rule.eviction,
             serve_stale: rule.serve_stale,
         });
-        let limits = all().map(|(_, rule)| rule.max_memory).filter(|limit| *limit > 0).collect();
+        let limits = all().filter_map(|(_, rule)| limit(rule)).collect();
         let groups = Groups::new(groups, eviction).with_origin_prefixes(self.origin_prefixes.clone());
         EvictionRules { groups, limits }
     }
@@ -321,9 +360,12 @@ impl Rules {
     }
 
     fn find(&self, name: &[u8], key: &[u8]) -> (Option<&Map>, Option<&KeyRule>) {
-        let map = self.maps.iter().find(|candidate| candidate.names.iter().any(|known| known == name));
-        let holds = |map: &Map, rule: &KeyRule| key.starts_with(rule.prefix.as_bytes()) && map.holds_in(rule, name);
-        (map, map.and_then(|map| map.rules.iter().find(|rule| holds(map, rule))))
+        let map = self.map_named(name);
+        (map, map.and_then(|map| map.rules.get(map.position(name, key)?)))
+    }
+
+    fn map_named(&self, name: &[u8]) -> Option<&Map> {
+        self.maps.iter().find(|candidate| candidate.names.iter().any(|known| known == name))
     }
 
     /// Whether the HTTP cache owns any keys.

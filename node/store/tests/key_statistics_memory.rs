@@ -39,7 +39,14 @@ fn long_keys_with_ever_new_prefixes_that_expire_take_less_than_a_mebibyte() {
         }
         let name = format!("tenant{request:025}:{}:{}", "x".repeat(31), "y".repeat(1000));
         let key = name.as_bytes().into();
-        let put = Change::Put { map: b"m", key, value: Bytes::new().into(), expires: None, tags: Tags::default() };
+        let put = Change::Put {
+            map: b"m",
+            key,
+            value: Bytes::new().into(),
+            dictionary: None,
+            expires: None,
+            tags: Tags::default(),
+        };
         store.change(&put, Version::default());
         store.read(b"m", key, now);
         store.change(&Change::Remove { map: b"m", key, cause: Cause::Expired }, Version::default());

@@ -134,7 +134,7 @@ pub enum Reason {
     NoZonesYet,
     /// All pods are in one zone.
     SingleZone,
-    /// Each key has one copy.
+    /// `replication.factor` is 1: a planned change hands the keys over, and a crash costs the keys of its pod.
     SingleCopy,
     /// A pod lacks the label `placement.zoneLabel`.
     PodsWithoutZone,
@@ -178,7 +178,7 @@ pub enum Reason {
     CopiesStalled,
     /// Entries with `eviction: last` were evicted, because protected entries alone fill a node.
     ProtectedEntriesEvicted,
-    /// Keys were evicted within the last ten minutes, to make room for the copies of a missing node.
+    /// Keys were evicted within the last ten minutes, to make room for the copies of a missing or drained node.
     EvictedForCopies,
     /// Entries with `eviction: never` take 90 % of what they may: 45 % of a node's `maxMemory`, or their quota.
     PinnedMemoryFull,

@@ -1,11 +1,12 @@
 //! The JSON of `/_stats`: one node's view of itself and of its cluster. Has no key names and no secrets.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{
-    ClientTraffic, MemberState, MemberSummary, Problem, SizingWindow, StatusReply, TopologyReply, Totals, Transfer,
+    ClientTraffic, MemberState, MemberSummary, Problem, RuleCompression, SizingWindow, StatusReply, TopologyReply,
+    Totals, Transfer,
 };
 use crate::sizing::{
     self,
@@ -43,6 +44,7 @@ pub struct Stats {
     pub partitions_moving: u32,
     pub transfer: Option<Transfer>,
     pub problems: Vec<Problem>,
+    pub compression: Vec<RuleCompression>,
     pub members: Vec<Member>,
     /// The miss-ratio curve of the whole cluster over up to an hour. Null without recent reads.
     pub sizing: Option<SizingWindow>,
@@ -135,6 +137,7 @@ impl Stats {
             partitions_moving: status.partitions_moving,
             transfer: status.transfer,
             problems: status.problems,
+            compression: status.compression,
             members: status.members.into_iter().map(Member::new).collect(),
             sizing: SizingWindow::merged(windows),
             size: assess(windows, occupancy, DEFAULT_EXTRA_MISSES),
@@ -142,6 +145,27 @@ impl Stats {
             certificate_names: None,
             origins: Vec::new(),
         }
+    }
+}
+
+impl RuleCompression {
+    /// Sums the figures of each prefix, and orders them by prefix.
+    pub fn merged<'a>(rules: impl IntoIterator<Item = &'a Self>) -> Vec<Self> {
+        let mut sums = BTreeMap::new();
+        for rule in rules {
+            let sum =
+                sums.entry(&rule.prefix).or_insert_with(|| Self { prefix: rule.prefix.clone(), ..Self::default() });
+            sum.bytes += rule.bytes;
+            sum.saved_bytes += rule.saved_bytes;
+            sum.written_bytes += rule.written_bytes;
+            sum.is_at_limit |= rule.is_at_limit;
+        }
+        sums.into_values().collect()
+    }
+
+    /// Returns how many times more memory the entries would take without compression, or `None` if there are none.
+    pub fn ratio(&self) -> Option<f64> {
+        (self.bytes > 0).then(|| (self.bytes + self.saved_bytes) as f64 / self.bytes as f64)
     }
 }
 

@@ -26,9 +26,9 @@ pub use spec::{
     RuleEviction, Service, ServiceType, Sizing, Storage, Tls, TlsMode, TrafficDistribution, Update, Zones,
 };
 pub use status::{
-    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, InternalStatus,
-    LoadsStatus, OperatorFacts, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingState,
-    SizingStatus, Statistics,
+    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, CompressionRatio, DrainStatus, FirewallPort,
+    InternalStatus, LoadsStatus, OperatorFacts, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason,
+    SizingState, SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

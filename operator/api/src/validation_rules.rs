@@ -590,7 +590,7 @@ pub const RULES: &[Rule] = &[
          quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests['memory']))) : \
          quantity(self.memory.maxMemory).isLessThan(quantity('256Mi')))",
         "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node \
-         needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
+         needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out",
     ),
     spec_rule(
         ".resources",

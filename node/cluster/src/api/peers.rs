@@ -1,8 +1,8 @@
 //! Streams, messages and liveness of other nodes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use mizuya_store::clock::Clock;
+use mizuya_store::{clock::Clock, compression::Dictionary};
 
 use super::{receiving, sending};
 use crate::{
@@ -33,8 +33,7 @@ impl PeersApi<'_> {
         self.node.shared.outboxes.outbox(peer).close();
         self.node.events().stream_down(peer);
         self.node.control.lock().reachability.heartbeats.stream_closed(peer, clock.now);
-        let partitions = &self.node.shared.partitions;
-        partitions.all_from(0).for_each(|partition| partitions.lock(partition).stream_broke(peer));
+        self.node.shared.partitions.send_again_to(peer);
         self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
     }
 
@@ -145,11 +144,15 @@ impl PeersApi<'_> {
         match message {
             Message::Appends(_) | Message::Chunk(_) if receiving::may_be_late(cx) => {}
             Message::Appends(appends) => receiving::receive_appends(from, &appends, cx),
-            Message::Chunk(chunk) if partitions.has(chunk.partition) => {
-                if partitions.receive_chunk(&chunk) {
-                    cx.schedule_send(from, chunk.partition);
+            Message::Chunk(chunk) if partitions.has(chunk.partition) => receiving::receive_chunk(from, chunk, cx),
+            Message::Dictionary { rule, content } => {
+                if let Some(dictionary) = Dictionary::new(rule, &content.0) {
+                    partitions.protection.compression.dictionaries().add(Arc::new(dictionary));
                 }
-                partitions.note_displacement(chunk.partition, &cx.shared.view.routing(), cx.now());
+            }
+            Message::DictionaryUnknown => {
+                self.node.shared.outboxes.outbox(from).forget_sent_dictionaries();
+                partitions.send_again_to(from);
             }
             Message::Digests(digests) if partitions.has(digests.partition) => {
                 if partitions.lock(digests.partition).compare_digests(&digests) {

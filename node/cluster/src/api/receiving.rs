@@ -10,7 +10,10 @@ use crate::{
     call::CallContext,
     effects::Level,
     membership::member::{MemberId, MemberName},
-    protocol::replication::{Append, Appends, AppendsReader, Confirms, ConfirmsWriter, Malformed, VersionedChange},
+    protocol::{
+        message::{Chunk, Message},
+        replication::{Append, Appends, AppendsReader, Confirms, ConfirmsWriter, Malformed, VersionedChange},
+    },
     replica::send_queue::SendQueue,
 };
 
@@ -110,13 +113,17 @@ pub(crate) fn may_be_late(cx: &CallContext<'_>) -> bool {
 
 pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut CallContext<'_>) {
     let outbox = cx.shared.outboxes.outbox(from);
-    let mut reader = appends.reader(cx.now());
+    let dictionaries = cx.shared.partitions.protection.compression.dictionaries();
+    let find_dictionary = |id| dictionaries.get(id);
+    let mut reader = appends.reader(cx.now(), &find_dictionary);
     let mut group = Group::default();
     // Most records have more bytes than this, so that a small message needs no large allocation.
     group.changes.reserve(GROUP.min(appends.encoded.len() / 16));
     while !reader.is_at_end() {
-        if let Err(malformed) = group.read(&mut reader) {
-            return log_malformed_once(from, malformed, cx);
+        match group.read(&mut reader) {
+            Ok(()) => {}
+            Err(Malformed::UnknownDictionary) => return report_unknown_dictionary(from, cx),
+            Err(malformed) => return log_malformed_once(from, malformed, cx),
         }
         if group.changes.len() > 1 {
             group.prefetch(cx);
@@ -124,6 +131,25 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
         if group.apply(from, outbox.send_queue(), cx) {
             cx.effects.wake_peer(from);
         }
+    }
+}
+
+pub(crate) fn receive_chunk(from: &MemberName, chunk: Chunk, cx: &mut CallContext<'_>) {
+    let partitions = &cx.shared.partitions;
+    let Some(chunk) = chunk.with_dictionaries(partitions.protection.compression.dictionaries()) else {
+        return report_unknown_dictionary(from, cx);
+    };
+    if partitions.receive_chunk(&chunk) {
+        cx.schedule_send(from, chunk.partition);
+    }
+    partitions.note_displacement(chunk.partition, &cx.shared.view.routing(), cx.now());
+}
+
+/// The rest of the message counts as lost (rule D2, dictionaries).
+#[cold]
+fn report_unknown_dictionary(from: &MemberName, cx: &mut CallContext<'_>) {
+    if !mutant!("unknown_dictionary_is_not_reported") {
+        cx.shared.outboxes.send(from, Message::DictionaryUnknown, cx.effects);
     }
 }
 

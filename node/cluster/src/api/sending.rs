@@ -64,6 +64,7 @@ fn take_for(shared: &Shared, peer: &MemberName, path: Path, max_bytes: usize, cl
         }
     }
     bytes += live.weight();
+    outbox.introduce(live.dictionaries(), &mut messages);
     messages.extend(live.into_messages(clock.now));
     if changes_first && bytes < max_bytes {
         let (others, others_bytes) = outbox.take(path, max_bytes - bytes);
@@ -81,6 +82,7 @@ fn take_for(shared: &Shared, peer: &MemberName, path: Path, max_bytes: usize, cl
             outbox.send_queue().add(partition);
         }
         let sent = chunk.weight();
+        outbox.introduce(chunk.dictionaries(), &mut messages);
         messages.extend(chunk.into_messages(clock.now));
         if let Some(Message::Chunk(chunk)) = messages.last() {
             outbox.pace(|pace| pace.weigh(chunk.entries.len(), sent));

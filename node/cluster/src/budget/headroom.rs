@@ -11,22 +11,22 @@
 
 use std::time::Duration;
 
+use mizuya_settings::memory::headroom;
 use mizuya_store::clock::Millis;
 
-/// Percent of the limit above which the budget is cut.
-const CUT_ABOVE: u64 = 85;
-/// Percent of the limit below which the budget is restored.
-const GIVE_BELOW: u64 = 80;
-/// Percent of the limit above which even moderate fragmentation is removed.
-const DEFRAGMENT_ABOVE: u64 = 70;
+// The thresholds are thousandths of the headroom that the process uses, beyond the budget of its entries.
+/// Below this, the budget is restored.
+const GIVE_BELOW: u64 = 333;
+/// Above this, the budget is cut.
+const CUT_ABOVE: u64 = 500;
+/// Above this, heavy writers are throttled.
+const SLOW_ABOVE: u64 = 733;
+/// Above this, any client that holds memory may be shed.
+const DROP_ABOVE: u64 = 867;
 /// Minimum free memory for enabling huge pages.
 const FREE_FOR_HUGE_PAGES: u64 = 64 << 20;
-/// Percent of the limit above which heavy writers are throttled.
-const SLOW_ABOVE: u64 = 92;
-/// Percent of the limit above which any client that holds memory may be shed.
-const DROP_ABOVE: u64 = 96;
-/// The budget is cut again when the process has grown by this fraction of its limit: 1/256.
-const STEPS: u64 = 256;
+/// The budget is cut again when the process has grown by this fraction of the headroom.
+const STEPS: u64 = 77;
 /// The budget is never cut below 1/4 of its configured value.
 const FLOOR: u64 = 4;
 /// A process that has not become smaller for this long has finished shrinking.
@@ -44,10 +44,28 @@ impl Shedding {
     pub const STALL: Duration = Duration::from_secs(1);
 }
 
+/// A limit of the process, and the part of it that is not for entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Scale {
+    limit: u64,
+    headroom: u64,
+}
+
+impl Scale {
+    fn new(limit: u64, max: u64) -> Self {
+        Self { limit, headroom: headroom(limit, max) }
+    }
+
+    /// Returns the size of a process that uses so many thousandths of the headroom.
+    fn at(self, thousandths: u64) -> u64 {
+        self.limit - self.headroom * (1000 - thousandths) / 1000
+    }
+}
+
 /// The state of the budget controller. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Headroom {
-    limit: u64,
+    scale: Scale,
     max: u64,
     budget: u64,
     /// Resident memory at the last cut. `None` if the process has been below the threshold since.
@@ -59,7 +77,7 @@ pub struct Headroom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Shrinking {
     /// The former limit, or the container's limit if that is lower.
-    ceiling: u64,
+    ceiling: Scale,
     /// The lowest sum of resident memory and entries so far. Entries fall first, and resident memory follows.
     smallest: u64,
     deadline: Millis,
@@ -68,7 +86,7 @@ struct Shrinking {
 impl Headroom {
     /// Creates a controller for a process that must stay below `limit`, and whose entries may use at most `max`.
     pub fn new(limit: u64, max: u64) -> Self {
-        Self { limit, max, budget: max, cut_at: None, shrinking: None }
+        Self { scale: Scale::new(limit, max), max, budget: max, cut_at: None, shrinking: None }
     }
 
     /// Switches to other limits.
@@ -76,7 +94,7 @@ impl Headroom {
         let ceiling = self.ceiling();
         let shrinking = Shrinking { ceiling, smallest: u64::MAX, deadline: now + SHRINK_TIMEOUT };
         let budget = self.budget.clamp(max / FLOOR, max);
-        *self = Self { budget, shrinking: (limit < ceiling).then_some(shrinking), ..Self::new(limit, max) };
+        *self = Self { budget, shrinking: (limit < ceiling.limit).then_some(shrinking), ..Self::new(limit, max) };
     }
 
     /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
@@ -84,32 +102,26 @@ impl Headroom {
     pub fn follow_shrinking(&mut self, container: Option<u64>, resident: u64, accounted: u64, now: Millis) {
         let step = self.step();
         let Some(shrinking) = &mut self.shrinking else { return };
-        shrinking.ceiling = shrinking.ceiling.min(container.unwrap_or(u64::MAX));
+        if let Some(limit) = container.filter(|limit| *limit < shrinking.ceiling.limit) {
+            shrinking.ceiling = Scale::new(limit, self.max);
+        }
         if resident + accounted + step <= shrinking.smallest {
             shrinking.smallest = resident + accounted;
             shrinking.deadline = now + SHRINK_TIMEOUT;
         }
-        if now >= shrinking.deadline || resident < self.percent(GIVE_BELOW) {
+        if now >= shrinking.deadline || resident < self.scale.at(GIVE_BELOW) {
             self.shrinking = None;
             self.cut_at = None;
         }
     }
 
-    /// Returns the size that the process must not exceed at this moment.
-    fn ceiling(&self) -> u64 {
-        self.shrinking.map_or(self.limit, |shrinking| shrinking.ceiling)
-    }
-
-    fn percent_of_ceiling(&self, percent: u64) -> u64 {
-        self.ceiling() / 100 * percent
-    }
-
-    fn percent(&self, percent: u64) -> u64 {
-        self.limit / 100 * percent
+    /// Returns the limit that the process must not exceed at this moment.
+    fn ceiling(&self) -> Scale {
+        self.shrinking.map_or(self.scale, |shrinking| shrinking.ceiling)
     }
 
     fn step(&self) -> u64 {
-        self.limit / STEPS
+        (self.scale.headroom / STEPS).max(1)
     }
 
     /// Whether resident memory exceeds the entries' bytes so far that most of the excess must be free. Free memory is
@@ -123,22 +135,22 @@ impl Headroom {
     /// that is far from its limit can afford more waste.
     pub fn may_be_fragmented(&self, resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 24 << 20;
-        Self::has_much_spare(resident, entries)
-            || resident > self.percent(DEFRAGMENT_ABOVE).max(entries + entries / 8 + OTHERS)
+        let waste = (entries / 8).min(self.scale.headroom / 4);
+        Self::has_much_spare(resident, entries) || resident > self.scale.at(0).max(entries + waste + OTHERS)
     }
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
     pub fn defrag_bytes(&self, resident: u64) -> u64 {
-        (self.percent_of_ceiling(SLOW_ABOVE).saturating_sub(resident) / 4).clamp(self.step(), self.limit / 32)
+        (self.ceiling().at(SLOW_ABOVE).saturating_sub(resident) / 4).min(self.scale.headroom / 10).max(self.step())
     }
 
     pub fn limit(&self) -> u64 {
-        self.limit
+        self.scale.limit
     }
 
     /// Whether there is enough free memory to afford the overhead of huge pages.
     pub fn can_afford_huge_pages(&self, resident: u64) -> bool {
-        resident + FREE_FOR_HUGE_PAGES < self.limit
+        resident + FREE_FOR_HUGE_PAGES < self.scale.limit
     }
 
     /// Whether a growth of the process by `bytes` is enough for another cut.
@@ -148,23 +160,23 @@ impl Headroom {
 
     /// Whether the budget has to be cut if the process grows further.
     pub fn is_short(&self, resident: u64) -> bool {
-        resident > self.percent(CUT_ABOVE)
+        resident > self.scale.at(CUT_ABOVE)
     }
 
     /// Whether heavy writers must be throttled, because the process could exceed its limit before eviction catches up.
     pub fn is_near_limit(&self, resident: u64) -> bool {
-        resident > self.percent_of_ceiling(SLOW_ABOVE)
+        resident > self.ceiling().at(SLOW_ABOVE)
     }
 
     /// Returns how many bytes clients may send unthrottled before the next measurement: half of the free memory.
     pub fn read_allowance(&self, resident: u64) -> u64 {
-        if self.is_near_limit(resident) { 0 } else { (self.ceiling() - resident) / 2 }
+        if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
     /// Returns the clients that must be shed to avoid an OOM kill. The fewer entries there are, the less eviction can
     /// help, and the earlier shedding begins.
     pub fn shedding(&self, resident: u64, accounted: u64) -> Option<Shedding> {
-        if resident > self.percent_of_ceiling(DROP_ABOVE) || self.is_near_limit(resident) && accounted < self.max / 2 {
+        if resident > self.ceiling().at(DROP_ABOVE) || self.is_near_limit(resident) && accounted < self.max / 2 {
             return Some(Shedding::Any);
         }
         (self.is_short(resident) && accounted < self.max / 4 * 3).then_some(Shedding::Stalled)
@@ -176,8 +188,8 @@ impl Headroom {
     /// Above the threshold, each further step of growth cuts the budget by the whole excess, so that the cuts soon
     /// outrun the growth. Without growth the budget stays, because new entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
-        let bound = self.percent_of_ceiling(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE });
-        let low = self.percent(GIVE_BELOW);
+        let bound = self.ceiling().at(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE });
+        let low = self.scale.at(GIVE_BELOW);
         if resident <= bound {
             self.cut_at = None;
             if resident < low {
@@ -264,6 +276,15 @@ mod tests {
     }
 
     #[test]
+    fn a_large_process_may_use_half_of_its_headroom_before_a_cut() {
+        let mut headroom = Headroom::new(2000, 1700);
+        assert!(!headroom.is_short(1850));
+        assert_eq!([1850, 1860].map(|resident| headroom.budget_for(resident, 1700)), [1700, 1690]);
+        let large = Headroom::new(2000 << 20, 1700 << 20);
+        assert_eq!([1790, 1810].map(|mib| large.may_be_fragmented(mib << 20, 1700 << 20)), [false, true]);
+    }
+
+    #[test]
     fn clients_are_shed_earlier_when_entries_are_not_what_fills_the_process() {
         let headroom = Headroom::new(LIMIT, MAX);
         let with = |entries| [850, 900, 950, 970].map(|resident| headroom.shedding(resident, entries));
@@ -318,8 +339,8 @@ mod tests {
             for (resident, accounted) in seen {
                 let budget = headroom.budget_for(resident, accounted);
                 prop_assert!((max / FLOOR..=max).contains(&budget));
-                prop_assert!(resident > limit / 100 * CUT_ABOVE || budget >= last, "cut without need");
-                prop_assert!(resident < limit / 100 * GIVE_BELOW || budget <= last, "given where there is none");
+                prop_assert!(resident > headroom.scale.at(CUT_ABOVE) || budget >= last, "cut without need");
+                prop_assert!(resident < headroom.scale.at(GIVE_BELOW) || budget <= last, "given where there is none");
                 prop_assert_eq!(headroom.budget_for(resident, accounted), budget, "cut twice for the same");
                 last = budget;
             }

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_settings::memory::PINNED_PERCENT;
+use mizuya_settings::memory::{PINNED_PERCENT, pinned_reserve_end};
 
 use crate::{
     membership::member::MemberId,
-    topology::{
-        Assignment, Purpose, Topology,
-        memory_map::{RESERVE_END_PERCENT, percent_of},
-    },
+    topology::{Assignment, Purpose, Topology, memory_map::percent_of},
 };
 
 /// Bytes by which pinned entries may grow. Negative if they are beyond their limit.
@@ -25,7 +22,7 @@ impl Room {
 
     /// Returns the room in a member's budget or in a quota.
     pub(crate) fn in_budget(pinned_bytes: u64, budget: u64) -> Self {
-        Self { normal: left(pinned_bytes, budget, 100), with_reserve: left(pinned_bytes, budget, RESERVE_END_PERCENT) }
+        Self { normal: left(pinned_bytes, budget), with_reserve: left(pinned_bytes, pinned_reserve_end(budget)) }
     }
 
     pub(crate) fn min(self, other: Self) -> Self {
@@ -33,8 +30,8 @@ impl Room {
     }
 }
 
-fn left(bytes: u64, limit: u64, percent: u64) -> i64 {
-    percent_of(limit, percent).min(i64::MAX as u64) as i64 - bytes as i64
+fn left(bytes: u64, limit: u64) -> i64 {
+    limit.min(i64::MAX as u64) as i64 - bytes as i64
 }
 
 /// A member's memory in bytes, as of its last heartbeat.
@@ -75,7 +72,8 @@ impl Rooms {
             let MemberMemory { max_bytes, budget, pinned_bytes } = memory(*member);
             // A member's own report also has the writes of primaries that this member doesn't hear.
             let as_stand_in = Room::in_budget(pinned_bytes.max(*all), budget);
-            let as_home = as_stand_in.min(Room { normal: left(*at_home, max_bytes, PINNED_PERCENT), ..as_stand_in });
+            let as_home =
+                as_stand_in.min(Room { normal: left(*at_home, percent_of(max_bytes, PINNED_PERCENT)), ..as_stand_in });
             (*member, [as_stand_in, as_home])
         };
         let members: BTreeMap<_, _> = sums.iter().map(rooms_of).collect();

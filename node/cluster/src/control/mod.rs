@@ -286,6 +286,8 @@ impl Control {
             // Data-plane messages are handled by `PeersApi::receive`.
             Message::Appends(_)
             | Message::Chunk(_)
+            | Message::Dictionary { .. }
+            | Message::DictionaryUnknown
             | Message::Digests(_)
             | Message::Usage { .. }
             | Message::Hits { .. }

@@ -125,7 +125,7 @@ impl<'a> SnapshotLoad<'a> {
     }
 
     /// Loads an entry if the plan admits it.
-    fn load(&mut self, record: Record) {
+    fn load(&mut self, mut record: Record) {
         let partitions = &self.shared.partitions;
         if self.may_be_outdated_row(&record)
             || self.may_be_too_stale(&record)
@@ -133,6 +133,9 @@ impl<'a> SnapshotLoad<'a> {
         {
             self.open.iter_mut().for_each(|open| open.loaded.exact = false);
             return;
+        }
+        if let Some(Some(dictionary)) = record.op.dictionary_mut() {
+            *dictionary = partitions.protection.compression.dictionaries().add(dictionary.clone());
         }
         let candidate = self.plan.is_some().then(|| self.candidate(&record));
         let planned = self.plan.as_mut().zip(candidate);
@@ -182,7 +185,7 @@ impl<'a> SnapshotLoad<'a> {
                 copy.finish_load(Loaded { exact, ..loaded });
                 self.index.partitions.extend(copy.saved());
             }
-            Section::End { .. } => {}
+            Section::Dictionary(_) | Section::End { .. } => {}
         }
     }
 

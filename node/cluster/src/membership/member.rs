@@ -50,7 +50,7 @@ pub struct ProtocolRange {
 impl ProtocolRange {
     /// The versions that this program supports. A release that changes a message raises `newest`, and sends the new
     /// form only once [`Topology::protocols`](crate::topology::Topology::protocols) includes the new version.
-    pub const SUPPORTED: Self = Self { oldest: 2, newest: 2 };
+    pub const SUPPORTED: Self = Self { oldest: 3, newest: 3 };
 
     /// Returns the versions that are in both ranges. The result may be empty.
     #[must_use]

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_settings::memory::{COLLECTION, LOGS, VALUE};
+use mizuya_settings::memory::{COLLECTION, LOGS, VALUE, pinned_reserve_end};
 use mizuya_store::{
     clock::Millis,
     commands::{Args, Database, command_table::Command},
@@ -43,13 +43,11 @@ use crate::{
     config::Config,
     effects::Effects,
     events::Events,
+    membership::member::MemberName,
     protection::Protection,
     protocol::message::Chunk,
     replica::{MAX_LOG_BYTES, PartitionCopy},
-    topology::{
-        Topology,
-        memory_map::{RESERVE_END_PERCENT, Size, percent_of},
-    },
+    topology::{Topology, memory_map::Size},
 };
 
 /// The limit of each partition's log while the logs together exceed their share.
@@ -140,7 +138,7 @@ impl Partitions {
             next_samples: Mutex::default(),
             events,
             order: HashOrder::new(seed, &default_map),
-            protection: Protection::new(&default_map, config.eviction),
+            protection: Protection::new(&default_map, config.eviction, config.sampling),
             default_map,
             account: Account::new(config.max_bytes),
             max_bytes: AtomicU64::new(config.max_bytes),
@@ -192,6 +190,11 @@ impl Partitions {
         let count = self.replicas.len() as u16;
         let first = (first % u64::from(count)) as u16;
         (first..count).chain(0..first).map(Partition)
+    }
+
+    /// Makes the next tick send a peer whatever it has not confirmed, because messages were lost.
+    pub(crate) fn send_again_to(&self, peer: &MemberName) {
+        self.all_from(0).for_each(|partition| self.lock(partition).stream_broke(peer));
     }
 
     // ---- rests
@@ -319,7 +322,7 @@ impl Partitions {
     pub(crate) fn receive_chunk(&self, chunk: &Chunk) -> bool {
         let is_pinned = self.has_pinned_entries(chunk);
         let most_unevictable = match chunk.piece {
-            _ if is_pinned => percent_of(self.budget(), RESERVE_END_PERCENT),
+            _ if is_pinned => pinned_reserve_end(self.budget()),
             // A collection can't be evicted before its last piece has arrived.
             Some(_) => self.tolerated(self.pinned_bytes()),
             None => u64::MAX,
@@ -347,6 +350,14 @@ impl Partitions {
             self.incoming.fetch_add(delta as u64, Ordering::Relaxed);
             self.account.charge(delta);
         }
+    }
+
+    /// Charges the memory of dictionaries and samples, and asks for a training if one is due (rule D3, training).
+    pub(crate) fn tick_compression(&self, now: Millis, effects: &mut Effects) {
+        let bytes_of = |prefix: &str| self.protection.quotas().bytes_of(prefix);
+        let tick = self.protection.compression.tick(self.max_bytes(), bytes_of, now);
+        self.account.charge(tick.growth);
+        effects.training = tick.training.map(Box::new);
     }
 
     /// Runs `change`, and charges the bytes that it adds or frees to the quotas and to the pinned memory.

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::Partitions;
 use crate::{
+    membership::member::{Intent, MemberState},
     replica::PartitionCopy,
     topology::{
         Copy, Purpose, Routing, Topology,
@@ -72,9 +73,11 @@ impl Partitions {
 
     /// Records that keys are evicted for a stand-in, if its chunk has exceeded the budget. Call it after each chunk.
     pub(crate) fn note_displacement(&self, partition: Partition, routing: &Routing, now: Millis) {
-        let mut copies = routing.topology.iter().flat_map(|topology| &topology.assignment(partition).copies);
-        let is_repair = |copy: &Copy| Some(copy.member) == routing.me && copy.purpose == Purpose::Repair;
-        if self.account.excess() > 0 && copies.any(is_repair) {
+        let Some(topology) = routing.topology.as_ref().filter(|_| self.account.excess() > 0) else { return };
+        let departs = |id| topology.member(id).is_some_and(|it| it.state == MemberState::Leaving(Intent::Depart));
+        let displaces =
+            |copy: &Copy| Some(copy.member) == routing.me && copy.purpose == Purpose::Repair || departs(copy.member);
+        if topology.assignment(partition).copies.iter().any(displaces) {
             *self.expendable.displaced_at.lock() = Some(now);
         }
     }

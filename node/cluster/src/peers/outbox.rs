@@ -6,7 +6,12 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use mizuya_store::{clock::Millis, partition::Partition, resp::OutputBuffer};
+use mizuya_store::{
+    clock::Millis,
+    compression::{Dictionary, DictionaryId},
+    partition::Partition,
+    resp::OutputBuffer,
+};
 use parking_lot::Mutex;
 
 use super::pacing::{Floor, Frame, Pace};
@@ -14,7 +19,7 @@ use crate::{
     budget::headroom::Shedding,
     protocol::{
         forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
-        message::{Forwarded, Lane, Message, Path, Relayed},
+        message::{Forwarded, Lane, Message, Path, Relayed, UserData},
     },
     replica::send_queue::SendQueue,
 };
@@ -28,6 +33,8 @@ const MAX_RELAYED_BYTES: usize = 8 << 20;
 const TAKEN: usize = 1024;
 /// Maximum bytes of a buffered reply in one message.
 const PIECE_BYTES: usize = 128 << 10;
+/// Beyond this many, the ids of sent dictionaries are forgotten, and those in use are sent again.
+const MAX_SENT_DICTIONARIES: usize = 4096;
 
 pub(crate) struct Outbox {
     /// Stands for the peer where its name would be slow to compare. Numbers begin at 1.
@@ -66,6 +73,8 @@ struct Inner {
     /// Partitions whose entries the peer still needs.
     building: BTreeSet<Partition>,
     pace: Pace,
+    /// The dictionaries that the peer presumably has.
+    sent_dictionaries: BTreeSet<DictionaryId>,
 }
 
 impl Inner {
@@ -90,6 +99,7 @@ impl Inner {
         self.replies = ReplyBatchWriter::default();
         self.control_messages.clear();
         self.buffered.clear();
+        self.sent_dictionaries.clear();
     }
 
     /// Moves the collected short replies into `messages`, as one message. Later replies begin a new one.
@@ -302,6 +312,25 @@ impl Outbox {
 
     pub(crate) fn send_queue(&self) -> &Arc<SendQueue> {
         &self.send_queue
+    }
+
+    /// Adds a message for each of the dictionaries that was not sent to the peer yet (rule D2, dictionaries).
+    #[inline]
+    pub(crate) fn introduce(&self, dictionaries: &[Arc<Dictionary>], messages: &mut Vec<Message>) {
+        for dictionary in dictionaries {
+            let sent = &mut self.inner.lock().sent_dictionaries;
+            if sent.len() == MAX_SENT_DICTIONARIES {
+                sent.clear();
+            }
+            if sent.insert(dictionary.id()) {
+                let content = UserData(dictionary.content().clone());
+                messages.push(Message::Dictionary { rule: dictionary.rule(), content });
+            }
+        }
+    }
+
+    pub(crate) fn forget_sent_dictionaries(&self) {
+        self.inner.lock().sent_dictionaries.clear();
     }
 
     /// Whether changes go before messages in this frame.

@@ -37,8 +37,10 @@ use mizuya_store::{
         Args, CommandOutcome, FillBudget, Samples,
         command_table::{Command, CommandId},
     },
+    compression::{Compression, Sampling},
     rules::{self, Rules},
 };
+use mizuya_wire::admin::RuleCompression;
 use parking_lot::Mutex;
 
 use self::{
@@ -61,6 +63,7 @@ pub struct Protection {
     /// The fills in progress.
     pub(crate) fills: FillBudget,
     pub(crate) samples: Samples,
+    pub compression: Compression,
     /// Held while the rules are replaced, because a drill may end just when new rules arrive.
     drills: Mutex<Drills>,
     quotas: ArcSwap<Quotas>,
@@ -95,8 +98,11 @@ pub struct Metrics {
     pub compared_values: u64,
     /// Compared values that differed from the database.
     pub differing_values: u64,
-    /// Current bytes of the keys with a memory limit, by prefix.
+    /// Current bytes of the keys with a memory limit or with compression, by prefix.
     pub limited_bytes: BTreeMap<String, u64>,
+    pub compression: Vec<RuleCompression>,
+    /// The memory of dictionaries and samples, in bytes.
+    pub dictionary_bytes: u64,
 }
 
 /// A snapshot of the rules. Costs no load of the shared pointer if there are no rules.
@@ -112,7 +118,7 @@ impl Deref for CurrentRules {
 }
 
 impl Protection {
-    pub(crate) fn new(default_map: &Bytes, eviction: Eviction) -> Self {
+    pub(crate) fn new(default_map: &Bytes, eviction: Eviction, sampling: Sampling) -> Self {
         Self {
             default_map: default_map.clone(),
             eviction,
@@ -121,6 +127,7 @@ impl Protection {
             has_new_groups: AtomicBool::new(false),
             fills: FillBudget::default(),
             samples: Samples::default(),
+            compression: Compression::new(sampling),
             drills: Mutex::default(),
             quotas: ArcSwap::from_pointee(Quotas::new(rules::NONE.eviction_rules(eviction))),
             reads: ReadCounters::default(),
@@ -186,7 +193,7 @@ impl Protection {
     pub fn set_rules(&self, rules: Rules) {
         let mut drills = self.drills.lock();
         let over = drills.over(&rules.drills());
-        self.replace_rules(rules.without_drills(&over));
+        self.replace_rules(rules.without_drills(&over).with_compression(&self.compression));
     }
 
     /// Installs the rules and their quotas. The caller must hold the lock of `drills`.
@@ -252,7 +259,13 @@ impl Protection {
             compared_values,
             differing_values,
             limited_bytes: self.quotas().bytes(),
+            compression: self.compression_report(),
+            dictionary_bytes: self.compression.bytes(),
         }
+    }
+
+    pub(crate) fn compression_report(&self) -> Vec<RuleCompression> {
+        self.compression.report(|prefix| self.quotas().bytes_of(prefix))
     }
 
     /// Counts a comparison of a cached response with its origin, which doesn't pass through a client's command.

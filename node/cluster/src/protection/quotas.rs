@@ -130,6 +130,12 @@ impl Quotas {
         above_shares.zip(self.evictable_excess()).map(|(bytes, excess)| bytes.min(excess)).collect()
     }
 
+    /// Returns the bytes of the groups with a prefix.
+    pub(crate) fn bytes_of(&self, prefix: &str) -> u64 {
+        let groups = self.groups.prefixes().zip(&self.accounts);
+        groups.filter(|(own, _)| *own == prefix).map(|(_, account)| account.bytes()).sum()
+    }
+
     /// Returns the bytes of the groups by prefix. Several maps may share a prefix.
     pub(super) fn bytes(&self) -> BTreeMap<String, u64> {
         let mut bytes = BTreeMap::new();

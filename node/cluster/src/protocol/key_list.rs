@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::Bytes;
-use mizuya_store::resp::ValueWriter;
+use mizuya_store::{compression::Compressed, resp::ValueWriter};
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 const MISSING: u32 = u32::MAX;
@@ -81,6 +81,13 @@ impl ValueWriter for ValueList {
 
     fn shared_bulk(&mut self, value: &Bytes) {
         self.bulk(value);
+    }
+
+    fn compressed(&mut self, value: Compressed) {
+        match self.with_room_for(value.plain_length()).and_then(|_| value.expand()) {
+            Some(plain) => self.bulk(&plain),
+            None => self.encoded = None,
+        }
     }
 
     fn nil(&mut self) {

@@ -12,6 +12,7 @@
 //! | distributing a topology | `Committed`, `Commit`, `TopologyWanted` |
 //! | requests to the coordinator | `Request` |
 //! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
+//! | dictionaries of compressed values | `Dictionary`, `DictionaryUnknown` |
 //! | access statistics for a primary | `Usage`, `Hits` |
 //! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply` |
 //! | ending an isolated command | `Inquiry` |
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::request::{AttemptId, Request},
+    compression::{Dictionaries, Dictionary, DictionaryId, RuleId},
     entries::{BucketUsage, Op, Piece, RangeDigest, Record, statistics::miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
@@ -146,9 +148,32 @@ pub struct Chunk {
     pub next: Option<u64>,
     /// The entries, each with its own version.
     pub entries: Vec<Record>,
+    /// On the way to the replica, the entries have no dictionaries, and this has the id of each entry's, or 0. Empty if
+    /// all values are plain.
+    pub dictionaries: Vec<DictionaryId>,
     /// Set if the only entry is a piece of the large collection at `from`. Then `next` applies only after the last
     /// piece.
     pub piece: Option<Piece>,
+}
+
+impl Chunk {
+    /// Replaces the entries' dictionaries by their ids, and returns them.
+    pub(crate) fn detach_dictionaries(&mut self) -> Vec<Arc<Dictionary>> {
+        if self.entries.iter().any(|record| record.op.dictionary().is_some()) {
+            let id = |record: &Record| record.op.dictionary().map_or(DictionaryId(0), |dictionary| dictionary.id());
+            self.dictionaries = self.entries.iter().map(id).collect();
+        }
+        self.entries.iter_mut().filter_map(|record| record.op.dictionary_mut()?.take()).collect()
+    }
+
+    /// The reverse of [`Self::detach_dictionaries`]. Returns `None` if a dictionary is unknown.
+    pub(crate) fn with_dictionaries(mut self, known: &Dictionaries) -> Option<Self> {
+        let ids = std::mem::take(&mut self.dictionaries);
+        for (record, id) in self.entries.iter_mut().zip(ids).filter(|(_, id)| id.0 != 0) {
+            *record.op.dictionary_mut()? = mutant!("chunk_needs_no_dictionary", Some(known.get(id)?), known.get(id));
+        }
+        Some(self)
+    }
 }
 
 /// Digests of ranges of entries, for a copy that has entries already: only ranges that differ are sent (rule W3,
@@ -283,6 +308,13 @@ pub enum Message {
     Chunk(Chunk),
     Digests(Digests),
     Confirms(Confirms),
+    /// Precedes the first [`Appends`] or [`Chunk`] that names the dictionary (rule D2, dictionaries).
+    Dictionary {
+        rule: RuleId,
+        content: UserData,
+    },
+    /// The sender has dropped a message because it lacks a dictionary, so the receiver sends both again.
+    DictionaryUnknown,
     /// Access statistics, from a former primary to its successor. They are never resent, because a loss only costs
     /// misses (rule W13, usage follows the primary).
     Usage {
@@ -322,6 +354,16 @@ pub enum Message {
     /// The response to `RelayWanted`, if the sender is connected to this member.
     RelayOffered(MemberName),
     Relayed(Box<Relayed>),
+}
+
+/// Bytes that a log of a message leaves out.
+#[derive(Clone, PartialEq, Eq)]
+pub struct UserData(pub Bytes);
+
+impl std::fmt::Debug for UserData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
 }
 
 /// A message that travels through a third member, because its sender has no stream to its receiver (rule T15, relays).
@@ -405,6 +447,7 @@ impl Message {
             Self::ForwardBatch(ForwardBatch { commands: bytes, .. })
             | Self::Replies(ReplyBatch(bytes))
             | Self::Confirms(Confirms(bytes))
+            | Self::Dictionary { content: UserData(bytes), .. }
             | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
             Self::Interests(update) => update.weight(),
             Self::Events(batch) => batch.weight(),

@@ -1,9 +1,9 @@
 //! The changes of a partition that replicas may still need, encoded as they are sent (rule W14, compact batches).
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use mizuya_store::{entries::Change, version::Version};
+use mizuya_store::{compression::Dictionary, entries::Change, version::Version};
 
 use crate::protocol::replication::{Append, AppendsWriter, LONG_DATA, write_record};
 
@@ -30,6 +30,8 @@ pub(super) struct Log {
     bytes: usize,
     /// The first and last sequence of changes that a replica gets together or not at all.
     atomic_ranges: VecDeque<(u64, u64)>,
+    /// The dictionaries that records name, each with the last sequence that does. Their entries may be gone already.
+    dictionaries: Vec<(Arc<Dictionary>, u64)>,
 }
 
 /// The index entry of one record in [`Log::encoded`].
@@ -111,6 +113,7 @@ impl Log {
         self.encoded.clear();
         self.bytes = 0;
         self.atomic_ranges.clear();
+        self.dictionaries.clear();
     }
 
     /// Encodes the next change. See [`write_record`] for what happens to a long value.
@@ -123,11 +126,27 @@ impl Log {
         if self.encoded.capacity() - self.encoded.len() < needed {
             self.reserve(needed);
         }
+        if let Change::Put { dictionary: Some(dictionary), .. } = change {
+            self.keep_dictionary(dictionary, version.sequence);
+        }
         let start = self.encoded.len();
         let long_data = write_record(&mut self.encoded, previous, version, change);
         let slot = Slot { version, offset: self.encoded_offset + start, length: self.encoded.len() - start, long_data };
         self.bytes += slot.bytes();
         self.slots.push_back(slot);
+    }
+
+    fn keep_dictionary(&mut self, dictionary: &Arc<Dictionary>, sequence: u64) {
+        match self.dictionaries.iter_mut().find(|(kept, _)| kept == dictionary) {
+            Some((_, last)) => *last = mutant!("log_keeps_a_dictionary_for_one_record", sequence, *last),
+            None => self.dictionaries.push((dictionary.clone(), sequence)),
+        }
+    }
+
+    /// Returns the dictionaries that the records after this sequence may name.
+    #[inline]
+    pub(super) fn dictionaries_after(&self, sequence: u64) -> impl Iterator<Item = &Arc<Dictionary>> {
+        self.dictionaries.iter().filter(move |(_, last)| *last > sequence).map(|(dictionary, _)| dictionary)
     }
 
     /// Grows by a quarter only, so that the log takes little more memory than is accounted.
@@ -173,6 +192,9 @@ impl Log {
         }
         if self.slots.is_empty() {
             self.encoded.clear();
+        }
+        if !self.dictionaries.is_empty() {
+            self.dictionaries.retain(|(_, last)| *last > sequence && !self.slots.is_empty());
         }
     }
 
@@ -250,6 +272,7 @@ impl Log {
 mod tests {
     use mizuya_store::{
         clock::Millis,
+        compression::RuleId,
         entries::{NewValue, Tags},
         version::PartitionEpoch,
     };
@@ -263,6 +286,7 @@ mod tests {
             map: b"m",
             key: b"k".into(),
             value: NewValue::Borrowed(value),
+            dictionary: None,
             expires: None,
             tags: Tags::default(),
         }
@@ -270,6 +294,23 @@ mod tests {
 
     fn version(sequence: u64) -> Version {
         Version { epoch: PartitionEpoch(sequence / 5), sequence }
+    }
+
+    #[test]
+    fn a_dictionary_stays_until_its_last_record_is_trimmed() {
+        let used = Arc::new(Dictionary::new(RuleId(1), b"").unwrap());
+        let mut log = Log::default();
+        for sequence in 1..=4 {
+            let mut change = put(b"value");
+            if let Change::Put { dictionary, .. } = &mut change {
+                *dictionary = (sequence % 2 == 1).then(|| used.clone());
+            }
+            log.push(version(sequence), &mut change);
+        }
+        for (sequence, count) in [(2, 1), (3, 0)] {
+            log.trim_to(sequence);
+            assert_eq!((log.dictionaries_after(sequence).count(), Arc::strong_count(&used) - 1), (count, count));
+        }
     }
 
     proptest! {

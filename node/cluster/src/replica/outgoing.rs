@@ -1,10 +1,12 @@
 //! Collects the partitions' messages for one peer. All appends go into one message, and all confirmations into another.
 
-use mizuya_store::clock::Millis;
+use std::sync::Arc;
+
+use mizuya_store::{clock::Millis, compression::Dictionary};
 
 use super::log::{Log, Span};
 use crate::protocol::{
-    message::Message,
+    message::{Chunk, Message},
     replication::{Append, AppendsWriter, Confirm, ConfirmsWriter},
 };
 
@@ -21,6 +23,8 @@ pub struct Outgoing {
     /// Chunks, digests and usage.
     others: Vec<Message>,
     weight: usize,
+    /// The dictionaries that the messages name.
+    dictionaries: Vec<Arc<Dictionary>>,
 }
 
 impl Outgoing {
@@ -34,6 +38,17 @@ impl Outgoing {
         self.weight
     }
 
+    /// Returns the dictionaries that the peer must have before it gets the messages (rule D2, dictionaries).
+    pub fn dictionaries(&self) -> &[Arc<Dictionary>] {
+        &self.dictionaries
+    }
+
+    fn needs(&mut self, dictionary: &Arc<Dictionary>) {
+        if !self.dictionaries.contains(dictionary) {
+            self.dictionaries.push(dictionary.clone());
+        }
+    }
+
     /// Yields the messages. Appends come first, because a chunk requires the replica to be at their last version.
     pub fn into_messages(self, now: Millis) -> impl Iterator<Item = Message> {
         let appends = self.appends.finish(now).map(Message::Appends);
@@ -44,6 +59,16 @@ impl Outgoing {
     pub(super) fn append(&mut self, append: &Append, log: &Log, span: Span) {
         log.write(append, span, &mut self.appends);
         self.weight += HEADER_WEIGHT + span.bytes;
+        if span.records > 0 && !mutant!("append_lacks_its_dictionaries") {
+            log.dictionaries_after(span.previous.sequence).for_each(|dictionary| self.needs(dictionary));
+        }
+    }
+
+    pub(super) fn chunk(&mut self, mut chunk: Chunk) {
+        for dictionary in chunk.detach_dictionaries().iter().filter(|_| !mutant!("chunk_lacks_its_dictionaries")) {
+            self.needs(dictionary);
+        }
+        self.push(Message::Chunk(chunk));
     }
 
     #[inline]

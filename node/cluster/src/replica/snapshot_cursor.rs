@@ -1,7 +1,9 @@
 //! Turns a node's partitions into sections, one page at a time. A partition may hold all of the node's memory, if its
 //! keys share a hash tag, so none is ever copied as a whole.
 
-use mizuya_store::partition::Partition;
+use std::collections::BTreeSet;
+
+use mizuya_store::{compression::DictionaryId, partition::Partition};
 
 use crate::{
     protocol::snapshot::{Coverage, Header, Section},
@@ -16,11 +18,12 @@ pub struct SnapshotCursor {
     written: u16,
     /// The unfinished partition, and the number of its entries so far.
     open: Option<(PartitionSnapshot, u64)>,
+    written_dictionaries: BTreeSet<DictionaryId>,
 }
 
 impl SnapshotCursor {
     pub fn new(header: &Header) -> Self {
-        Self { next: 0, partitions: header.partitions, written: 0, open: None }
+        Self { next: 0, partitions: header.partitions, written: 0, open: None, written_dictionaries: BTreeSet::new() }
     }
 
     /// Whether [`Section::End`] has been returned.
@@ -46,6 +49,11 @@ impl SnapshotCursor {
                 });
             }
             let entries = earlier_entries.unwrap_or(0) + page.entries.len() as u64;
+            for dictionary in page.entries.iter().filter_map(|record| record.op.dictionary()) {
+                if self.written_dictionaries.insert(dictionary.id()) && !mutant!("snapshot_lacks_its_dictionaries") {
+                    sections.push(Section::Dictionary(dictionary.clone()));
+                }
+            }
             if !page.entries.is_empty() {
                 sections.push(Section::Entries(std::mem::take(&mut page.entries)));
             }

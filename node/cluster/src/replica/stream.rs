@@ -187,8 +187,8 @@ impl PartitionCopy {
             let bytes = entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64);
             self.moved_bytes += if is_new { bytes.sum() } else { 0 };
             let window_start = self.store.accounting.window_start();
-            let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
-            outgoing.push(Message::Chunk(chunk));
+            let dictionaries = Vec::new();
+            outgoing.chunk(Chunk { partition, epoch, at, window_start, from, next, entries, dictionaries, piece });
         }
         Some(unsent)
     }

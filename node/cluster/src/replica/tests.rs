@@ -172,7 +172,7 @@ fn change_role_with(
 fn put(key: u16, value: &[u8]) -> Op {
     let map = Bytes::from_static(b"m");
     let key = Bytes::copy_from_slice(&key.to_be_bytes());
-    Op::Put { map, key, value: Bytes::copy_from_slice(value), expires: None, tags: Tags::default() }
+    Op::Put { map, key, value: Bytes::copy_from_slice(value), dictionary: None, expires: None, tags: Tags::default() }
 }
 
 fn commit(replica: &mut PartitionCopy, ops: impl IntoIterator<Item = Op>) {
@@ -317,6 +317,7 @@ fn replicas_drop_a_change_that_all_have_without_waiting_for_the_next() {
 fn first_chunk(primary: &PartitionCopy) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);
     Chunk {
+        dictionaries: Vec::new(),
         partition: Partition(0),
         epoch: PartitionEpoch(1),
         at: primary.last(),
@@ -851,7 +852,7 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
     let expiring = |deadline| {
         let name = Bytes::from_static(b"name");
         let expires = Some(Millis(deadline));
-        Op::Put { map: name.clone(), key: name.clone(), value: name, expires, tags: Tags::default() }
+        Op::Put { map: name.clone(), key: name.clone(), value: name, dictionary: None, expires, tags: Tags::default() }
     };
     commit(&mut first, [expiring(6_000)]);
     receive(&mut promoted, &messages_for(&mut first, B, None, Millis(1_000)), Millis(50_000));

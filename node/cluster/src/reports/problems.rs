@@ -96,8 +96,8 @@ fn of_the_memory(name: &str, shared: &Shared, now: Millis) -> Vec<Problem> {
         problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message));
     }
     if partitions.last_displacement().is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
-        let message = "keys were evicted to make room for the copies of a missing node; to avoid that, add nodes or \
-                       memory until the cache fits on one node fewer";
+        let message = "keys were evicted to make room for the copies of a node that is missing or was drained; to \
+                       avoid that, add nodes or memory until the cache fits on one node fewer";
         problems.push(Problem::new(Reason::EvictedForCopies, name, message));
     }
     if partitions.is_pinned_memory_short() {

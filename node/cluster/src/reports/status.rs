@@ -188,6 +188,7 @@ pub(crate) fn status(own: &MemberReport, shared: &Shared, control: &Control, clo
         generation: config.identity.generation.0,
         environment: config.identity.environment.clone(),
         default_map: config.identity.default_map.clone(),
+        compression: shared.partitions.protection.compression_report(),
         ..admin::StatusReply::default()
     };
     let routing = shared.view.routing();

@@ -427,7 +427,8 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
     let partition = Partition(PARTITIONS);
     let key = Bytes::from_static(b"key");
     let map = node.shared.partitions.default_map.clone();
-    let op = Op::Put { map, key: key.clone(), value: key.clone(), expires: None, tags: Tags::default() };
+    let op =
+        Op::Put { map, key: key.clone(), value: key.clone(), dictionary: None, expires: None, tags: Tags::default() };
     let mut record = Vec::new();
     write_record(&mut record, Version::default(), Version::default(), &mut op.change());
     let mut appends = AppendsWriter::default();

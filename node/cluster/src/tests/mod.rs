@@ -18,6 +18,7 @@ use mizuya_settings::{Environment, Eviction, Isolation, ReadFrom, quorum::Member
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{borrow_args, command_table},
+    compression::Sampling,
     partition::Partition,
     resp::Reply,
 };
@@ -241,6 +242,7 @@ pub(crate) fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, 
         isolation: Isolation::Auto,
         is_disabled: false,
         gather_backoff: 1,
+        sampling: Sampling::default(),
         min_transfer_rate: 2 << 20,
     }
 }

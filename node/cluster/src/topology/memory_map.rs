@@ -10,9 +10,6 @@ use mizuya_store::{entries::Store, partition::Partition};
 
 use crate::membership::member::MemberId;
 
-/// The percentage of a budget at which pinned entries get no further: consumers' writes are refused, builds are
-/// cancelled, and chunks are declined. Builds start only well below it, so that none is built and cancelled in turn.
-pub(crate) const RESERVE_END_PERCENT: u64 = 110;
 /// In percent of a member's budget.
 pub(crate) const BUILD_BELOW: u64 = 85;
 pub(crate) const FOR_REDUNDANCY: Watermarks = Watermarks { drop_above: 95, drop_to: 90 };

@@ -234,6 +234,27 @@ pub(super) const KEYS: [&str; 8] = ["{a}1", "{a}2", "{a}3", "b", "c", "d", "e", 
 /// Keys that share one partition.
 pub(super) const TOGETHER: [&str; 3] = ["{a}1", "{a}2", "{a}3"];
 pub(super) const FIELDS: [&str; 7] = ["f1", "f2", "f3", "g", "h", "", "a long name of a field"];
+/// `W` is a long value.
+pub(super) const STRING_FORMS: &[&str] = &[
+    "SET K W",
+    "SET K W KEEPTTL|GET",
+    "SET T W EX 1000",
+    "MSET K W K W",
+    "GETSET K W",
+    "GET K",
+    "MGET K K K",
+    "GETEX K EX 1000",
+    "GETEX K PERSIST",
+    "EXPIRE K 2000",
+    "APPEND K V",
+    "APPEND K W",
+    "SETRANGE K 0|70|5000 V",
+    "GETRANGE K I I",
+    "STRLEN K",
+    "SETBIT K 3|900 0|1",
+    "BITOP AND|OR|XOR K K K",
+    "COPY K K REPLACE",
+];
 pub(super) const VALUES: [&str; 7] =
     ["v", "w", "10", "-3", "1.5", "", "012345678901234567890123456789012345678901234567890123456789"];
 pub(super) const INTEGERS: [&str; 8] = ["0", "1", "2", "5", "-1", "-2", "100", "-100"];

@@ -16,6 +16,8 @@ pub enum Suite {
     Small,
     /// Adds large collections, and omits the `SCAN` commands, which would expose the order of a hash.
     Large,
+    /// As `Small`, but mostly strings, with values that can be compressed.
+    LongValues,
     /// Needs Redis 8.
     FieldExpiry,
     /// Needs Redis 8: `SET … IFEQ`, `DELEX` and `MSETEX`.
@@ -51,9 +53,10 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
 
     fn command(&mut self) -> Words {
         let form = match (self.suite, (self.choose)(20)) {
-            (Suite::Small, 0) => return self.script(forms::SCRIPTS, &forms::TOGETHER),
-            (Suite::Small, 1) => return self.script(forms::WIDE_SCRIPTS, &forms::KEYS),
+            (Suite::Small | Suite::LongValues, 0) => return self.script(forms::SCRIPTS, &forms::TOGETHER),
+            (Suite::Small | Suite::LongValues, 1) => return self.script(forms::WIDE_SCRIPTS, &forms::KEYS),
             (Suite::Large, 0..5) => self.one_of(forms::LARGE_FORMS),
+            (Suite::LongValues, 2..10) => self.one_of(forms::STRING_FORMS),
             (Suite::FieldExpiry, _) => self.one_of(forms::FIELD_EXPIRY_FORMS),
             (Suite::Conditions, _) => self.one_of(forms::CONDITION_FORMS),
             _ => self.one_of(forms::FORMS),
@@ -88,6 +91,14 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
             "Z" => &["equal scores"],
             "F" => &forms::FIELDS,
             "V" => &forms::VALUES,
+            "W" => {
+                // Around the lengths from which a value is compressed, shared, and a frame is shared.
+                let length = [63, 64, 300, 4095, 4096, 20_000][(self.choose)(6)];
+                let step = (self.choose)(3) as u64 * 0x2545_f491;
+                return vec![
+                    (0..length).map(|at: u64| char::from(b'a' + (at * at * step / 1021 % 16) as u8)).collect(),
+                ];
+            }
             "I" => &forms::INTEGERS,
             "S" => &forms::SCORES,
             "B" => &forms::BOUNDS,

@@ -97,6 +97,9 @@ impl Host for ServerHost {
         if !effects.discarded.is_empty() {
             tokio::spawn(free(effects.discarded));
         }
+        if let Some(training) = effects.training {
+            tokio::task::spawn_blocking(|| training.run());
+        }
         if let Some(restart) = effects.must_restart {
             tracing::error!("{}", restart.reason);
             self.must_restart.send_modify(|first| _ = first.get_or_insert(restart));

@@ -126,7 +126,7 @@ impl LocalClient {
             },
         };
         self.waiting.lock().remove(&request);
-        reply.without_loading()
+        reply.without_loading().expanded()
     }
 
     /// Executes an encoded command of [`mizuya_wire::fill`]: its name, a key and further arguments.

@@ -351,8 +351,14 @@ fn node(registry: &mut Registry, values: &Values) {
 }
 
 fn protection(registry: &mut Registry, values: &protection::Metrics) {
-    let limited = "Memory used on this node by each `prefix` whose rule has `maxMemory`";
+    let limited = "Memory used on this node by each `prefix` whose rule has `maxMemory` or `compress`";
     by_label(registry, "rule_bytes", limited, "prefix", values.limited_bytes.clone());
+    let saved = "Memory that compression saves on this node for each `prefix`. Divide it by `mizuya_rule_bytes` and \
+                 add 1 for the ratio";
+    let saved_bytes = values.compression.iter().map(|rule| (rule.prefix.clone(), rule.saved_bytes));
+    by_label(registry, "rule_saved_bytes", saved, "prefix", saved_bytes.collect());
+    let dictionaries = "Memory of the dictionaries and samples of compression, which counts as entries";
+    gauge(registry, "dictionary_bytes", dictionaries, values.dictionary_bytes);
     let stale = "Reads served a stale value while another client filled the key";
     counter(registry, "stale_hits", stale, values.stale_hits);
     let delayed = "Fills delayed by `maxConcurrentFills`";
@@ -472,6 +478,12 @@ mod tests {
             cross_slot: CrossSlot { commands: vec![("script", "isolated", 1)], ..CrossSlot::default() },
             protection: protection::Metrics {
                 limited_bytes: BTreeMap::from([("user:".to_owned(), 9)]),
+                compression: vec![mizuya_wire::admin::RuleCompression {
+                    prefix: "user:".to_owned(),
+                    saved_bytes: 14,
+                    ..Default::default()
+                }],
+                dictionary_bytes: 1,
                 stale_hits: 2,
                 delayed_fills: 3,
                 shadow_hits: 4,
@@ -499,6 +511,7 @@ mod tests {
             "mizuya_hits_total 9",
             "mizuya_near_cache_hits_total 3",
             "mizuya_rule_bytes{prefix=\"user:\"} 9",
+            "mizuya_rule_saved_bytes{prefix=\"user:\"} 14",
             "mizuya_stale_hits_total 2",
             "mizuya_delayed_fills_total 3",
             "mizuya_shadow_hits_total 4",

@@ -9,7 +9,7 @@ use std::{
     sync::LazyLock,
 };
 
-use mizuya_settings::memory::{ENTRIES_PERCENT, entries_budget};
+use mizuya_settings::memory::{entries_budget, headroom_beside};
 use nix::unistd::{SysconfVar, sysconf};
 
 /// Minimum allowance for memory other than entries when there is no container limit. An idle node uses 30 MiB.
@@ -75,8 +75,7 @@ pub fn process_limit(max_bytes: u64) -> u64 {
 }
 
 fn implied_limit(max_bytes: u64) -> u64 {
-    let max_bytes = u128::from(max_bytes);
-    (max_bytes * 100 / u128::from(ENTRIES_PERCENT)).max(max_bytes + u128::from(MIN_BESIDE_ENTRIES)) as u64
+    max_bytes.saturating_add(headroom_beside(max_bytes).max(MIN_BESIDE_ENTRIES))
 }
 
 fn container_limit() -> Option<u64> {
@@ -162,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn entries_may_take_seventy_percent_of_the_lowest_limit_above_this_process() {
+    fn the_budget_follows_the_lowest_limit_above_this_process() {
         let mib = |count: u64| (count << 20).to_string();
         let small = mib(256);
         let usual = mib(1000);
-        let large = mib(2000);
+        let large = mib(2200);
         let more = mib(3000);
         let cases = [
             (vec![("memory.max", &usual[..])], "0::/", Some(700)),
@@ -174,7 +173,7 @@ mod tests {
             (
                 vec![("memory.max", "max\n"), ("pod/memory.max", &large), ("pod/c/memory.max", "max")],
                 "0::/pod/c",
-                Some(1400),
+                Some(1870),
             ),
             (vec![("pod/memory.max", &usual), ("pod/c/memory.max", &more)], "0::/pod/c", Some(700)),
             (vec![("memory/memory.limit_in_bytes", "9223372036854771712")], "4:memory:/", None),

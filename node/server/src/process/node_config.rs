@@ -10,6 +10,7 @@ use mizuya_cluster::{
 };
 use mizuya_settings::memory::REPLY_CREDIT;
 use mizuya_settings::{Mode, Settings, quorum::MemberQuorum};
+use mizuya_store::compression::Sampling;
 
 use crate::{memory::limit::MemoryLimits, threads::usable_cores};
 
@@ -70,6 +71,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
         total_reply_credit: REPLY_CREDIT.of(max_bytes) as u64,
         gather_backoff: GATHER_BACKOFF,
+        sampling: Sampling::default(),
         min_transfer_rate: ((usable_cores(1) * MIN_TRANSFER_RATE_PER_CORE) as u64).max(max_bytes / LONGEST_TRANSFER),
     }
 }

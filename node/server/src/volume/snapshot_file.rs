@@ -121,7 +121,7 @@ pub(super) fn read(
         }
         take(Pass::Check, section);
     };
-    let reason = match read_sections(folder, keys, clock, &mut check) {
+    let reason = match read_sections(folder, keys, Reader::checking(clock), &mut check) {
         Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
         Err(ReadError::Io(error)) => return Err(error),
         Err(ReadError::Undecrypted(locked)) if locked.needs_key() => return Ok(Found::Locked(locked)),
@@ -131,7 +131,8 @@ pub(super) fn read(
     if let Some(reason) = reason {
         return Ok(Found::Unusable(format!("{reason}; {}", atomic_file::set_aside(folder, FILE))));
     }
-    read_sections(folder, keys, clock, &mut |section| take(Pass::Load, section)).map_err(io::Error::other)?;
+    read_sections(folder, keys, Reader::new(clock), &mut |section| take(Pass::Load, section))
+        .map_err(io::Error::other)?;
     Ok(Found::Valid)
 }
 
@@ -150,9 +151,13 @@ enum ReadError {
     Unreadable(#[from] Unreadable),
 }
 
-fn read_sections(folder: &Path, keys: &Keys, clock: Clock, take: &mut impl FnMut(Section)) -> Result<(), ReadError> {
+fn read_sections(
+    folder: &Path,
+    keys: &Keys,
+    mut reader: Reader,
+    take: &mut impl FnMut(Section),
+) -> Result<(), ReadError> {
     let mut file = BlockReader::open(folder, FILE, keys)??;
-    let mut reader = Reader::new(clock);
     loop {
         let piece = file.next()??;
         if piece.is_empty() {

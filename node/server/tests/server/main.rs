@@ -15,6 +15,7 @@ mod closed_sockets;
 mod cluster;
 mod cluster_clients;
 mod commits;
+mod compression;
 mod connection_balance;
 mod cpu_limit;
 #[path = "../../../fuzz/targets/differential/mod.rs"]

@@ -186,6 +186,59 @@ mod as_root {
         }
     }
 
+    /// One test, because filling the node takes most of the time.
+    #[test]
+    #[ignore = "needs root"]
+    fn entries_take_85_percent_of_2_gib_through_many_clients_shifting_sizes_a_snapshot_and_a_shrink() {
+        const THREADS: usize = 8;
+        let cgroup = Cgroup::with_memory_limit(2048);
+        let network = Network::default();
+        let volume = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let settings = Settings { data_dir: Some(volume.path().to_string_lossy().into_owned()), ..single(&network) };
+        let mut process = cgroup.start_with_threads(&settings, THREADS);
+        let mut client = connect(&network);
+        let max_bytes = memory_info(&mut client, "maxmemory");
+        assert_eq!(max_bytes / MIB, 2048 * 85 / 100);
+        let write_on_all_threads = |bytes: usize, value_bytes: usize| {
+            thread::scope(|scope| {
+                for number in 0..THREADS {
+                    let (mut client, prefix) = (network.client(1), format!("{number}:{value_bytes}"));
+                    scope.spawn(move || write(&mut client, &["SET", &prefix], 0..bytes / THREADS / value_bytes, value_bytes));
+                }
+            });
+        };
+        write_on_all_threads(1800 << 20, 1900);
+
+        let mut clients: Vec<Client> = (0..1000).map(|_| network.client(1)).collect();
+        for round in 0..20 {
+            for (number, client) in clients.iter_mut().enumerate() {
+                let key = format!("client:{number}:{round}");
+                client.add(&[b"SET", key.as_bytes(), &[b'v'; 1900]]);
+                client.add(&[b"GET", key.as_bytes()]);
+                client.send();
+            }
+            for client in &mut clients {
+                assert_eq!(client.answer(), Answer::Line("+OK"));
+                assert!(matches!(client.answer(), Answer::Value(_)));
+            }
+            assert_eq!(memory_info(&mut client, "mizuya_memory_budget"), max_bytes);
+        }
+        drop(clients);
+
+        for value_bytes in [200_000, PAGE_BYTES, 1_000_000] {
+            write_on_all_threads(800 << 20, value_bytes);
+        }
+        process.stop();
+        let process = cgroup.start_with_threads(&settings, THREADS);
+        let mut client = connect(&network);
+        assert!(memory_info(&mut client, "used_memory") > max_bytes / 2);
+
+        process.configure(&Settings { memory_limit: Some(1024 * MIB), ..settings });
+        until_memory_info(&mut client, "used_memory_rss", |bytes| bytes < 920 * MIB);
+        cgroup.set_limit(1024);
+        write_on_all_threads(200 << 20, PAGE_BYTES);
+    }
+
     #[test]
     #[ignore = "needs root"]
     fn entries_regain_their_memory_after_value_sizes_have_changed() {

@@ -12,7 +12,10 @@ use mizuya_store::commands::command_table;
 use mizuya_testkit::{Client, Cluster, Redis, parse};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::differential::{Generator, Suite, compare};
+use crate::{
+    compression::compressing,
+    differential::{Generator, Suite, compare},
+};
 
 fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
@@ -52,6 +55,12 @@ fn compare_written(lines: &str, cluster: &Cluster, redis: &Redis) {
 #[ignore = "needs Redis"]
 fn random_commands_are_answered_as_redis_does() {
     compare_random(Suite::Small, 4000, &Cluster::new(3).started(), &Redis::start());
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn random_commands_on_compressed_values_are_answered_as_redis_does() {
+    compare_random(Suite::LongValues, 4000, &compressing(Cluster::new(3)).started(), &Redis::start());
 }
 
 #[test]

@@ -8,20 +8,22 @@
 //! | [`lookup_write`](CommandCall::lookup_write) | no | yes |
 //! | [`lookup_no_touch`](CommandCall::lookup_no_touch) | yes | no |
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{cell::OnceCell, collections::BTreeSet, ops::Range};
 
 use bytes::Bytes;
+use mizuya_settings::KeyRule;
 
 use super::{Args, CommandOutcome, Context, MAX_VALUE_BYTES, errors};
 use crate::{
     clock::Millis,
+    compression::{Compressed, MAX_COMPRESSION_WORK},
     entries::{
         Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, KeyUse, LookupHint, MIN_SHARED_VALUE, NewValue,
         Store, StringPatch, Tags, Value,
         collection::{CollectionView, Elements, Excerpt, Kind},
         overwritten,
     },
-    resp::{Listing, Reply, Shape, integer},
+    resp::{Listing, Reply, Shape, integer, reply::DAMAGED_VALUE},
     rules::Visibility,
     version::Version,
 };
@@ -83,6 +85,8 @@ pub(super) struct StoredValue {
 #[derive(Clone, Debug)]
 pub(super) enum StoredData {
     String(Bytes),
+    /// A compressed string, and its plain value once a command has needed that.
+    Compressed(Box<Compressed>, OnceCell<Option<Bytes>>),
     /// The elements aren't copied: see [`CommandCall::read_collection`].
     Collection {
         kind: Kind,
@@ -90,11 +94,12 @@ pub(super) enum StoredData {
 }
 
 impl StoredValue {
-    fn of(entry: Entry<'_>) -> Self {
+    pub(super) fn of(entry: Entry<'_>) -> Self {
         let tags = Tags::from_bytes(entry.tags());
         let data = match entry.value() {
             Value::Embedded(value) => StoredData::String(Bytes::copy_from_slice(value)),
             Value::Shared(value) => StoredData::String(value.clone()),
+            Value::Compressed(value) => StoredData::Compressed(Box::new(value.to_owned()), OnceCell::new()),
             Value::Collection(collection) => StoredData::Collection { kind: collection.kind() },
         };
         Self { data, expires: entry.expires(), tags, version: entry.version() }
@@ -104,14 +109,34 @@ impl StoredValue {
     pub(super) fn string(&self) -> Result<&Bytes, Reply> {
         match &self.data {
             StoredData::String(value) => Ok(value),
+            StoredData::Compressed(value, plain) => {
+                plain.get_or_init(|| value.expand()).as_ref().ok_or_else(|| Reply::error(DAMAGED_VALUE))
+            }
             StoredData::Collection { .. } => Err(errors::wrong_kind()),
+        }
+    }
+
+    /// As [`StoredValue::string`], for a command that only passes the value on, and so need not expand it.
+    pub(super) fn to_reply(&self) -> CommandResult {
+        match &self.data {
+            StoredData::Compressed(value, plain) if plain.get().is_none() => Ok(Reply::Compressed(value.clone())),
+            _ => self.string().cloned().map(Reply::Bulk),
+        }
+    }
+
+    /// As [`StoredValue::string`], for the length alone.
+    pub(super) fn string_len(&self) -> Result<usize, Reply> {
+        match &self.data {
+            StoredData::Compressed(value, _) => Ok(value.plain_length()),
+            _ => self.string().map(Bytes::len),
         }
     }
 }
 
 /// The result of the lookup for `GET`.
 pub(super) enum Served {
-    Value(Bytes),
+    /// A bulk string, which may be compressed.
+    Value(Reply),
     Nothing,
     /// The key has a hash, set or list.
     WrongKind,
@@ -149,6 +174,14 @@ pub(super) struct CollectionState {
 /// Permission to store a value, with the deadline to use.
 struct Admitted {
     expires: Option<Millis>,
+}
+
+/// How a string is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Plain,
+    /// Compressed, if the key's rule says so and that pays.
+    ByRule,
 }
 
 /// One call of a command on one partition.
@@ -290,7 +323,7 @@ impl<'a> CommandCall<'a, '_> {
         for key in keys {
             let kind = self.lookup_write(key).and_then(|found| match found.data {
                 StoredData::Collection { kind, .. } => Some(kind),
-                StoredData::String(_) => None,
+                StoredData::String(_) | StoredData::Compressed(..) => None,
             });
             let kind = kind.filter(|kind| kinds.contains(kind)).unwrap_or(kinds[0]);
             self.count_search_of(key);
@@ -370,7 +403,9 @@ impl<'a> CommandCall<'a, '_> {
         target: &'a [u8],
     ) -> Result<(), Reply> {
         match found.data {
-            StoredData::String(value) => {
+            StoredData::String(_) | StoredData::Compressed(..) => {
+                // The target may belong to another rule, which must not get this one's dictionary.
+                let value = found.string()?.clone();
                 self.in_database(database, |call| call.put(target, found.tags, value, found.expires));
             }
             StoredData::Collection { kind, .. } => {
@@ -388,13 +423,26 @@ impl<'a> CommandCall<'a, '_> {
     /// Changes the deadline of an existing key.
     pub(super) fn set_deadline(&mut self, key: &'a [u8], found: StoredValue, expires: Option<Millis>) {
         match found.data {
-            StoredData::String(value) if value.len() < MIN_SHARED_VALUE => self.put(key, found.tags, value, expires),
-            StoredData::String(_) => self.patch(key, &found, 0, &[], expires),
+            StoredData::String(value) if value.len() < MIN_SHARED_VALUE => {
+                self.put_as(Form::Plain, key, found.tags, value.into(), expires);
+            }
+            StoredData::String(_) | StoredData::Compressed(..) => self.patch(key, &found, 0, &[], expires),
             StoredData::Collection { kind } => {
                 let edit = CollectionEdit { kind, base: Some(found.version), elements: Bytes::new() };
                 self.edit_until(key, edit, expires);
             }
         }
+    }
+
+    /// Changes the deadline of an existing string like [`CommandCall::set`], which limits that of a negative entry.
+    pub(super) fn renew(&mut self, key: &'a [u8], found: StoredValue, deadline: Millis) -> Result<(), Reply> {
+        let mut expires = Some(deadline);
+        if found.string_len()? <= KeyRule::MAX_NEGATIVE_ENTRY_BYTES {
+            let Context { rules, clock, .. } = self.context;
+            expires = rules.deadline(self.map, key, found.string()?, expires, *clock, self.random());
+        }
+        self.set_deadline(key, found, expires);
+        Ok(())
     }
 
     /// Attaches the lookup hint if `key` is the first argument, for which the hint was computed.
@@ -422,10 +470,11 @@ impl<'a> CommandCall<'a, '_> {
         self.put(key, self.tags.clone(), value, expires);
     }
 
-    /// Changes a key's value. An existing key keeps its tags and deadline.
+    /// Changes a key's value. An existing key keeps its tags and deadline, and is stored plain, because more such
+    /// changes tend to follow.
     pub(super) fn update(&mut self, key: &'a [u8], value: impl Into<NewValue<'a>>, old: Option<&StoredValue>) {
         match old {
-            Some(old) => self.put(key, old.tags.clone(), value, old.expires),
+            Some(old) => self.put_as(Form::Plain, key, old.tags.clone(), value.into(), old.expires),
             None => self.set(key, value, None),
         }
     }
@@ -434,7 +483,9 @@ impl<'a> CommandCall<'a, '_> {
     /// length of a long one.
     pub(super) fn overwrite(&mut self, key: &'a [u8], old: Option<&StoredValue>, offset: usize, bytes: &[u8]) {
         let value = old.and_then(|old| old.string().ok()).map_or(&[][..], |value| value);
-        if let Some(old) = old.filter(|_| value.len() >= MIN_SHARED_VALUE) {
+        if let Some(old) =
+            old.filter(|old| value.len() >= MIN_SHARED_VALUE && matches!(old.data, StoredData::String(_)))
+        {
             return self.patch(key, old, offset, bytes, old.expires);
         }
         self.update(key, overwritten(value.to_vec(), offset, bytes), old);
@@ -449,9 +500,22 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Sets a key's value, tags and deadline, bypassing the rules' TTLs.
     pub(super) fn put(&mut self, key: &'a [u8], tags: Tags, value: impl Into<NewValue<'a>>, expires: Option<Millis>) {
+        self.put_as(Form::ByRule, key, tags, value.into(), expires);
+    }
+
+    fn put_as(&mut self, form: Form, key: &'a [u8], tags: Tags, mut value: NewValue<'a>, expires: Option<Millis>) {
         let Some(Admitted { expires }) = self.admit(key, &tags, expires) else { return };
+        let mut dictionary = None;
+        if let Some(compressor) = self.context.rules.compressor(self.map, key)
+            && form == Form::ByRule
+            && self.context.may_compress
+            && self.outcome.compression_work < MAX_COMPRESSION_WORK
+            && let Some(compressed) = compressor.compress(&value, &mut self.outcome.compression_work)
+        {
+            (value, dictionary) = (compressed.frame.into(), Some(compressed.dictionary));
+        }
         let key = self.key(key);
-        self.outcome.changes.push(Change::Put { map: self.map, key, value: value.into(), expires, tags });
+        self.outcome.changes.push(Change::Put { map: self.map, key, value, dictionary, expires, tags });
     }
 
     /// Applies the rules to a key that is about to change, and revokes its fill lease. Returns the new value's

@@ -27,7 +27,7 @@ pub fn reply_with_rows(command: &Command, args: &Args<'_>, mut rows: impl Iterat
     match command.id {
         CommandId::Mget => Reply::Array(rows.map(value).collect()),
         CommandId::Prefetch => Reply::Integer(rows.flatten().count() as i64),
-        CommandId::Fetch => served_fetch_reply(rows.next().flatten()),
+        CommandId::Fetch => served_fetch_reply(rows.next().flatten().map(Reply::Bulk)),
         CommandId::DmGet => olric::entries::loaded_reply(args, rows.next().flatten()).unwrap_or_else(|error| error),
         _ => value(rows.next().flatten()),
     }
@@ -75,7 +75,7 @@ pub fn check_client_command(
 /// Whether a key of the default map matches a template of `loads`, and its row is not cached or may be too old.
 #[inline]
 pub fn is_unusable_row(store: &Store, map: &[u8], key: &[u8], now: Millis, loads: &LoadedKeys) -> bool {
-    let is_cached = || store.peek(map, key, now).is_some_and(|entry| entry.string().is_some());
+    let is_cached = || store.peek(map, key, now).is_some_and(|entry| entry.string_len().is_some());
     loads.find(key).is_some_and(|template| template.usable_until() <= now || !is_cached())
 }
 
@@ -96,7 +96,7 @@ pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCal
             return Err(Declined::NeedsLoad.reply());
         }
         if command.id == CommandId::Fetch {
-            let row = call.lookup_read(key).map(|found| found.string().cloned()).transpose()?;
+            let row = call.lookup_read(key).map(|found| found.to_reply()).transpose()?;
             return Ok(served_fetch_reply(row));
         }
     }

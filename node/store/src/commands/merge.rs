@@ -75,7 +75,7 @@ fn lowest(parts: &[Reply]) -> Reply {
 }
 
 fn in_order(order: &[usize], mut parts: Vec<Reply>) -> Option<Vec<Reply>> {
-    if !parts.iter().all(|part| matches!(part, Reply::Array(_) | Reply::Bulk(_) | Reply::Nil)) {
+    if !parts.iter().all(|part| matches!(part, Reply::Array(_) | Reply::Bulk(_) | Reply::Compressed(_) | Reply::Nil)) {
         return None;
     }
     let take_last = |part: &usize| match &mut parts[*part] {

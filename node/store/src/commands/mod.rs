@@ -69,7 +69,8 @@ pub use self::{
 pub use crate::entries::Database;
 use crate::{
     clock::{Clock, Millis},
-    entries::{Change, Key, LookupHint, Store, Tags, Value},
+    compression::expansion_work,
+    entries::{Change, CompressedView, Key, LookupHint, MIN_SHARED_VALUE, Store, Tags, Value},
     resp::{Reply, ValueWriter},
     rules::Rules,
 };
@@ -96,6 +97,8 @@ pub struct Context<'a> {
     pub hint: Option<LookupHint>,
     /// Per-prefix policies, such as default TTLs and stampede protection.
     pub rules: &'a Rules,
+    /// False stores values plain, whatever their rules say.
+    pub may_compress: bool,
     /// Cluster-wide id of the client's request, for writes too. Unchanged when the command is retried.
     pub reader: u64,
     /// `None`: reads must not return changes, so no fill lease is granted. See `fill`.
@@ -158,6 +161,9 @@ pub struct CommandOutcome<'a> {
     /// Estimated nanoseconds spent on large values. Callers use the estimate to yield to other clients without reading
     /// a clock.
     pub work: usize,
+    /// Estimated nanoseconds spent on compressing values. They are not part of `work`, which limits what a client may
+    /// do, because a value can be stored plain instead.
+    pub compression_work: usize,
 }
 
 /// Runs a command on one partition and returns its reply. `args` must have passed [`command_table::lookup`].
@@ -195,7 +201,9 @@ pub fn execute<'a>(
         tags: Tags::default(),
     };
     let has_loads = !context.rules.loads().is_empty();
+    let work_before = expansion_work();
     let result = if has_loads { loaded::execute(command, handler, &mut call) } else { handler(&mut call) };
+    call.outcome.work += expansion_work().wrapping_sub(work_before);
     if command.access == Access::Write && command.keys.first > 0 && call.outcome.hits + call.outcome.misses == 0 {
         call.sample_write(command.keys.first);
     }
@@ -221,10 +229,20 @@ pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, wri
     match store.read(map, key, now).map(|entry| entry.value()) {
         Some(Value::Embedded(value)) => writer.bulk(value),
         Some(Value::Shared(value)) => writer.shared_bulk(value),
+        Some(Value::Compressed(value)) => write_compressed(value, writer),
         Some(Value::Collection(_)) => return Lookup::WrongKind,
         None => return Lookup::Miss,
     }
     Lookup::Hit
+}
+
+/// Expands a value at once only if it would have been copied anyway.
+#[inline(never)]
+fn write_compressed(value: CompressedView<'_>, writer: &mut impl ValueWriter) {
+    match (value.plain_length() < MIN_SHARED_VALUE).then(|| value.expand()).flatten() {
+        Some(plain) => writer.bulk(&plain),
+        None => writer.compressed(value.to_owned()),
+    }
 }
 
 #[cfg(test)]

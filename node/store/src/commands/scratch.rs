@@ -72,6 +72,7 @@ impl Scratch {
             max_collection: self.max_value,
             hint: None,
             rules: &self.rules,
+            may_compress: false,
             reader: 0,
             fills: None,
             samples: &Samples::default(),

@@ -75,6 +75,7 @@ impl World {
             max_collection: MAX_VALUE_BYTES,
             hint: hint.filter(|_| self.database.is_default()),
             rules: &self.rules,
+            may_compress: true,
             reader: self.reader,
             fills: Some(&self.fills),
             samples: &self.samples,
@@ -419,6 +420,7 @@ fn keys_of_one_partition_are_not_split() {
 fn reads_are_counted() {
     let mut store = Store::new(1);
     let context = Context {
+        may_compress: true,
         database: Database::default(),
         clock: Clock::default(),
         random: 0,
@@ -1039,6 +1041,7 @@ fn while_nobody_can_write_everybody_gets_the_old_value() {
     let default_map = Bytes::from_static(b"cc-relay");
     let args = borrow_args(&args);
     let context = Context {
+        may_compress: true,
         database: Database::default(),
         clock: world.clock,
         random: 1,
@@ -1064,7 +1067,7 @@ proptest::proptest! {
     {
         let mut args = vec![Bytes::from_static(command_table::all()[index].name.as_bytes())];
         args.extend(rest.into_iter().map(Bytes::from));
-        let context = Context { clock: Clock::default(), random: 0, database: Database::default(), default_map: &Bytes::new(), max_value: 1000, max_collection: 1000, hint: None, rules: &rules::NONE, reader: 0, fills: Some(&FillBudget::default()), samples: &Samples::default() };
+        let context = Context { clock: Clock::default(), random: 0, database: Database::default(), default_map: &Bytes::new(), max_value: 1000, max_collection: 1000, hint: None, rules: &rules::NONE, may_compress: true, reader: 0, fills: Some(&FillBudget::default()), samples: &Samples::default() };
         let slices = borrow_args(&args);
         let _ = (checked(&slices, &mut Store::new(0), &context), routed(&slices, 16), request::Request::Command(args.clone()).access());
     }
@@ -1231,6 +1234,7 @@ fn a_small_change_of_a_long_string_neither_copies_nor_replicates_it() {
         max_collection: 2 << 20,
         hint: None,
         rules: &rules::NONE,
+        may_compress: true,
         reader: 0,
         fills: None,
         samples: &Samples::default(),
@@ -1242,7 +1246,7 @@ fn a_small_change_of_a_long_string_neither_copies_nor_replicates_it() {
         execute(command_table::lookup(&args).unwrap(), &args, &mut store, &context, &mut outcome);
         let [change] = &outcome.changes[..] else { panic!("{line}: {:?}", outcome.changes.len()) };
         store.change(change, Version::default());
-        (change.value_len(), store.peek(b"", &b"key"[..], Millis(0)).unwrap().string().unwrap().as_ptr())
+        (change.value_len(), store.peek(b"", &b"key"[..], Millis(0)).unwrap().plain_string().unwrap().as_ptr())
     };
     let (_, address) = run("SETBIT key 10000000 1");
     for (line, bytes) in [

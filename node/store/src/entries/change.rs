@@ -4,7 +4,7 @@
 //! request was read into, so a `SET` is applied without allocating them first. An [`Op`] owns them, for snapshots, new
 //! replicas and uncommitted transactions. A [`Record`] is an `Op` with its version.
 
-use std::ops::Deref;
+use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
@@ -14,7 +14,11 @@ use super::{
     key::Key,
     tags::Tags,
 };
-use crate::{clock::Millis, version::Version};
+use crate::{
+    clock::Millis,
+    compression::{Dictionary, plain_length},
+    version::Version,
+};
 
 /// Why an entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +84,8 @@ pub enum Op {
         key: Bytes,
         /// Replaces the old value.
         value: Bytes,
+        /// If set, `value` is a frame that was compressed with this dictionary.
+        dictionary: Option<Arc<Dictionary>>,
         /// Deadline by this node's monotonic clock. None: the entry never expires.
         expires: Option<Millis>,
         /// Labels for invalidation by tag.
@@ -95,7 +101,7 @@ pub enum Op {
         /// Deadline of the whole collection, by this node's monotonic clock.
         expires: Option<Millis>,
     },
-    /// Changes a part of a long string, or only its deadline (rule W10, changes of elements).
+    /// Changes a part of a long string, or only the deadline of a string (rule W10, changes of elements).
     Patch {
         /// Name of its map.
         map: Bytes,
@@ -152,6 +158,8 @@ pub enum Change<'a> {
         key: Key<'a>,
         /// Replaces the old value.
         value: NewValue<'a>,
+        /// If set, `value` is a frame that was compressed with this dictionary.
+        dictionary: Option<Arc<Dictionary>>,
         /// Deadline by this node's monotonic clock. None: the entry never expires.
         expires: Option<Millis>,
         /// Labels for invalidation by tag.
@@ -167,7 +175,7 @@ pub enum Change<'a> {
         /// Deadline of the whole collection, by this node's monotonic clock.
         expires: Option<Millis>,
     },
-    /// Changes a part of a long string, or only its deadline (rule W10, changes of elements).
+    /// Changes a part of a long string, or only the deadline of a string (rule W10, changes of elements).
     Patch {
         /// Name of its map.
         map: &'a [u8],
@@ -229,6 +237,12 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// As [`Change::value_len`], but a compressed value counts as long as clients see it.
+    #[inline]
+    pub fn plain_len(&self) -> usize {
+        if let Self::Put { value, dictionary: Some(_), .. } = self { plain_length(value) } else { self.value_len() }
+    }
+
     /// Copies key and value, so that the read buffer can be freed. `last` caches the previous call's map name, so that
     /// consecutive changes of one map share an allocation.
     pub fn to_op(&self, last: &mut Bytes) -> Op {
@@ -239,10 +253,11 @@ impl<'a> Change<'a> {
             last.clone()
         };
         match self {
-            Self::Put { map, key, value, expires, tags } => Op::Put {
+            Self::Put { map, key, value, dictionary, expires, tags } => Op::Put {
                 map: shared(map),
                 key: copy(key),
                 value: value.to_bytes(),
+                dictionary: dictionary.clone(),
                 expires: *expires,
                 tags: tags.clone(),
             },
@@ -281,6 +296,16 @@ impl Op {
         }
     }
 
+    /// Returns the dictionary of a compressed value.
+    pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
+        if let Self::Put { dictionary, .. } = self { dictionary.as_ref() } else { None }
+    }
+
+    /// Returns the place for the dictionary of a string. `None` for any other change.
+    pub fn dictionary_mut(&mut self) -> Option<&mut Option<Arc<Dictionary>>> {
+        if let Self::Put { dictionary, .. } = self { Some(dictionary) } else { None }
+    }
+
     /// As [`Op::change`], but the store shares a long value instead of copying it. The value must not be a part of a
     /// larger buffer.
     pub fn shared_change(&self) -> Change<'_> {
@@ -294,10 +319,11 @@ impl Op {
     /// Borrows this change's data.
     pub fn change(&self) -> Change<'_> {
         match self {
-            Self::Put { map, key, value, expires, tags } => Change::Put {
+            Self::Put { map, key, value, dictionary, expires, tags } => Change::Put {
                 map,
                 key: key[..].into(),
                 value: NewValue::Borrowed(value),
+                dictionary: dictionary.clone(),
                 expires: *expires,
                 tags: tags.clone(),
             },

@@ -86,7 +86,14 @@ mod tests {
                 Op::Edit { map: map.clone(), key, edit, expires: None }
             } else {
                 let value = Bytes::from(vec![sequence as u8; if sequence % 10 == 0 { 5000 } else { 50 }]);
-                Op::Put { map: map.clone(), key, value, expires: Some(Millis(sequence)), tags: Tags::default() }
+                Op::Put {
+                    map: map.clone(),
+                    key,
+                    value,
+                    dictionary: None,
+                    expires: Some(Millis(sequence)),
+                    tags: Tags::default(),
+                }
             };
             store.apply(&op, Version { epoch: PartitionEpoch(1), sequence });
         }

@@ -42,7 +42,7 @@ pub use self::{
     change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
     defrag::DefragCursor,
     digest::RangeDigest,
-    entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
+    entry::{CompressedView, DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
     eviction::{
         Policy, Victims,
         accounting::Accounting,
@@ -79,7 +79,7 @@ use self::{
         sampler::{Access, Contents, Sampler},
     },
 };
-use crate::{clock::Millis, version::Version};
+use crate::{clock::Millis, compression::Compressed, version::Version};
 
 /// A scan resumes only at positions in which this many low bits are zero. All entries between two such positions are
 /// visited in one step; there are several only in a partition with millions of entries.
@@ -405,10 +405,10 @@ impl Store {
     /// [`NewValue::Owned`], which is shared.
     pub fn change(&mut self, change: &Change<'_>, version: Version) -> Applied {
         match change {
-            Change::Put { map, key, value, expires, tags } => {
+            Change::Put { map, key, value, dictionary, expires, tags } => {
                 let expires = expires.map_or(entry::NEVER, |at| at.0);
-                let put = Put { map, key: *key, tags, value: EntryValue::String(value.clone()), expires, version };
-                self.put(put, Written::Whole);
+                let stored = EntryValue::of_put(value.clone(), dictionary.as_ref());
+                self.put(Put { map, key: *key, tags, value: stored, expires, version }, Written::Whole);
                 if is_invalidation(map) {
                     self.invalidated.of_kind_mut(map).add(key, value, Millis(expires), version);
                 }
@@ -506,22 +506,25 @@ impl Store {
         expires: Option<Millis>,
         version: Version,
     ) -> Applied {
-        let Some((value, tags)) = self.take_long_string(map, key, |version| version == patch.base) else {
-            return Applied::NotForThisCopy;
+        let patched = if patch.bytes.is_empty() {
+            let entry = self.find(map, key).and_then(|(_, location)| self.table.at(location?));
+            let entry = entry.filter(|it| it.version() == patch.base && !matches!(it.value(), Value::Collection(_)));
+            entry.map(|entry| (entry.clone_value(), Tags::from_bytes(entry.tags())))
+        } else {
+            // This copies the value only if a reply or the log still shares it.
+            let patch_in = |value: Bytes| overwritten(value.into(), patch.offset, &patch.bytes);
+            let taken = self.take_long_string(map, key, |version| version == patch.base);
+            taken.map(|(value, tags)| (EntryValue::String(patch_in(value).into()), tags))
         };
-        // This copies the value only if a reply or the log still shares it.
-        let value = if patch.bytes.is_empty() { value } else { overwritten(value.into(), patch.offset, &patch.bytes) };
+        let Some((value, tags)) = patched else { return Applied::NotForThisCopy };
         let expires = expires.map_or(entry::NEVER, |at| at.0);
-        self.put(
-            Put { map, key, tags: &tags, value: EntryValue::String(value.into()), expires, version },
-            Written::Part,
-        );
+        self.put(Put { map, key, tags: &tags, value, expires, version }, Written::Part);
         Applied::Whole
     }
 
     /// Returns the length of a string, even if it has expired or was invalidated. 0 for a collection or a missing key.
     pub fn string_len(&self, map: &[u8], key: &[u8]) -> usize {
-        self.stored(map, key).and_then(|entry| entry.view(Millis(0))?.string()).map_or(0, <[u8]>::len)
+        self.stored(map, key).and_then(|entry| entry.view(Millis(0))?.string_len()).unwrap_or(0)
     }
 
     /// Returns the version of an entry, even if it has expired or was invalidated.
@@ -545,16 +548,20 @@ impl Store {
         let map = self.maps.name(entry.map()).clone();
         let key = Bytes::copy_from_slice(entry.key());
         let expires = entry.deadline();
-        let value = match entry.value() {
-            Value::Embedded(value) => Bytes::copy_from_slice(value),
-            Value::Shared(value) => value.clone(),
+        let (value, dictionary) = match entry.value() {
+            Value::Embedded(value) => (Bytes::copy_from_slice(value), None),
+            Value::Shared(value) => (value.clone(), None),
+            Value::Compressed(value) => {
+                let Compressed { frame, dictionary } = value.to_owned();
+                (frame, Some(dictionary))
+            }
             Value::Collection(collection) => {
                 let edit = CollectionEdit { kind: collection.kind(), base: None, elements: collection.to_packed() };
                 return Record { version, op: Op::Edit { map, key, edit, expires } };
             }
         };
         let tags = Tags::from_bytes(entry.tags());
-        Record { version, op: Op::Put { map, key, value, expires, tags } }
+        Record { version, op: Op::Put { map, key, value, dictionary, expires, tags } }
     }
 
     /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the `listed` ones of

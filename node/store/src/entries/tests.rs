@@ -27,6 +27,7 @@ fn put(map: &str, key: &str, value: &str, expires: Option<u64>) -> Op {
         map: bytes(map),
         key: bytes(key),
         value: bytes(value),
+        dictionary: None,
         expires: expires.map(Millis),
         tags: Tags::default(),
     }
@@ -179,7 +180,7 @@ proptest! {
         // The digest changes if an entry is added, is removed, has another version, or gains or loses a TTL.
         for record in &records {
             let Op::Put { map, key, value, expires, .. } = &record.op else { panic!("{record:?}") };
-            let changed = Op::Put { map: map.clone(), key: key.clone(), value: value.clone(), expires: expires.xor(Some(Millis(9))), tags: Tags::default() };
+            let changed = Op::Put { map: map.clone(), key: key.clone(), value: value.clone(), dictionary: None, expires: expires.xor(Some(Millis(9))), tags: Tags::default() };
             let later = Version { sequence: record.version.sequence + 1, ..record.version };
             let gone = Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
             for (op, version) in [(&gone, record.version), (&record.op, later), (&changed, record.version)] {
@@ -559,7 +560,10 @@ fn values_keep_no_read_buffer_alive() {
     let mut store = Store::new(2);
     let buffer = Bytes::from(vec![b'x'; 1 << 16]);
     let value = buffer.slice(..4);
-    store.apply(&Op::Put { map: bytes("m"), key: bytes("k"), value, expires: None, tags: Tags::default() }, version(0));
+    store.apply(
+        &Op::Put { map: bytes("m"), key: bytes("k"), value, dictionary: None, expires: None, tags: Tags::default() },
+        version(0),
+    );
     assert!(buffer.is_unique());
 }
 
@@ -671,7 +675,7 @@ fn with_volatile_lru_keys_without_a_deadline_go_last() {
         let key = Bytes::copy_from_slice(&number.to_be_bytes());
         let expires = (number >= 400).then_some(Millis(1000));
         store.apply(
-            &Op::Put { map: bytes("m"), key, value: bytes("v"), expires, tags: Tags::default() },
+            &Op::Put { map: bytes("m"), key, value: bytes("v"), dictionary: None, expires, tags: Tags::default() },
             Version::default(),
         );
     }

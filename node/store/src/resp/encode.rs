@@ -8,8 +8,12 @@ use bytes::{Bytes, BytesMut};
 use super::{
     Error, Reply,
     listing::{Listing, Shape},
+    reply::DAMAGED_VALUE,
 };
-use crate::entries::{MIN_SHARED_VALUE, collection::Measure};
+use crate::{
+    compression::Compressed,
+    entries::{MIN_SHARED_VALUE, collection::Measure},
+};
 
 /// Longest line with a number, such as `$5\r\n`: the type, a sign, 19 digits and the line's end, rounded up.
 const LONGEST_HEADER: usize = 24;
@@ -28,6 +32,24 @@ pub trait Sink {
     fn put_items(&mut self, mut items: ItemEncoder) {
         while items.write_page(self) {}
     }
+    /// Appends a whole bulk string. A sink may expand it later.
+    fn put_compressed(&mut self, value: &Compressed) {
+        put_expanded(value, self);
+    }
+}
+
+/// Writes a compressed value as a bulk string, or an error of the same size, which may have been announced already.
+pub(super) fn put_expanded(value: &Compressed, out: &mut (impl Sink + ?Sized)) {
+    let padding = string_size(value.plain_length()).saturating_sub("-\r\n".len() + DAMAGED_VALUE.len());
+    match value.dictionary.expand(&value.frame) {
+        Some(plain) => out.put_string(&plain),
+        None => line(b'-', &(DAMAGED_VALUE.to_owned() + &" ".repeat(padding)), out),
+    }
+}
+
+/// Returns the encoded size of a bulk string with this length.
+pub(super) fn string_size(length: usize) -> usize {
+    "$\r\n\r\n".len() + (length as u32 | 1).ilog10() as usize + 1 + length
 }
 
 impl Sink for BytesMut {
@@ -144,8 +166,7 @@ impl Sink for ByteCounter {
     }
 
     fn put_string(&mut self, string: &[u8]) {
-        let digits = (string.len() as u32 | 1).ilog10() as usize + 1;
-        self.0 += "$\r\n\r\n".len() + digits + string.len();
+        self.0 += string_size(string.len());
     }
 
     fn put_value(&mut self, value: &Bytes) {
@@ -192,6 +213,8 @@ pub trait ValueWriter {
     fn bulk(&mut self, value: &[u8]);
     /// Adds a bulk string that may be shared.
     fn shared_bulk(&mut self, value: &Bytes);
+    /// Adds a bulk string that may be expanded later.
+    fn compressed(&mut self, value: Compressed);
     /// Adds the reply for a key that doesn't exist.
     fn nil(&mut self);
     /// Adds the item of a list for a key that holds a collection.
@@ -226,6 +249,10 @@ impl ValueWriter for ReplyWriter<'_> {
         self.sink.put(b"\r\n");
     }
 
+    fn compressed(&mut self, value: Compressed) {
+        self.sink.put_compressed(&value);
+    }
+
     #[inline]
     fn nil(&mut self) {
         self.sink.put(if self.protocol == Protocol::Resp3 { b"_\r\n" } else { b"$-1\r\n" });
@@ -247,6 +274,10 @@ impl ValueWriter for Reply {
 
     fn shared_bulk(&mut self, value: &Bytes) {
         self.add_value(Self::Bulk(value.clone()));
+    }
+
+    fn compressed(&mut self, value: Compressed) {
+        self.add_value(Self::Compressed(Box::new(value)));
     }
 
     fn nil(&mut self) {
@@ -288,6 +319,7 @@ impl Reply {
 
     fn size_of_other(&self) -> usize {
         match self {
+            Self::Compressed(value) => value.plain_length() + 16,
             Self::Verbatim(text) => text.len() + 20,
             Self::Status(text) => text.len() + 3,
             Self::Error(error) => error.size_hint() + 3,
@@ -317,6 +349,7 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
             out.put_value(value);
             out.put(b"\r\n");
         }
+        Reply::Compressed(value) => out.put_compressed(value),
         Reply::Verbatim(text) if dialect == Dialect::Resp2 => out.put_string(text.as_bytes()),
         Reply::Verbatim(text) => {
             header(b'=', text.len() as i64 + 4, out);

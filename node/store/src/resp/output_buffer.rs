@@ -2,14 +2,18 @@
 //!
 //! Short values are copied into one buffer, so that most replies need a single write. Long values are shared with the
 //! store. While the backlog is large, every value that the store can share is shared. The elements of a large
-//! collection are encoded only when they reach the front of the buffer.
+//! collection are encoded only when they reach the front of the buffer, and a long compressed value is expanded only
+//! then.
 
 use std::{collections::VecDeque, io::IoSlice, ops::RangeInclusive};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{Sink, encode::ItemEncoder};
-use crate::entries::MIN_SHARED_VALUE;
+use super::{
+    Sink,
+    encode::{ItemEncoder, put_expanded, string_size},
+};
+use crate::{compression::Compressed, entries::MIN_SHARED_VALUE};
 
 /// Values of this size and above are not copied.
 const MIN_SHARED_BYTES: usize = 16 << 10;
@@ -23,7 +27,8 @@ const CAPACITY: RangeInclusive<usize> = KEPT_BYTES..=(64 << 10);
 /// Replies in the order in which they go out.
 #[derive(Debug, Default)]
 pub struct OutputBuffer {
-    /// The segments that are sent before `tail`. The first segment is always encoded, and no encoded segment is empty.
+    /// The segments that are sent before `tail`. No encoded segment is empty. The first segment is encoded, except
+    /// that a peer's value stays compressed until the peer fetches it.
     queue: VecDeque<Segment>,
     queued: usize,
     tail: BytesMut,
@@ -44,6 +49,7 @@ enum Segment {
         /// Bytes by which the shared pages exceed the reply, such as the values of a hash in the reply to `HKEYS`.
         surplus: usize,
     },
+    Compressed(Compressed),
 }
 
 impl Segment {
@@ -87,6 +93,7 @@ impl OutputBuffer {
 
     /// Removes up to `max` bytes from the front, without copying them. Stops at the end of a contiguous segment.
     pub fn take_chunk(&mut self, max: usize) -> Bytes {
+        self.expand_front();
         self.record_read(max.min(self.chunk().len()));
         let Some(Segment::Encoded(first)) = self.queue.front_mut() else {
             return self.tail.split_to(max.min(self.tail.len())).freeze();
@@ -113,6 +120,28 @@ impl OutputBuffer {
             }
             if !encoded.is_empty() {
                 self.queue.push_front(Segment::Encoded(encoded.freeze()));
+            }
+        }
+        if !self.is_for_peer {
+            self.expand_front();
+        }
+    }
+
+    /// Expands the values at the front, enough of them for one write.
+    fn expand_front(&mut self) {
+        if !matches!(self.queue.front(), Some(Segment::Compressed(_))) {
+            return;
+        }
+        let mut ready = 0;
+        for segment in &mut self.queue {
+            if let Segment::Compressed(value) = segment {
+                let mut encoded = BytesMut::new();
+                put_expanded(value, &mut encoded);
+                *segment = Segment::Encoded(encoded.freeze());
+            }
+            ready += segment.encoded().map_or(MUCH, <[u8]>::len);
+            if ready >= MUCH {
+                break;
             }
         }
     }
@@ -145,7 +174,12 @@ impl OutputBuffer {
 
     /// All bytes in one piece.
     pub fn into_bytes(mut self) -> Bytes {
-        if self.queue.is_empty() { self.tail.freeze() } else { self.copy_to_bytes(self.remaining()) }
+        if self.queue.is_empty() {
+            return self.tail.freeze();
+        }
+        let mut all = BytesMut::with_capacity(self.remaining());
+        self.move_to(&mut all);
+        all.freeze()
     }
 }
 
@@ -174,6 +208,14 @@ impl Sink for OutputBuffer {
             self.push(size, Segment::Items { items: Box::new(items), surplus });
         } else {
             self.tail().put_items(items);
+        }
+    }
+
+    fn put_compressed(&mut self, value: &Compressed) {
+        if self.shares(value.plain_length()) {
+            self.push(string_size(value.plain_length()), Segment::Compressed(value.clone()));
+        } else {
+            put_expanded(value, self.tail());
         }
     }
 }

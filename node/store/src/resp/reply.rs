@@ -8,6 +8,10 @@ use super::{
     error::{Declined, Error, Obstacle},
     listing::{Listing, Shape},
 };
+use crate::compression::Compressed;
+
+/// The error for a compressed value that can't be expanded. Only a faulty node could have sent such a value.
+pub(crate) const DAMAGED_VALUE: &str = "ERR the stored value is damaged; delete the key";
 
 /// A reply. Types that only RESP3 has are written as the nearest RESP2 type to older clients.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +26,9 @@ pub enum Reply {
     Integer(i64),
     /// A bulk string, such as a value.
     Bulk(Bytes),
+    /// A bulk string that is expanded only when it is written, so that a reply takes little memory until the client
+    /// reads it. Code that inspects a stored value in a reply calls [`Reply::expanded`] first.
+    Compressed(Box<Compressed>),
     /// Human-readable text, such as `INFO`: `=` with the format `txt` in RESP3, a bulk string in RESP2.
     Verbatim(String),
     /// No value: `$-1` in RESP2, `_` in RESP3.
@@ -171,6 +178,13 @@ impl Reply {
             Self::Listing(listing) => listing.elements.length(),
             _ => 0,
         }
+    }
+
+    /// Turns [`Reply::Compressed`] into [`Reply::Bulk`], and leaves any other reply as it is.
+    #[must_use]
+    pub fn expanded(self) -> Self {
+        let Self::Compressed(value) = self else { return self };
+        value.expand().map_or_else(|| Self::error(DAMAGED_VALUE), Self::Bulk)
     }
 
     /// For callers that pass an error on with `?`.

@@ -71,6 +71,11 @@ impl Cgroup {
     pub fn start(&self, settings: &Settings) -> Process {
         Process::start_with(self.node().env("MIZUYA_CPUS", "2"), settings)
     }
+
+    /// Starts a node in this cgroup with so many connection threads, however many cores the machine has.
+    pub fn start_with_threads(&self, settings: &Settings, threads: usize) -> Process {
+        Process::start_with(self.node().args(["--threads", &threads.to_string()]), settings)
+    }
 }
 
 impl Drop for Cgroup {

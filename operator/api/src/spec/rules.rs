@@ -52,6 +52,11 @@ pub struct KeyRule {
     /// When these entries are evicted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eviction: Option<RuleEviction>,
+    /// Stores strings of 64 bytes to 256Ki compressed, with a dictionary that the cache trains by itself. JSON and HTML
+    /// take less than half of the memory; clients notice nothing. A change applies to values that are written from then
+    /// on. At most 16 rules can have it. `status.statistics.compression` shows the ratio.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
     /// Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to
     /// introduce a cache. If unset, all keys are cached.
     #[serde(skip_serializing_if = "Option::is_none")]

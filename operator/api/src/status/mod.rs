@@ -240,8 +240,21 @@ pub struct Statistics {
     /// `compareOneIn` has caused a comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accuracy: Option<Accuracy>,
+    /// What each rule with `compress` saves. A rule without entries is left out.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub compression: Vec<CompressionRatio>,
     /// When these statistics were collected.
     pub at: Time,
+}
+
+/// What compression saves under one prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CompressionRatio {
+    /// The rule's prefix.
+    pub prefix: String,
+    /// How many times more memory the rule's entries would take without compression, such as `2.6`.
+    pub ratio: String,
 }
 
 /// Comparisons of cached values with their source since the nodes started.

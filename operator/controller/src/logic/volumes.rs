@@ -9,6 +9,7 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
     jiff::Timestamp,
 };
+use mizuya_settings::memory::entries_budget;
 
 use super::{
     children::{pod_size::memory_limit, pod_template::DATA_VOLUME},
@@ -22,8 +23,6 @@ use crate::crd::CacheClusterSpec;
 const TIMES_MEMORY: u64 = 3;
 /// Minimum default volume size.
 const MIN_GIB: u64 = 1;
-/// Default share of the memory limit for entries, used if `memory.maxMemory` is unset.
-const ENTRIES_PERCENT: u64 = 70;
 /// Space reserved for the topology file and file system overhead.
 const RESERVE: u64 = 64 << 20;
 
@@ -110,7 +109,7 @@ pub fn size_for_memory(spec: &CacheClusterSpec) -> Quantity {
 /// claims were created. Returns `None` if all are large enough.
 pub fn too_small(spec: &CacheClusterSpec, claims: &[Claim]) -> Option<TooSmall> {
     let limit = quantity::bytes(&memory_limit(spec))?;
-    let entries = spec.memory.max_memory.as_ref().and_then(quantity::bytes).unwrap_or(limit / 100 * ENTRIES_PERCENT);
+    let entries = entries_budget(limit, spec.memory.max_memory.as_ref().and_then(quantity::bytes));
     let given = spec.storage.as_ref().and_then(|storage| storage.size.clone());
     let given_bytes = given.as_ref().and_then(quantity::bytes).unwrap_or_default();
     let needs = entries.saturating_mul(2).saturating_add(RESERVE).max(given_bytes);

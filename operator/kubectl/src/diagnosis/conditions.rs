@@ -31,7 +31,8 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
             // `problems` reports all other causes.
             Ok(reason) if kind == "LoadsReady" && reason != Reason::NotReading => continue,
             Ok(Reason::Stopped) if kind == "Resilient" => continue,
-            Ok(Reason::SingleNode | Reason::Stopped) => Severity::Note,
+            Ok(Reason::SingleCopy) if kind == "ZoneResilient" => continue,
+            Ok(Reason::SingleNode | Reason::SingleCopy | Reason::Stopped) => Severity::Note,
             Ok(Reason::QuorumWarning) if snapshot.cache.spec.replicas == 1 => Severity::Note,
             _ => severity,
         };
@@ -164,9 +165,7 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
             "fix the pod and network errors first. To log membership changes: {}",
             patch(r#"{"logging":{"level":"debug"}}"#)
         ),
-        Reason::PartitionsLost | Reason::QuorumWarning if spec.replication.factor == 1 && has_peers => {
-            patch(r#"{"replication":{"factor":2}}"#)
-        }
+        Reason::PartitionsLost if spec.replication.factor == 1 && has_peers => patch(r#"{"replication":{"factor":2}}"#),
         Reason::Paused => patch(r#"{"paused":false}"#),
         Reason::Stopped => {
             let replicas = if spec.mode == Mode::Ha { spec.replication.factor.max(3) } else { 1 };

@@ -5,11 +5,13 @@
 //! | [`conditions`] | status conditions, node problems | refused specs, network faults, missing quorum or copies |
 //! | [`pods`] | pods and their events | pods that don't start, or were killed |
 //! | [`counters`] | the nodes' statistics | refused values, error replies, evictions, memory pressure |
+//! | [`compression`] | the ratios of rules | compression that doesn't pay |
 //! | [`tls`] | the names in the clients' certificate | a certificate for the wrong name |
 //! | [`keys`] | `ACTIVITY` | the causes of misses, useless prefixes, hot and big keys, slow commands |
 //!
 //! Only the findings of [`keys`] contain key names.
 
+mod compression;
 mod conditions;
 mod counters;
 pub(crate) mod finding;
@@ -28,6 +30,7 @@ pub(crate) fn diagnose(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
     let mut of_operator = conditions::findings(now);
     of_operator.retain(|new| findings.iter().all(|known| known.code != new.code));
     findings.extend(of_operator);
+    findings.extend(compression::findings(now));
     findings.extend(tls::findings(now));
     findings.extend(counters::findings(now, earlier));
     finding::prioritize(findings)

@@ -136,10 +136,15 @@ fn faults_on_kubernetes_are_named_with_their_fix() {
         (
             json!({
                 "/cache/spec/replication/factor": 1,
-                "/cache/status/conditions": [condition("Resilient", "False", "QuorumWarning", "one copy")],
+                "/cache/status/conditions": [condition("Resilient", "False", "SingleCopy", "one copy")],
             }),
-            ["Warning QuorumWarning", r#""factor":2"#],
+            ["Note SingleCopy", "one copy"],
         ),
+        (
+            json!({ "/stats/compression": [{ "prefix": "image:", "bytes": 1 << 24, "writtenBytes": 1 << 25 }] }),
+            ["Note CompressionIneffective [\"image:\"]", "remove compress"],
+        ),
+        (json!({ "/stats/compression": [{ "isAtLimit": true }] }), ["Warning DictionariesFull", "TTL"]),
         (
             json!({ "/cache/status/internal": { "sizing": { "recommendedReplicas": 5, "observedReplicas": 3 } } }),
             ["Warning TooFewNodes", "scale cc/shop --replicas 5"],

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mizuya_settings::{MapSettings, Settings};
+use mizuya_settings::{KeyRule, MapSettings, Settings};
 use mizuya_testkit::{Cluster, Redis};
 
 use crate::{
@@ -38,6 +38,22 @@ fn large_and_unusual_values_migrate_in_and_out_unchanged() {
     for mut client in [cluster.client(1), back.client()] {
         client.expect(&[("PFCOUNT visitors", ":3")]);
     }
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn compressed_values_migrate_in_and_out_unchanged() {
+    let redis = Redis::start();
+    let maps =
+        vec![MapSettings { rules: vec![KeyRule { compress: true, ..KeyRule::default() }], ..Default::default() }];
+    let cluster = Cluster::new(2).with(move |settings| Settings { maps: maps.clone(), ..settings }).started();
+    let value = |n: usize| format!("id:{n},").repeat(if n.is_multiple_of(1000) { 20_000 } else { 50 });
+    repeat(&mut redis.client(), 10_000, |n| format!("SET row:{n} {} EX 9000", value(n)));
+    Migration::start(redis.address(), cluster.client_address(1), &[]).finish();
+    assert!(cluster.status(1).compression[0].ratio() > Some(2.0));
+    let back = Redis::start();
+    Migration::start(cluster.client_address(2), back.address(), &[]).finish();
+    assert_equal(redis.address(), back.address());
 }
 
 mod with_redis_8 {

@@ -33,7 +33,14 @@ fn header(node: &Node) -> Header {
 
 fn entry(key: &str, bytes: usize, expires: Option<Millis>) -> Record {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    let op = Op::Put { map: "map".into(), key, value: vec![0; bytes].into(), expires, tags: Tags::default() };
+    let op = Op::Put {
+        map: "map".into(),
+        key,
+        value: vec![0; bytes].into(),
+        dictionary: None,
+        expires,
+        tags: Tags::default(),
+    };
     Record { version: Version::default(), op }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use mizuya_store::{
     clock::Millis,
+    compression::RuleId,
     entries::statistics::miniatures::{Counts, Scale},
     partition::Partition,
     version::{PartitionEpoch, Version},
@@ -23,7 +24,7 @@ use wire::message::Kind;
 pub use self::topology::{topology_in, topology_out};
 use super::{
     forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
-    message::{Hello, MemberReport, Message, Refusal, Relayed},
+    message::{Hello, MemberReport, Message, Refusal, Relayed, UserData},
     replication::{Appends, Confirms},
 };
 use crate::{
@@ -91,6 +92,10 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
             Kind::Appends(wire::Appends { sent: sent.0, encoded, long_data })
         }
         Message::Chunk(chunk) => Kind::Chunk(records::chunk_out(chunk, now)),
+        Message::Dictionary { rule, content } => {
+            Kind::Dictionary(wire::Dictionary { rule: rule.0, content: content.0 })
+        }
+        Message::DictionaryUnknown => Kind::DictionaryUnknown(wire::DictionaryUnknown {}),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
         Message::Usage { partition, buckets } => Kind::Usage(records::usage_out(partition, buckets)),
         Message::Hits { partition, positions } => Kind::Hits(wire::Hits { partition: partition.0.into(), positions }),
@@ -166,6 +171,10 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             Message::Appends(Appends { sent: Millis(sent), encoded, long_data })
         }
         Kind::Chunk(chunk) => Message::Chunk(records::chunk_in(chunk, now)?),
+        Kind::Dictionary(wire::Dictionary { rule, content }) => {
+            Message::Dictionary { rule: RuleId(rule), content: UserData(content) }
+        }
+        Kind::DictionaryUnknown(wire::DictionaryUnknown {}) => Message::DictionaryUnknown,
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
         Kind::Usage(usage) => records::usage_in(usage)?,
         Kind::Hits(hits) => Message::Hits { partition: partition_in(hits.partition)?, positions: hits.positions },

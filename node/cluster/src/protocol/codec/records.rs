@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
+    compression::DictionaryId,
     entries::{
         BucketUsage, Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags,
         collection::Kind as CollectionKind,
@@ -21,7 +22,8 @@ use crate::protocol::message::{Chunk, Digests, Forwarded, Message};
 fn op_out(op: Op, now: Millis) -> wire::Op {
     use wire::op::Kind;
     let kind = match op {
-        Op::Put { map, key, value, expires, tags } => {
+        Op::Put { map, key, value, dictionary, expires, tags } => {
+            debug_assert!(dictionary.is_none(), "rule D2: a chunk leaves with {dictionary:?} in place of its id");
             let (left_ms, ended_ms) = deadline_out(expires, now);
             let tags = Bytes::copy_from_slice(tags.as_bytes());
             Kind::Put(wire::Put { map, key, value, left_ms, ended_ms, tags })
@@ -62,7 +64,8 @@ fn op_in(op: wire::Op, now: Millis) -> Result<Op, Malformed> {
     use wire::op::Kind;
     Ok(match need(op.kind, "op")? {
         Kind::Put(wire::Put { map, key, value, left_ms, ended_ms, tags }) => {
-            Op::Put { map, key, value, expires: deadline_in(left_ms, ended_ms, now), tags: Tags::from_bytes(&tags) }
+            let expires = deadline_in(left_ms, ended_ms, now);
+            Op::Put { map, key, value, dictionary: None, expires, tags: Tags::from_bytes(&tags) }
         }
         Kind::Edit(wire::Edit { map, key, kind, base, elements, left_ms, ended_ms }) => {
             let number = u8::try_from(kind).ok().and_then(CollectionKind::from_number);
@@ -123,11 +126,15 @@ pub(super) fn chunk_out(chunk: Chunk, now: Millis) -> wire::Chunk {
         from: chunk.from,
         next: chunk.next,
         entries: records_out(chunk.entries, now),
+        dictionaries: chunk.dictionaries.iter().map(|id| id.0).collect(),
         piece: chunk.piece.map(|Piece { from, next, length }| wire::Piece { from, next, length }),
     }
 }
 
 pub(super) fn chunk_in(chunk: wire::Chunk, now: Millis) -> Result<Chunk, Malformed> {
+    if ![0, chunk.entries.len()].contains(&chunk.dictionaries.len()) {
+        return Err(Malformed::Range("dictionaries", chunk.dictionaries.len() as u64));
+    }
     Ok(Chunk {
         partition: partition_in(chunk.partition)?,
         epoch: PartitionEpoch(chunk.epoch),
@@ -136,6 +143,7 @@ pub(super) fn chunk_in(chunk: wire::Chunk, now: Millis) -> Result<Chunk, Malform
         from: chunk.from,
         next: chunk.next,
         entries: records_in(chunk.entries, now)?,
+        dictionaries: chunk.dictionaries.into_iter().map(DictionaryId).collect(),
         piece: chunk.piece.map(|wire::Piece { from, next, length }| Piece { from, next, length }),
     })
 }

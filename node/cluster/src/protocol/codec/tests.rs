@@ -7,6 +7,7 @@ use mizuya_store::{
             AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey,
         },
     },
+    compression::{Dictionaries, Dictionary, DictionaryId},
     entries::{BucketUsage, Cause, Op, Piece, RangeDigest, Record, Tags, statistics::miniatures::Counts},
 };
 use mizuya_wire::admin::Totals;
@@ -117,6 +118,7 @@ fn op() -> impl Strategy<Value = Op> {
             map,
             key,
             value,
+            dictionary: None,
             tags: Tags::new(if left.is_some() { &[b"user:7", b""] } else { &[] }),
             expires: left.map(|left| Millis(NOW.0 + left)),
         }),
@@ -307,7 +309,19 @@ fn data() -> impl Strategy<Value = Message> {
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
             |((partition, epoch, at), entries, (from, next))| {
                 let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next), length: from });
-                Message::Chunk(Chunk { partition, epoch, at, window_start: at, from, next, entries, piece })
+                let dictionaries =
+                    entries.iter().map(|record: &Record| DictionaryId(record.version.sequence)).collect();
+                Message::Chunk(Chunk {
+                    partition,
+                    epoch,
+                    at,
+                    window_start: at,
+                    from,
+                    next,
+                    entries,
+                    dictionaries,
+                    piece,
+                })
             }
         ),
         (numbers(), any::<u64>(), vec(any::<(Option<u64>, u64)>(), 0..4)).prop_map(
@@ -449,6 +463,7 @@ fn put(expires: Option<Millis>) -> Message {
     let key = Bytes::from_static(b"k");
     Message::Chunk(Chunk {
         piece: None,
+        dictionaries: Vec::new(),
         partition: Partition(0),
         epoch: PartitionEpoch(1),
         at: Version::default(),
@@ -457,7 +472,14 @@ fn put(expires: Option<Millis>) -> Message {
         next: None,
         entries: vec![Record {
             version: Version::default(),
-            op: Op::Put { map: key.clone(), key: key.clone(), value: key, expires, tags: Tags::default() },
+            op: Op::Put {
+                map: key.clone(),
+                key: key.clone(),
+                value: key,
+                dictionary: None,
+                expires,
+                tags: Tags::default(),
+            },
         }],
     })
 }
@@ -501,4 +523,19 @@ fn values_are_shared_not_copied() {
     };
     let Some(Kind::Forward(sent)) = to_wire(Message::Forward(forward), NOW).kind else { panic!("a forward") };
     assert_eq!(sent.args[0].as_ptr(), address);
+}
+
+#[test]
+fn a_chunk_is_complete_only_with_its_dictionaries() {
+    let dictionary = Arc::new(Dictionary::new(RuleId(1), b"a fragment of a value").unwrap());
+    let Message::Chunk(mut chunk) = put(None) else { panic!("no chunk") };
+    chunk.entries.push(chunk.entries[0].clone());
+    *chunk.entries[1].op.dictionary_mut().unwrap() = Some(dictionary.clone());
+    let mut sent = chunk.clone();
+    assert_eq!(sent.detach_dictionaries(), std::slice::from_ref(&dictionary));
+    let Ok(Some(Message::Chunk(received))) = from_wire(to_wire(Message::Chunk(sent), NOW), NOW) else { panic!("lost") };
+    let known = Dictionaries::default();
+    assert_eq!(received.clone().with_dictionaries(&known), None);
+    known.add(dictionary);
+    assert_eq!(received.with_dictionaries(&known), Some(chunk));
 }

@@ -1,14 +1,17 @@
 //! Live changes of many partitions, from their primary to a replica.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
+    compression::{Dictionary, DictionaryId, RuleId},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
 
 use super::{
-    record::{RecordReader, VersionedChange},
+    record::{FindDictionary, RecordReader, VersionedChange},
     varint::{Malformed, Reader, flag, put_number},
 };
 
@@ -60,20 +63,22 @@ pub struct Appends {
 
 impl Appends {
     /// Begins to decode. Deadlines are converted to the clock that shows `now`.
-    pub fn reader(&self, now: Millis) -> AppendsReader<'_> {
+    pub fn reader<'a>(&'a self, now: Millis, find_dictionary: FindDictionary<'a>) -> AppendsReader<'a> {
         let records = RecordReader {
             input: Reader(&self.encoded),
             encoded: &self.encoded,
             long_data: self.long_data.iter(),
             sent: self.sent,
             received: now,
+            find_dictionary,
         };
         AppendsReader { records, epoch: 0 }
     }
 
-    /// Decodes the whole message, with an allocation for each append. For tests and traces.
+    /// Decodes the whole message, with an allocation for each append. For tests and traces: a compressed value gets
+    /// a placeholder for its dictionary.
     pub fn decode(&self, now: Millis) -> Result<Vec<(Append, Vec<VersionedChange<'_>>)>, Malformed> {
-        let mut reader = self.reader(now);
+        let mut reader = self.reader(now, &|DictionaryId(id)| Dictionary::new(RuleId(id), &[]).map(Arc::new));
         let mut appends = Vec::new();
         while !reader.is_at_end() {
             let mut changes = Vec::new();

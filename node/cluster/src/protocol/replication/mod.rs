@@ -12,7 +12,7 @@
 //!   watermark ^ previous sequence, read barrier, (digest), (read grant's topology ^ epoch, its sequence ^ previous
 //!   sequence), number of records, the records.
 //! - **Record:** kind and flags, epoch ^ epoch of the record before, (deadline), (map), (key), the fields of its kind,
-//!   (data).
+//!   (data). A compressed value names its dictionary by its id.
 //! - **Confirmation:** flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, number, version's
 //!   epoch ^ epoch, version's sequence, read barrier, needed piece, (needed position).
 //!
@@ -32,6 +32,6 @@ mod varint;
 pub use self::{
     appends::{Append, Appends, AppendsReader, AppendsWriter, ReadGrant},
     confirms::{Confirm, Confirms, ConfirmsWriter},
-    record::{LONG_DATA, VersionedChange, write_record},
+    record::{FindDictionary, LONG_DATA, VersionedChange, write_record},
     varint::Malformed,
 };

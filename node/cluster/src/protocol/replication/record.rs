@@ -1,9 +1,12 @@
 //! One change, as the log stores it and a replica receives it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
+    compression::{Dictionary, DictionaryId},
     entries::{Cause, Change, CollectionEdit, NewValue, StringPatch, Tags, collection::Kind},
     version::{PartitionEpoch, Version},
 };
@@ -27,6 +30,10 @@ const HAS_DEADLINE: u8 = 1 << 3;
 const HAS_LONG_DATA: u8 = 1 << 4;
 const HAS_TAGS: u8 = 1 << 5;
 const HAS_BASE: u8 = 1 << 6;
+const HAS_DICTIONARY: u8 = 1 << 7;
+
+/// Finds a dictionary by its id.
+pub type FindDictionary<'a> = &'a dyn Fn(DictionaryId) -> Option<Arc<Dictionary>>;
 
 /// A decoded record. It borrows from its message, and its deadlines refer to the receiver's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,10 +56,13 @@ pub fn write_record(out: &mut Vec<u8>, previous: Version, version: Version, chan
         }
     };
     let data: &Bytes = match change {
-        Change::Put { map, key, value, expires, tags } => {
+        Change::Put { map, key, value, dictionary, expires, tags } => {
             let tags = tags.as_bytes();
-            begin(PUT | flag(HAS_TAGS, !tags.is_empty()), *expires);
+            begin(PUT | flag(HAS_TAGS, !tags.is_empty()) | flag(HAS_DICTIONARY, dictionary.is_some()), *expires);
             put_entry_name(out, map, key);
+            if let Some(dictionary) = dictionary {
+                put_number(out, dictionary.id().0);
+            }
             if !tags.is_empty() {
                 put_bytes(out, tags);
             }
@@ -125,13 +135,14 @@ pub(super) struct RecordReader<'a> {
     pub(super) sent: Millis,
     /// This member's clock when it received the message.
     pub(super) received: Millis,
+    pub(super) find_dictionary: FindDictionary<'a>,
 }
 
 impl<'a> RecordReader<'a> {
     /// Reads the change that follows the version `previous`.
     #[inline]
     pub(super) fn read(&mut self, previous: Version) -> Result<VersionedChange<'a>, Malformed> {
-        let flags = self.input.flags(KIND | HAS_DEADLINE | HAS_LONG_DATA | HAS_TAGS | HAS_BASE)?;
+        let flags = self.input.byte()?;
         let version = Version {
             epoch: PartitionEpoch(previous.epoch.0 ^ self.input.number()?),
             sequence: previous.sequence.checked_add(1).ok_or(Malformed::Range("sequence"))?,
@@ -146,10 +157,11 @@ impl<'a> RecordReader<'a> {
         let key = self.input.bytes()?.into();
         let change = match kind {
             PUT => {
+                let dictionary = if flags & HAS_DICTIONARY == 0 { None } else { self.dictionary()? };
                 let tags = if flags & HAS_TAGS == 0 { Tags::default() } else { Tags::from_bytes(self.input.bytes()?) };
                 // Borrowed even if it is long: the store must not keep a whole frame alive.
                 let value: &[u8] = if flags & HAS_LONG_DATA == 0 { self.input.bytes()? } else { self.next_long()? };
-                Change::Put { map, key, value: NewValue::Borrowed(value), expires, tags }
+                Change::Put { map, key, value: NewValue::Borrowed(value), dictionary, expires, tags }
             }
             EDIT => Change::Edit { map, key, edit: self.edit(flags, version)?, expires },
             PATCH => Change::Patch { map, key, patch: self.patch(flags, version)?, expires },
@@ -158,6 +170,11 @@ impl<'a> RecordReader<'a> {
             _ => Change::Remove { map, key, cause: Cause::Deleted },
         };
         Ok(VersionedChange { version, change })
+    }
+
+    fn dictionary(&mut self) -> Result<Option<Arc<Dictionary>>, Malformed> {
+        let found = (self.find_dictionary)(DictionaryId(self.input.number()?));
+        mutant!("record_needs_no_dictionary", found.map(Some).ok_or(Malformed::UnknownDictionary), Ok(found))
     }
 
     fn edit(&mut self, flags: u8, version: Version) -> Result<CollectionEdit, Malformed> {

@@ -43,7 +43,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         (entry(), data(), vec(name(), 0..3)).prop_map(|((map, key, expires), value, tags)| {
             let tags = Tags::new(&tags.iter().map(|tag| &tag[..]).collect::<Vec<_>>());
-            Op::Put { map, key, value, expires, tags }
+            Op::Put { map, key, value, dictionary: None, expires, tags }
         }),
         (entry(), kind, option::of(version()), data()).prop_map(|((map, key, expires), kind, base, elements)| {
             Op::Edit { map, key, edit: CollectionEdit { kind, base, elements }, expires }
@@ -222,7 +222,8 @@ fn deadlines_of_keys_and_fields_keep_their_time_left_between_different_clocks() 
 fn a_long_value_is_copied_once_and_shared_with_the_store() {
     let long = vec![7; LONG_DATA];
     let value = NewValue::Borrowed(&long);
-    let mut change = Change::Put { map: b"m", key: b"k".into(), value, expires: None, tags: Tags::default() };
+    let mut change =
+        Change::Put { map: b"m", key: b"k".into(), value, dictionary: None, expires: None, tags: Tags::default() };
     let mut record = Vec::new();
     let logged = write_record(&mut record, Version::default(), Version::default(), &mut change).unwrap();
     let Change::Put { value: NewValue::Owned(stored), .. } = change else { panic!("{change:?}") };

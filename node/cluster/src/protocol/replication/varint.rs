@@ -11,6 +11,9 @@ pub enum Malformed {
     Truncated,
     #[error("field '{0}' is out of range")]
     Range(&'static str),
+    /// Not a fault: the receiver has dropped the dictionary, or a relay has lost it (rule D2, dictionaries).
+    #[error("a value's dictionary is unknown")]
+    UnknownDictionary,
 }
 
 #[inline]

@@ -1,12 +1,16 @@
 //! The protobuf encoding of snapshot sections.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
+    compression::{Dictionary, DictionaryId, RuleId},
     entries::{Cause, CollectionEdit, Op, Record, Tags, collection::Kind, is_invalidation},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
+use mizuya_wire::peer::Dictionary as DictionaryBody;
 use prost::Message;
 
 use super::{Coverage, Header, Section};
@@ -20,6 +24,7 @@ const PARTITION: u8 = 2;
 const ENTRIES: u8 = 3;
 const PARTITION_END: u8 = 4;
 const END: u8 = 5;
+const DICTIONARY: u8 = 6;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeaderBody {
@@ -86,6 +91,9 @@ struct EntryBody {
     /// Whether this continues the previous entry's collection.
     #[prost(bool, tag = "9")]
     continues: bool,
+    /// The id of the dictionary with which `value` is compressed.
+    #[prost(fixed64, optional, tag = "10")]
+    dictionary: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -93,6 +101,9 @@ struct CountBody {
     #[prost(uint64, tag = "1")]
     count: u64,
 }
+
+/// The dictionaries of a file so far.
+pub(super) type Known = BTreeMap<DictionaryId, Arc<Dictionary>>;
 
 /// A decoded section.
 pub(super) enum Content {
@@ -127,6 +138,10 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
             };
             (PARTITION, body.encode_to_vec())
         }
+        Section::Dictionary(dictionary) => {
+            let body = DictionaryBody { rule: dictionary.rule().0, content: dictionary.content().clone() };
+            (DICTIONARY, body.encode_to_vec())
+        }
         Section::Entries(records) => {
             let entries = records.iter().filter_map(|record| entry(record, clock)).collect();
             (ENTRIES, EntriesBody { entries }.encode_to_vec())
@@ -142,10 +157,11 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
     let wall = |at: Millis| clock.wall.saturating_add(at.0).saturating_sub(clock.now.0);
     let body = EntryBody { epoch: record.version.epoch.0, sequence: record.version.sequence, ..EntryBody::default() };
     match &record.op {
-        Op::Put { map, key, value, expires, tags } => Some(EntryBody {
+        Op::Put { map, key, value, dictionary, expires, tags } => Some(EntryBody {
             map: map.clone(),
             key: key.clone(),
             value: value.clone(),
+            dictionary: dictionary.as_ref().map(|dictionary| dictionary.id().0),
             expires: expires.map(wall),
             tags: Bytes::copy_from_slice(tags.as_bytes()),
             ..body
@@ -165,7 +181,7 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
 
 /// Decodes a section, or returns `None` if it is malformed or of an unknown kind. `taken` is the wall time in the
 /// file's header.
-pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<Content> {
+pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Clock) -> Option<Content> {
     let section = match kind {
         HEADER => {
             let body = HeaderBody::decode(body).ok()?;
@@ -186,10 +202,19 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
                 final_of: body.final_of.map(MemberId),
             }
         }
+        DICTIONARY => {
+            let DictionaryBody { rule, content } = DictionaryBody::decode(body).ok()?;
+            Section::Dictionary(Arc::new(Dictionary::new(RuleId(rule), &content)?))
+        }
         ENTRIES => {
             let entries = EntriesBody::decode(body).ok()?.entries;
             let count = entries.len() as u64;
-            let records = entries.into_iter().filter_map(|entry| record(entry, taken, clock)).collect();
+            let mut records = Vec::with_capacity(entries.len());
+            for entry in entries {
+                // An id is a hash of the content, so a damaged dictionary is not found.
+                let dictionary = entry.dictionary.map(|id| known.get(&DictionaryId(id)).cloned().ok_or(()));
+                records.extend(record(entry, dictionary.transpose().ok()?, taken, clock));
+            }
             return Some(Content::Entries { records, count });
         }
         PARTITION_END => {
@@ -207,7 +232,7 @@ pub(crate) const LONG_AGO: Millis = Millis(1);
 
 /// Converts a stored entry. Drops it if its TTL is unknown because the wall clock went back
 /// (rule W9, time left). An invalidation is always kept, because the entries that it covers may still be in the file.
-fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
+fn record(entry: EntryBody, dictionary: Option<Arc<Dictionary>>, taken: u64, clock: Clock) -> Option<Record> {
     let left = |at: u64| at.checked_sub(clock.wall).filter(|_| clock.wall >= taken);
     let expires = match entry.expires.map(left) {
         None => None,
@@ -221,7 +246,7 @@ fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
     let version = Version { epoch: PartitionEpoch(entry.epoch), sequence: entry.sequence };
     let EntryBody { map, key, value, .. } = entry;
     let op = if entry.kind == 0 {
-        Op::Put { map, key, value, expires, tags: Tags::from_bytes(&entry.tags) }
+        Op::Put { map, key, value, dictionary, expires, tags: Tags::from_bytes(&entry.tags) }
     } else {
         let kind = u8::try_from(entry.kind).ok().and_then(Kind::from_number)?;
         let edit = CollectionEdit { kind, base: entry.continues.then_some(version), elements: value };

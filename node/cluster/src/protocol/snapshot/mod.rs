@@ -3,7 +3,7 @@
 //! ```text
 //! "MIZUYASN" format:u16  section*
 //! section = kind:u8 length:u32 body crc:u32      integers little-endian, CRC-32C over kind, length and body
-//! sections: Header (Partition Entries* PartitionEnd)* End
+//! sections: Header (Partition (Dictionary* Entries)* PartitionEnd)* End
 //! ```
 //!
 //! A file is used entirely or not at all: one corrupt, missing or misplaced section invalidates it. Bodies are
@@ -14,9 +14,11 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
 use crc::{CRC_32_ISCSI, Crc, Table};
-use mizuya_store::{clock::Clock, entries::Record, partition::Partition, version::Version};
+use mizuya_store::{clock::Clock, compression::Dictionary, entries::Record, partition::Partition, version::Version};
 
 pub(crate) use self::body::LONG_AGO;
 pub use self::reader::{Reader, Unreadable};
@@ -28,7 +30,7 @@ use crate::{
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"MIZUYASN";
 /// The only format that this program writes and reads.
-pub const FORMAT: u16 = 2;
+pub const FORMAT: u16 = 3;
 /// Maximum size of a section's body: enough for one entry with the largest value.
 pub const MAX_BODY_BYTES: usize = 72 << 20;
 /// Framing overhead of a section: kind, length and CRC.
@@ -60,6 +62,8 @@ pub enum Section {
         /// `None` if later changes may be missing.
         final_of: Option<MemberId>,
     },
+    /// Precedes the first entry of the file that uses it (rule D2, dictionaries).
+    Dictionary(Arc<Dictionary>),
     /// Some entries of the partition. Deadlines are in monotonic time here, and in wall time in the file.
     Entries(Vec<Record>),
     PartitionEnd {

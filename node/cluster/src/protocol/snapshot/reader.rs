@@ -1,11 +1,15 @@
 //! An incremental snapshot parser that validates checksums and the order of sections.
 
 use bytes::{Buf, Bytes, BytesMut};
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_store::{
+    clock::Clock,
+    entries::{Op, Record},
+    partition::Partition,
+};
 
 use super::{
     CRC, FORMAT, FRAME_BYTES, MAGIC, MAX_BODY_BYTES, Section,
-    body::{self, Content},
+    body::{self, Content, Known},
 };
 
 /// Why a file can't be used as a snapshot.
@@ -44,12 +48,30 @@ pub struct Reader {
     partitions: u16,
     last: Option<Partition>,
     seen: u16,
+    dictionaries: Known,
+    expands_values: bool,
 }
 
 impl Reader {
     /// Creates a reader that converts expiry times to `clock`.
     pub fn new(clock: Clock) -> Self {
-        Self { clock, input: BytesMut::new(), consumed: 0, at: At::Start, taken: 0, partitions: 0, last: None, seen: 0 }
+        Self {
+            clock,
+            input: BytesMut::new(),
+            consumed: 0,
+            at: At::Start,
+            taken: 0,
+            partitions: 0,
+            last: None,
+            seen: 0,
+            dictionaries: Known::new(),
+            expands_values: false,
+        }
+    }
+
+    /// As [`Reader::new`], for a file that has not been read before: a value that can't be expanded is damage too.
+    pub fn checking(clock: Clock) -> Self {
+        Self { expands_values: true, ..Self::new(clock) }
     }
 
     pub fn push(&mut self, bytes: &[u8]) {
@@ -62,12 +84,14 @@ impl Reader {
             return Ok(None);
         }
         let Some((kind, body)) = self.frame()? else { return Ok(None) };
-        let content = body::decode(kind, body, self.taken, self.clock).ok_or(Unreadable::Damaged(self.consumed))?;
+        let damaged = Unreadable::Damaged(self.consumed);
+        let content = body::decode(kind, body, &self.dictionaries, self.taken, self.clock).ok_or(damaged)?;
         self.check(&content).ok_or(Unreadable::OutOfOrder(self.consumed))?;
-        Ok(Some(match content {
-            Content::Plain(section) => section,
-            Content::Entries { records, .. } => Section::Entries(records),
-        }))
+        match content {
+            Content::Plain(section) => Ok(Some(section)),
+            Content::Entries { records, .. } if self.expands_values && records.iter().any(is_damaged) => Err(damaged),
+            Content::Entries { records, .. } => Ok(Some(Section::Entries(records))),
+        }
     }
 
     /// Checks at the end of the file that the snapshot was complete.
@@ -131,6 +155,10 @@ impl Reader {
                 self.seen += 1;
                 At::InPartition { entries: 0 }
             }
+            (At::InPartition { .. }, Content::Plain(Section::Dictionary(dictionary))) => {
+                self.dictionaries.insert(dictionary.id(), dictionary.clone());
+                self.at
+            }
             (At::InPartition { entries }, Content::Entries { count, .. }) => {
                 At::InPartition { entries: entries.checked_add(*count)? }
             }
@@ -144,4 +172,8 @@ impl Reader {
         };
         Some(())
     }
+}
+
+fn is_damaged(record: &Record) -> bool {
+    matches!(&record.op, Op::Put { value, dictionary: Some(dictionary), .. } if dictionary.expand(value).is_none())
 }

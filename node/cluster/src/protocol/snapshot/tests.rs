@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
+    compression::RuleId,
     entries::{Op, Tags},
     version::PartitionEpoch,
 };
@@ -30,6 +31,7 @@ fn put(key: &[u8], value: &[u8], expires: Option<Millis>, sequence: u64) -> Reco
         map: Bytes::from_static(b"map"),
         key: Bytes::copy_from_slice(key),
         value: Bytes::copy_from_slice(value),
+        dictionary: None,
         expires,
         tags: Tags::default(),
     };
@@ -180,4 +182,47 @@ fn fields_keep_their_deadlines_unless_the_wall_clock_went_back() {
     assert!(
         matches!(entries_at(CLOCK.wall - 1), Section::Entries(records) if matches!(records[0].op, Op::Remove { .. }))
     );
+}
+
+/// The sections of a file with one compressed value.
+fn compressed_file(content: &[u8], frame: &[u8]) -> Vec<Section> {
+    let dictionary = Arc::new(Dictionary::new(RuleId(1), content).unwrap());
+    let mut record = put(b"key", frame, None, 1);
+    *record.op.dictionary_mut().unwrap() = Some(dictionary.clone());
+    let mut sections = sections(&[vec![record]]);
+    sections.insert(2, Section::Dictionary(dictionary));
+    sections
+}
+
+/// A frame for 100 times the letter `a`: its header, and a last block of one repeated byte.
+const FRAME: [u8; 6] = [0x20, 100, 0x23, 0x03, 0, b'a'];
+
+fn check(file: &[u8]) -> Result<(), Unreadable> {
+    let mut reader = Reader::checking(CLOCK);
+    reader.push(file);
+    while reader.next_section()?.is_some() {}
+    reader.finish()
+}
+
+#[test]
+fn a_value_that_cannot_be_expanded_is_damage_although_the_checksums_are_right() {
+    let intact = compressed_file(b"a dictionary", &FRAME);
+    assert_eq!((check(&file(&intact)), read(&file(&intact), 9, CLOCK)), (Ok(()), Ok(intact.clone())));
+    let mut other_dictionary = intact.clone();
+    other_dictionary[2] = compressed_file(b"a dictionarY", &FRAME).remove(2);
+    let mut no_dictionary = intact;
+    no_dictionary.remove(2);
+    for sections in [other_dictionary, no_dictionary, compressed_file(b"a dictionary", &FRAME[..5])] {
+        assert!(matches!(check(&file(&sections)), Err(Unreadable::Damaged(_))));
+    }
+}
+
+#[test]
+fn no_changed_bit_of_a_compressed_value_or_its_dictionary_goes_unnoticed() {
+    let intact = file(&compressed_file(b"a dictionary", &FRAME));
+    for bit in 0..intact.len() * 8 {
+        let mut damaged = intact.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        assert!(check(&damaged).is_err(), "{bit}");
+    }
 }

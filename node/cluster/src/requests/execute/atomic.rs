@@ -11,12 +11,13 @@ use mizuya_store::{
         request::{KeySet, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
     },
+    compression::MAX_COMPRESSION_WORK,
     entries::mix,
     partition::Partition,
     resp::{Declined, Reply},
 };
 
-use super::{admission::Requirements, execute_on_store, publish::publish};
+use super::{Terms, admission::Requirements, execute_on_store, publish::publish};
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
@@ -103,6 +104,8 @@ pub(super) struct ExecutionBudget {
     /// Writes up to the request's own size don't count, because the client's values are in memory already.
     request_bytes: usize,
     work_before: usize,
+    /// The part of the work that doesn't count: at its limit, further values are stored plain.
+    compression_work: usize,
 }
 
 impl ExecutionBudget {
@@ -113,12 +116,13 @@ impl ExecutionBudget {
             written_bytes: 0,
             request_bytes,
             work_before: cx.effects.work,
+            compression_work: 0,
         }
     }
 
     pub(super) fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
         let bytes = self.reply_bytes + self.written_bytes.saturating_sub(self.request_bytes);
-        bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
+        bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK + self.compression_work
     }
 
     /// Executes a script's command, of which only the writes count. The script's own limits bound its time, and the
@@ -133,6 +137,7 @@ impl ExecutionBudget {
         let mut own = Self { reply_bytes: 0, work_before: cx.effects.work, ..*self };
         let result = own.execute_step(copy, origin, routed, cx);
         self.written_bytes = own.written_bytes;
+        self.compression_work = own.compression_work;
         result
     }
 
@@ -176,7 +181,9 @@ impl ExecutionBudget {
             return Ok(Reply::Array(values));
         }
         let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
-        let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, self.allowance, cx);
+        let terms = Terms { allowance: self.allowance, may_compress: self.compression_work < MAX_COMPRESSION_WORK };
+        let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, terms, cx);
+        self.compression_work += done.compression_work;
         if done.reply.exceeds_limit() && copy.is_undoable() {
             return Err(Halt::Failed(done.reply));
         }

@@ -49,13 +49,26 @@ pub(super) struct Executed {
     pub(super) last_change: Option<u64>,
     /// The number of changes that the command made.
     changes: usize,
-    /// Bytes of the values that the command stored.
+    /// Plain bytes of the values that the command stored.
     pub(super) written: usize,
+    /// See [`CommandOutcome::compression_work`].
+    pub(super) compression_work: usize,
+}
+
+/// What a transaction or script changes about the limits of its commands.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub(super) allowance: Allowance,
+    pub(super) may_compress: bool,
+}
+
+impl Terms {
+    const ALONE: Self = Self { allowance: Allowance::Normal, may_compress: true };
 }
 
 impl Executed {
     fn unchanged(reply: Reply) -> Self {
-        Self { reply, last_change: None, changes: 0, written: 0 }
+        Self { reply, last_change: None, changes: 0, written: 0, compression_work: 0 }
     }
 }
 
@@ -123,7 +136,7 @@ pub(super) fn read_from_replica(origin: &Origin, routed: RoutedCommand<'_>, cx: 
     copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
     routed.keys().for_each(|key| copy.record_hit(map, key));
     copy.store.no_touch = false;
-    Some(execute_on_store(origin, &mut copy, routed, Allowance::Normal, cx).reply)
+    Some(execute_on_store(origin, &mut copy, routed, Terms::ALONE, cx).reply)
 }
 
 /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
@@ -137,7 +150,7 @@ fn execute_locked(
     let command = routed.command;
     let clock = cx.clock;
     let before = copy.last().sequence;
-    let Executed { reply, last_change, changes, .. } = execute_on_store(origin, copy, routed, Allowance::Normal, cx);
+    let Executed { reply, last_change, changes, .. } = execute_on_store(origin, copy, routed, Terms::ALONE, cx);
     if let Some(sequence) = last_change {
         // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
         if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
@@ -179,7 +192,7 @@ pub(super) fn execute_on_store(
     origin: &Origin,
     copy: &mut PartitionCopy,
     routed: RoutedCommand<'_>,
-    allowance: Allowance,
+    Terms { allowance, may_compress }: Terms,
     cx: &mut CallContext<'_>,
 ) -> Executed {
     let RoutedCommand { command, args, hint, .. } = routed;
@@ -201,6 +214,7 @@ pub(super) fn execute_on_store(
         max_collection: partitions.max_collection(),
         hint,
         rules: &rules,
+        may_compress,
         reader: origin.request(cx.shared.config.identity.generation),
         fills: can_change.then_some(&protection.fills),
         samples: &protection.samples,
@@ -214,7 +228,8 @@ pub(super) fn execute_on_store(
     }
     copy.counts.count(&outcome);
     protection.count(&rules, &outcome);
-    cx.effects.work += outcome.work;
+    let compression_work = outcome.compression_work;
+    cx.effects.work += outcome.work + compression_work;
     if rules.pin_keys() {
         let map = routed.options.database.map(&partitions.default_map);
         let allowance = if takes_from_pinned(&rules, command, map, args) { Allowance::Reserve } else { allowance };
@@ -230,7 +245,7 @@ pub(super) fn execute_on_store(
     if outcome.changes.is_empty() {
         return Executed::unchanged(reply);
     }
-    let written = outcome.changes.iter().map(|change| change.value_len() + copy.also_written_by(change)).sum();
+    let written = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
     if command.cost == Cost::Large && !copy.is_private() {
         partitions.count_growth(written);
@@ -243,7 +258,10 @@ pub(super) fn execute_on_store(
     if command.writes_all_keys() {
         copy.observe_all_keys();
     }
-    Executed { reply, last_change: Some(sequence), changes, written }
+    if command.id == CommandId::Flushall && !mutant!("dictionary_outlives_a_flush") {
+        protection.compression.forget();
+    }
+    Executed { reply, last_change: Some(sequence), changes, written, compression_work }
 }
 
 /// Whether a read has keys, and this copy may answer for each of them at once.

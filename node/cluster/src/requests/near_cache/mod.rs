@@ -363,7 +363,7 @@ impl NearCache {
             return 0;
         }
         let entry = copy.store.peek(&cx.shared.partitions.default_map, *key, cx.now());
-        let Some(entry) = entry.filter(|entry| entry.string().is_some_and(|value| value.len() <= MAX_VALUE)) else {
+        let Some(entry) = entry.filter(|entry| entry.string_len().is_some_and(|length| length <= MAX_VALUE)) else {
             return 0;
         };
         // A cached copy of a loaded row must not outlive the promise about its age (rule G11, maximum age).

@@ -1,5 +1,7 @@
 //! What each member can still take, while one topology is planned (rule T9, placement; rule U1, spare copies).
 
+use mizuya_settings::memory::pinned_reserve_end;
+
 use std::collections::BTreeMap;
 
 use crate::{
@@ -95,9 +97,10 @@ impl<'a> Capacity<'a> {
         load.pinned_bytes = load.pinned_bytes.saturating_sub(self.memory.size(partition).pinned_bytes);
     }
 
-    /// Whether the member's pinned entries and `more` bytes stay within this percentage of its budget.
-    pub(super) fn pins_at_most(&self, member: MemberId, more: u64, percent: u64) -> bool {
-        self.load(member).pinned_bytes.saturating_add(more) <= percent_of(self.memory.budget(member), percent)
+    /// Whether the member's pinned entries have passed the point at which consumers' writes are refused and chunks are
+    /// declined. Builds start only below its budget, so that none is built and cancelled in turn.
+    pub(super) fn pins_too_much(&self, member: MemberId) -> bool {
+        self.load(member).pinned_bytes > pinned_reserve_end(self.memory.budget(member))
     }
 
     /// Whether the member would have pinned entries with a copy of the partition.
@@ -147,8 +150,9 @@ impl<'a> Capacity<'a> {
         let size = self.load(member).size + self.memory.size(partition);
         let budget = self.memory.budget(member);
         let pinned = self.memory.size(partition).pinned_bytes;
-        let pinned_fit =
-            pinned == 0 || self.pins_at_most(member, pinned, FULL) || mutant!("copies_exceed_the_pinned_memory");
+        let pinned_fit = pinned == 0
+            || self.load(member).pinned_bytes.saturating_add(pinned) <= self.memory.budget(member)
+            || mutant!("copies_exceed_the_pinned_memory");
         match limit {
             Limit::None => true,
             _ if !pinned_fit => false,

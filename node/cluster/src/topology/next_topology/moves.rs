@@ -16,7 +16,7 @@ use crate::{
     membership::member::{Intent, Member, MemberId, MemberState},
     topology::{
         Assignment, Copy, Purpose, SyncState, Topology,
-        memory_map::{BUILD_BELOW, FOR_WRITE_QUORUM, RESERVE_END_PERCENT},
+        memory_map::{BUILD_BELOW, FOR_WRITE_QUORUM},
         placement::{Seat, place_and_adjust},
     },
 };
@@ -37,7 +37,7 @@ impl Next<'_> {
         let mut capacity = Capacity::new(&self.topology, &self.input.memory);
         for partition in partitions {
             self.topology.partitions[partition].copies.retain(|copy| {
-                let stays = copy.has_all() || capacity.pins_at_most(copy.member, 0, RESERVE_END_PERCENT);
+                let stays = copy.has_all() || !capacity.pins_too_much(copy.member);
                 if !stays {
                     capacity.remove_pinned(copy.member, partition);
                 }

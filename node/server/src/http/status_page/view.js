@@ -36,6 +36,7 @@ export function showStats(stats, rates, unixMs) {
   curveChart.show(Curve.of(stats));
   showPartitions(stats, members, shorten);
   showMembers(stats, members, rates, shorten);
+  showCompression(stats.compression);
 }
 
 /** Greys out the last reading, and says why in place of the health. */
@@ -130,5 +131,16 @@ function showMembers(stats, members, rates, shorten) {
     });
     row.querySelector(".state").dataset.level = stateLevel(member);
     row.querySelector(".bar span").style.width = `${isReporting(member) ? (100 * member.bytes) / budget(member) : 0}%`;
+  });
+}
+
+function showCompression(rules) {
+  byId("compression").hidden = rules.length === 0;
+  setRows(byId("compression").querySelector("tbody"), "compression-row", rules, (row, { prefix, bytes, savedBytes }) => {
+    setFields(row, {
+      name: prefix || "all keys",
+      ratio: bytes === 0 ? format.UNKNOWN : (1 + savedBytes / bytes).toFixed(1),
+      bytes: format.memory(bytes, bytes + savedBytes),
+    });
   });
 }

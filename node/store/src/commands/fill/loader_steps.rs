@@ -91,7 +91,7 @@ impl LoaderReply {
 }
 
 /// Returns a client's reply to `FETCH` of a loaded key, which never has a token.
-pub(in crate::commands) fn served_fetch_reply(row: Option<Bytes>) -> Reply {
+pub(in crate::commands) fn served_fetch_reply(row: Option<Reply>) -> Reply {
     fetch_reply(if row.is_some() { KeyState::Fresh } else { KeyState::Negative }, ReaderRole::Serve, None, row)
 }
 
@@ -119,7 +119,7 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Returns the length of a key's fresh row.
     fn cached_row(&self, key: &'a [u8]) -> Option<usize> {
-        self.store.peek(self.map, self.key(key), self.now())?.string().map(<[u8]>::len)
+        self.store.peek(self.map, self.key(key), self.now())?.string_len()
     }
 
     /// Whether readers get the row, or nil because there is none, without a query.
@@ -182,12 +182,7 @@ impl<'a> CommandCall<'a, '_> {
             return matches!(self.marker(key), Some(Marker::Absent)).then(|| served_fetch_reply(None));
         };
         let found = (length <= max_bytes).then(|| self.lookup_read(key)).flatten();
-        Some(fetch_reply(
-            KeyState::Fresh,
-            ReaderRole::Serve,
-            None,
-            found.and_then(|found| found.string().ok().cloned()),
-        ))
+        Some(fetch_reply(KeyState::Fresh, ReaderRole::Serve, None, found.and_then(|found| found.to_reply().ok())))
     }
 
     fn peek_row(&mut self, key: &'a [u8], template: &Template, max_bytes: usize) -> Reply {
@@ -196,7 +191,7 @@ impl<'a> CommandCall<'a, '_> {
         }
         // A stale row has no bound on its age, so it is not served if a maximum age is configured.
         let Some(row) = self.stale_value(key).filter(|_| !template.promises_age()) else { return nothing_reply() };
-        let row = Some(row).filter(|row| row.len() <= max_bytes);
+        let row = row.to_reply().ok().filter(|_| row.string_len().is_ok_and(|length| length <= max_bytes));
         self.outcome.stale += u32::from(row.is_some());
         fetch_reply(KeyState::Stale, ReaderRole::Serve, None, row)
     }

@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 use self::budget::Fill;
 use super::{
     Args,
-    call::{CommandCall, CommandResult, Served},
+    call::{CommandCall, CommandResult, Served, StoredValue},
     errors,
     redis::set_options::{Expiry, Options, OptionsOf},
 };
@@ -174,6 +174,7 @@ fn decode_fetch_reply(reply: &Reply) -> Option<FetchReply> {
     let Reply::Array(parts) = reply else { return None };
     FetchReply::decode(std::array::from_fn(|at| match parts.get(at) {
         Some(Reply::Bulk(part)) => Some(part.clone()),
+        Some(Reply::Compressed(part)) => part.expand(),
         _ => None,
     }))
 }
@@ -183,11 +184,11 @@ pub fn was_lease_valid(reply: &Reply) -> bool {
     matches!(reply, Reply::Simple(_) | Reply::Status(_) | Reply::Integer(1))
 }
 
-fn fetch_reply(state: KeyState, role: ReaderRole, token: Option<u64>, value: Option<Bytes>) -> Reply {
+fn fetch_reply(state: KeyState, role: ReaderRole, token: Option<u64>, value: Option<Reply>) -> Reply {
     let token = token.map(|token| Bytes::from(format!("{token:016x}")));
     let text = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
-    let optional = |bytes: Option<Bytes>| bytes.map_or(Reply::Nil, Reply::Bulk);
-    Reply::Array(vec![text(state.into()), text(role.into()), optional(token), optional(value)])
+    let token = token.map_or(Reply::Nil, Reply::Bulk);
+    Reply::Array(vec![text(state.into()), text(role.into()), token, value.unwrap_or(Reply::Nil)])
 }
 
 /// Returns the reply of `FETCH` while another client fills a key that has no stale value.
@@ -216,7 +217,7 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return reply(KeyState::Absent, ReaderRole::Refresh, token, None);
     }
     if let Some(found) = call.lookup_sampled(key) {
-        let value = found.string()?.clone();
+        let value = found.to_reply()?;
         call.outcome.hits += 1;
         let token = call.begin_comparison(key, lease);
         return reply(
@@ -226,7 +227,8 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
             Some(value),
         );
     }
-    if let Some(value) = call.stale_value(key) {
+    if let Some(found) = call.stale_value(key) {
+        let value = found.to_reply()?;
         let role = call.claim(key, OldValue::Served, lease);
         let is_served = !matches!(role, Role::Refresh(Some(_)));
         call.count(is_served);
@@ -431,7 +433,7 @@ impl<'a> CommandCall<'a, '_> {
             return Served::Nothing;
         }
         let found = match self.lookup_sampled(key) {
-            Some(found) => found.string().map_or(Served::WrongKind, |value| Served::Value(value.clone())),
+            Some(found) => found.to_reply().map_or(Served::WrongKind, Served::Value),
             None => self.lookup_stale(key).map_or(Served::Nothing, Served::Value),
         };
         self.count(!matches!(found, Served::Nothing));
@@ -439,9 +441,9 @@ impl<'a> CommandCall<'a, '_> {
     }
 
     /// Returns the key's stale value, unless this reader gets the fill lease.
-    fn lookup_stale(&mut self, key: &'a [u8]) -> Option<Bytes> {
+    fn lookup_stale(&mut self, key: &'a [u8]) -> Option<Reply> {
         // A reader of a loaded key must not take its token (rule G9, fresh or loaded).
-        let value = self.stale_value(key).filter(|_| self.template_of(key).is_none())?;
+        let value = self.stale_value(key).filter(|_| self.template_of(key).is_none())?.to_reply().ok()?;
         let is_served = !matches!(self.claim(key, OldValue::Served, None), Role::Refresh(Some(_)));
         self.outcome.stale += u32::from(is_served);
         is_served.then_some(value)
@@ -460,8 +462,8 @@ impl<'a> CommandCall<'a, '_> {
         visibility
     }
 
-    /// The value of a key that has expired, if a rule lets it be served.
-    fn stale_value(&mut self, key: &'a [u8]) -> Option<Bytes> {
+    /// The string of a key that has expired, if a rule lets it be served.
+    fn stale_value(&mut self, key: &'a [u8]) -> Option<StoredValue> {
         let rules = self.context.rules;
         let now = self.now();
         if !rules.any_serves_stale() {
@@ -475,7 +477,7 @@ impl<'a> CommandCall<'a, '_> {
             window.deleted.is_some_and(|deleted| entry.version() > deleted) && ended <= window.end + DEADLINES_DIFFER
         };
         let is_served = !windows.iter().any(is_doubtful) && now < rules.stale_until(self.map, key, ended);
-        entry.to_bytes().filter(|_| is_served)
+        (is_served && entry.string_len().is_some()).then(|| StoredValue::of(entry))
     }
 
     /// Samples readers of a fresh value to query the database too, for comparison. Returns the sampled reader's token.
@@ -525,7 +527,7 @@ impl<'a> CommandCall<'a, '_> {
     fn free_place(&mut self, key: &'a [u8]) -> bool {
         let Some((entry, _)) = self.store.get_including_expired(self.database.refills(), key) else { return false };
         if let (Some(fills), Marker::Refill(refill)) =
-            (self.context.fills, Marker::decode(entry.string().unwrap_or_default()))
+            (self.context.fills, Marker::decode(entry.plain_string().unwrap_or_default()))
         {
             fills.end(refill.token);
         }
@@ -540,7 +542,7 @@ impl<'a> CommandCall<'a, '_> {
     /// Returns the change that issued the key's current token.
     fn refill_begun(&self, key: &[u8]) -> Option<Version> {
         let entry = self.store.peek(self.database.refills(), key, self.now())?;
-        match Marker::decode(entry.string()?) {
+        match Marker::decode(entry.plain_string()?) {
             Marker::Refill(refill) => Some(refill.begun.unwrap_or_else(|| entry.version())),
             Marker::Absent => None,
         }
@@ -556,14 +558,15 @@ impl<'a> CommandCall<'a, '_> {
         if !self.has_refills() {
             return None;
         }
-        Some(Marker::decode(self.store.peek(self.database.refills(), key, self.now())?.string()?))
+        Some(Marker::decode(self.store.peek(self.database.refills(), key, self.now())?.plain_string()?))
     }
 
     /// Requests a write of the key's marker: a fill lease, or a negative entry if `marker` is empty.
     fn mark(&mut self, key: &'a [u8], tags: Tags, marker: Bytes, expires: Millis) {
         let value = marker.into();
         let expires = Some(expires);
-        let change = Change::Put { map: self.database.refills(), key: key.into(), value, expires, tags };
+        let change =
+            Change::Put { map: self.database.refills(), key: key.into(), value, dictionary: None, expires, tags };
         self.outcome.changes.push(change);
     }
 
@@ -594,6 +597,7 @@ impl<'a> CommandCall<'a, '_> {
             map,
             key: key.into(),
             value: kind.into(),
+            dictionary: None,
             expires,
             tags: Tags::default(),
         });
@@ -609,7 +613,7 @@ impl<'a> CommandCall<'a, '_> {
         let lasts = if is_remembered { rules.fill_window(self.map, key) } else { Duration::ZERO };
         let deleted = move |map: &[u8], key: &[u8]| {
             let entry = store.peek(map, key, now)?;
-            let is_deletion = entry.string() == Some(DELETED);
+            let is_deletion = entry.plain_string() == Some(DELETED);
             Some((entry.expires()? - rules.deletion_retention(), is_deletion.then(|| entry.version())))
         };
         let markers =

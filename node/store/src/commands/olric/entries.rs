@@ -111,7 +111,10 @@ pub(in crate::commands) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult 
             // A stale value has no live entry, and its TTL is over.
             let live = call.store.peek(call.map, key, call.now());
             let expires = live.map_or(Some(call.now()), |entry| entry.expires());
-            Ok(format.reply(call, key, &value, expires))
+            match value.expanded() {
+                Reply::Bulk(value) => Ok(format.reply(call, key, &value, expires)),
+                damaged => Err(damaged),
+            }
         }
         // Not `Err`, which would discard the counted miss.
         Served::Nothing => Ok(format.miss()),

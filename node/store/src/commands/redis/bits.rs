@@ -178,29 +178,28 @@ pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
         _ => return Err(errors::syntax()),
     };
     let target = call.arg(2);
-    let mut values = Vec::new();
-    for key in &call.args[3..] {
-        let found = call.lookup_read(key);
-        values.push(found.as_ref().map(StoredValue::string).transpose()?.cloned().unwrap_or_default());
-    }
-    let length = values.iter().map(Bytes::len).max().unwrap_or_default();
-    if length * values.len() > MAX_COMBINED_BYTES {
+    let sources: Vec<_> = call.args[3..].iter().map(|key| call.lookup_read(key)).collect();
+    let length = sources.iter().flatten().try_fold(0, |length, found| found.string_len().map(|own| own.max(length)))?;
+    if length * sources.len() > MAX_COMBINED_BYTES {
         return Err(Reply::error(format!(
             "ERR BITOP combines at most {} MiB; split the command",
             MAX_COMBINED_BYTES >> 20
         )));
     }
-    call.outcome.work += length * values.len();
+    call.outcome.work += length * sources.len();
     if length == 0 {
         call.delete_existing(&[target]);
         return Ok(Reply::Integer(0));
     }
-    let mut result = BytesMut::from(&values[0][..]);
+    // Only one source at a time is expanded.
+    let mut values = sources.into_iter().map(|found| found.map_or(Ok(Bytes::new()), |found| found.string().cloned()));
+    let mut result = BytesMut::from(&values.next().transpose()?.unwrap_or_default()[..]);
     result.resize(length, 0);
     if operation == b"not" {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
-    for other in &values[1..] {
+    for other in values {
+        let other = other?;
         for (at, byte) in result.iter_mut().enumerate() {
             *byte = combine(*byte, other.get(at).copied().unwrap_or(0));
         }

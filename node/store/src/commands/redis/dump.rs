@@ -32,7 +32,7 @@ pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let Some(found) = call.lookup_read(key) else { return Ok(Reply::Nil) };
     let (kind, data) = match found.data {
-        StoredData::String(value) => (STRING, value),
+        StoredData::String(_) | StoredData::Compressed(..) => (STRING, found.string()?.clone()),
         StoredData::Collection { kind, .. } => {
             let collection = call.collection_to_change(key, kind)?;
             check_bytes_at_once(collection.as_ref().map_or(0, |collection| collection.elements.size()))?;

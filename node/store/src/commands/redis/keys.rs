@@ -10,7 +10,7 @@ use crate::{
         call::{CommandCall, CommandResult, StoredData, WORK_OF_ELEMENT},
         errors,
     },
-    entries::{HASH_BITS, Listed, SCRIPTS, Value, collection::Kind, mix},
+    entries::{HASH_BITS, Listed, MIN_SHARED_VALUE, SCRIPTS, Value, collection::Kind, mix},
     resp::{Reply, integer},
     version,
 };
@@ -35,7 +35,7 @@ pub(crate) fn touch(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn r#type(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Simple(match call.lookup_no_touch(call.arg(1)).map(|found| found.data) {
         None => "none",
-        Some(StoredData::String(_)) => "string",
+        Some(StoredData::String(_) | StoredData::Compressed(..)) => "string",
         Some(StoredData::Collection { kind, .. }) => kind.name(),
     }))
 }
@@ -165,7 +165,8 @@ pub(crate) fn object(call: &mut CommandCall<'_, '_>) -> CommandResult {
     match &subcommand.to_ascii_lowercase()[..] {
         b"encoding" => Ok(Reply::text(match entry.value() {
             Value::Embedded(_) => "embstr",
-            Value::Shared(_) => "raw",
+            Value::Compressed(value) if value.plain_length() < MIN_SHARED_VALUE => "embstr",
+            Value::Shared(_) | Value::Compressed(_) => "raw",
             Value::Collection(_) if !entry.is_large_collection() => "listpack",
             Value::Collection(elements) => match elements.kind() {
                 Kind::Hash | Kind::Set => "hashtable",

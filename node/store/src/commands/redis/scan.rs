@@ -123,7 +123,7 @@ impl<'a> Options<'a> {
     fn accepts(&self, entry: &Entry<'_>) -> bool {
         let is_of = |kind: &&[u8]| match entry.value() {
             Value::Collection(collection) => kind.eq_ignore_ascii_case(collection.kind().name().as_bytes()),
-            Value::Embedded(_) | Value::Shared(_) => kind.eq_ignore_ascii_case(b"string"),
+            Value::Embedded(_) | Value::Shared(_) | Value::Compressed(_) => kind.eq_ignore_ascii_case(b"string"),
         };
         self.kind.as_ref().is_none_or(is_of)
     }

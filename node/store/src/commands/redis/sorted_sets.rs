@@ -39,7 +39,7 @@ struct AddOptions {
 }
 
 impl AddOptions {
-    /// Parses the options at the start of `args`. Also returns how many arguments they take.
+    /// Parses the options at the start of `args`, which pairs must follow. Also returns the number of options.
     fn parse(args: &[&[u8]]) -> Result<(Self, usize), Reply> {
         let mut options = Self::default();
         let mut count = 0;
@@ -54,6 +54,9 @@ impl AddOptions {
                 _ => break,
             }
             count += 1;
+        }
+        if count == args.len() || !(args.len() - count).is_multiple_of(2) {
+            return Err(errors::syntax());
         }
         if options.only_new && options.only_existing {
             return Err(Reply::error("ERR XX and NX options at the same time are not compatible"));
@@ -75,10 +78,7 @@ impl AddOptions {
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`
 pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (options, count) = AddOptions::parse(&call.args[2..])?;
-    let (pairs, rest) = call.args[2 + count..].as_chunks();
-    if !rest.is_empty() || pairs.is_empty() {
-        return Err(errors::syntax());
-    }
+    let (pairs, _) = call.args[2 + count..].as_chunks();
     if options.increments && pairs.len() > 1 {
         return Err(Reply::error("ERR INCR option supports a single increment-element pair"));
     }

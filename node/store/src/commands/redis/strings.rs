@@ -9,7 +9,7 @@ use super::{
 use crate::{
     commands::{
         Args,
-        call::{CommandCall, CommandResult, STEP_OF, Served, StoredValue},
+        call::{CommandCall, CommandResult, STEP_OF, Served, StoredData, StoredValue},
         errors,
     },
     entries::{DELETED, NewValue},
@@ -17,16 +17,13 @@ use crate::{
 };
 
 fn value_or_nil(found: Option<&StoredValue>) -> CommandResult {
-    Ok(match found {
-        Some(found) => Reply::Bulk(found.string()?.clone()),
-        None => Reply::Nil,
-    })
+    found.map_or(Ok(Reply::Nil), StoredValue::to_reply)
 }
 
 /// `GET key`
 pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     match call.lookup_served(call.arg(1)) {
-        Served::Value(value) => Ok(Reply::Bulk(value)),
+        Served::Value(value) => Ok(value),
         Served::Nothing => Ok(Reply::Nil),
         Served::WrongKind => Err(errors::wrong_kind()),
     }
@@ -156,22 +153,22 @@ pub(crate) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let options = Options::parse(&call.args[2..], OptionsOf::GetEx)?;
     let Some(found) = call.lookup_read(key) else { return Ok(Reply::Nil) };
-    let value = found.string()?.clone();
+    let value = found.to_reply()?;
     match options.expiry {
-        Expiry::At(time) => {
-            call.tags = found.tags;
-            set_until(call, key, value.clone(), time.to_unix(call)?);
-        }
+        Expiry::At(time) => match call.deadline(key, time.to_unix(call)?) {
+            Some(deadline) => call.renew(key, found, deadline)?,
+            None => call.delete(key),
+        },
         Expiry::Persist if found.expires.is_some() => call.set_deadline(key, found, None),
         _ => {}
     }
-    Ok(Reply::Bulk(value))
+    Ok(value)
 }
 
 /// `MGET key [key ...]`
 pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let values = call.args[1..].iter().map(|key| match call.lookup_served(key) {
-        Served::Value(value) => Reply::Bulk(value),
+        Served::Value(value) => value,
         Served::Nothing | Served::WrongKind => Reply::Nil,
     });
     Ok(Reply::Array(values.collect()))
@@ -255,7 +252,10 @@ pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     // wrong way round.
     let is_empty = start < 0 && end < 0 && start > end;
     let end = if end < -(value.len() as i64) { 0 } else { end };
-    Ok(Reply::Bulk(if is_empty { Bytes::new() } else { value.slice(range_in(value.len(), start, end)) }))
+    let part = if is_empty { Bytes::new() } else { value.slice(range_in(value.len(), start, end)) };
+    // A reply is charged with its own length, so a part must not keep a whole expanded value alive.
+    let is_expanded = found.as_ref().is_some_and(|found| matches!(found.data, StoredData::Compressed(..)));
+    Ok(Reply::Bulk(if is_expanded { Bytes::copy_from_slice(&part) } else { part }))
 }
 
 /// `SETRANGE key offset value`
@@ -292,6 +292,5 @@ pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `STRLEN key`
 pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.lookup_read(call.arg(1));
-    let value = found.as_ref().map(StoredValue::string).transpose()?;
-    Ok(Reply::Integer(value.map_or(0, |value| value.len() as i64)))
+    Ok(Reply::Integer(found.as_ref().map_or(Ok(0), StoredValue::string_len)? as i64))
 }

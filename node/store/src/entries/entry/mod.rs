@@ -30,13 +30,17 @@
 //!
 //! [`Tags`](super::Tags) follow the key and count as a part of it. The flag [`TAGGED`] says that there are some.
 //!
+//! A [compressed](crate::compression) string has [`COMPRESSED`] in the lowest bit of the map's number, because the
+//! flags are full. Its frame takes the place of the value, and a pointer to its dictionary follows the tags. The
+//! pointer counts as a part of the key too.
+//!
 //! A [collection](super::collection) has [`COLLECTION`] in its flags, in place of the size of its deadline, which
 //! always has eight bytes there. A small one is packed in the place of the value. A large one has an `Arc` in the place
 //! of the handle, and its accounted bytes in that of the value's length.
 //!
 //! # Safety
 //!
-//! All `unsafe` code of this crate is in this file. It relies on four facts, which the `SAFETY` comments cite by
+//! All `unsafe` code of this crate is in this file. It relies on five facts, which the `SAFETY` comments cite by
 //! number:
 //! 1. An `EntryBox` made by [`EntryBox::new`] owns a block of `block_size` bytes, aligned to [`ALIGN`], all of them
 //!    written.
@@ -45,6 +49,8 @@
 //! 3. The lengths in the header are those that were written, because nothing else writes to the block.
 //! 4. There is a handle at [`HANDLE_OFFSET`] exactly if the flag [`SHARED_VALUE`] is set: an `Arc<Collection>` if the
 //!    flags also have [`COLLECTION`], otherwise a `Bytes`.
+//! 5. The key ends with an unaligned pointer from `Arc::<Dictionary>::into_raw` exactly if [`COMPRESSED`] is set. The
+//!    block owns that reference.
 
 #![allow(unsafe_code)] // an owner of eight bytes for a block whose size is in the block: no safe type is that small
 
@@ -70,6 +76,7 @@ use super::{
 };
 use crate::{
     clock::Millis,
+    compression::{Compressed, Dictionary, plain_length},
     version::{PartitionEpoch, Version},
 };
 
@@ -94,6 +101,9 @@ const SHARED_VALUE: u8 = 1;
 /// Both bits of the deadline's size. No deadline needs this fourth size, so it marks a collection.
 const COLLECTION: u8 = 3 << DEADLINE.shift;
 const TAGGED: u8 = 1 << 7;
+/// In the number that has the map in its other bits.
+const COMPRESSED: u32 = 1;
+const POINTER_BYTES: usize = size_of::<*const Dictionary>();
 /// The offset of a shared value's handle. The header follows the handle.
 const HANDLE_OFFSET: usize = 8;
 const HANDLE_END: usize = HANDLE_OFFSET + size_of::<Bytes>();
@@ -142,21 +152,31 @@ impl<'a> Entry<'a> {
         self.entry.value_at(&self.header)
     }
 
-    /// Returns an owned value, or `None` for a collection. A short string is copied, and a long one is shared.
+    /// Returns an owned value, or `None` for a collection. A short string is copied, a long one is shared, and a
+    /// compressed one is expanded.
     pub fn to_bytes(&self) -> Option<Bytes> {
         match self.value() {
             Value::Embedded(value) => Some(Bytes::copy_from_slice(value)),
             Value::Shared(value) => Some(value.clone()),
+            Value::Compressed(value) => value.expand().map(Bytes::from),
             Value::Collection(_) => None,
         }
     }
 
-    /// The value, if it is a string.
-    pub fn string(&self) -> Option<&'a [u8]> {
+    /// The value, if it is a string that is not compressed, as those of hidden maps never are.
+    pub fn plain_string(&self) -> Option<&'a [u8]> {
         match self.value() {
             Value::Embedded(value) => Some(value),
             Value::Shared(value) => Some(value),
-            Value::Collection(_) => None,
+            Value::Compressed(_) | Value::Collection(_) => None,
+        }
+    }
+
+    /// The length that clients see, if the value is a string.
+    pub fn string_len(&self) -> Option<usize> {
+        match self.value() {
+            Value::Compressed(value) => Some(value.plain_length()),
+            _ => self.plain_string().map(<[u8]>::len),
         }
     }
 
@@ -200,8 +220,60 @@ pub enum Value<'a> {
     Embedded(&'a [u8]),
     /// A string of at least [`MIN_SHARED_VALUE`] bytes. Replies share it.
     Shared(&'a Bytes),
+    Compressed(CompressedView<'a>),
     /// A hash, set, sorted set or list.
     Collection(CollectionView<'a>),
+}
+
+/// A reference to a compressed string.
+#[derive(Clone, Copy)]
+pub struct CompressedView<'a>(&'a EntryBox);
+
+impl<'a> CompressedView<'a> {
+    pub fn plain_length(self) -> usize {
+        plain_length(self.frame())
+    }
+
+    /// Returns the plain value, or `None` if the frame is damaged.
+    pub fn expand(self) -> Option<Vec<u8>> {
+        self.dictionary().expand(self.frame())
+    }
+
+    /// Copies a short frame, and shares a long one.
+    pub fn to_owned(self) -> Compressed {
+        let frame = self.0.long_string().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.frame()));
+        // SAFETY: the block keeps its reference (5), and the new `Arc` takes the one that is added here.
+        let dictionary = unsafe {
+            Arc::increment_strong_count(self.pointer());
+            Arc::from_raw(self.pointer())
+        };
+        Compressed { frame, dictionary }
+    }
+
+    fn frame(self) -> &'a [u8] {
+        self.0.long_string().map_or_else(|| self.0.embedded(&self.0.header()), Bytes::as_ref)
+    }
+
+    fn dictionary(self) -> &'a Dictionary {
+        // SAFETY: the block keeps the dictionary alive (5), and is borrowed.
+        unsafe { &*self.pointer() }
+    }
+
+    fn pointer(self) -> *const Dictionary {
+        let header = self.0.header();
+        let offset = header.key + header.key_length - POINTER_BYTES;
+        // SAFETY: a view exists only of an entry with `COMPRESSED` (5).
+        unsafe { self.0.block().add(offset).cast::<*const Dictionary>().read_unaligned() }
+    }
+
+    /// Tells the dictionary that the entry is created, with a `sign` of 1, or freed, with -1.
+    fn count(self, sign: i64) {
+        let header = self.0.header();
+        let key_end = header.key + header.key_length - header_start(header.flags) - POINTER_BYTES;
+        let flags = if self.plain_length() < MIN_SHARED_VALUE { 0 } else { SHARED_VALUE };
+        let plain_bytes = accounted_bytes(flags, header_start(flags) + key_end, self.plain_length(), false);
+        self.dictionary().count_entry(sign, plain_bytes.saturating_sub(header.bytes(false)));
+    }
 }
 
 const CACHE_LINE: usize = 64;
@@ -243,14 +315,25 @@ pub(super) struct NewEntry<'a> {
 #[derive(Clone, Debug)]
 pub(super) enum EntryValue<'a> {
     String(NewValue<'a>),
+    /// A frame, and its dictionary.
+    Compressed(NewValue<'a>, Arc<Dictionary>),
     Collection(Edited),
 }
 
-impl EntryValue<'_> {
+impl<'a> EntryValue<'a> {
+    /// Takes the fields of a [`Change::Put`](super::Change::Put).
+    #[inline]
+    pub(super) fn of_put(value: NewValue<'a>, dictionary: Option<&Arc<Dictionary>>) -> Self {
+        match dictionary {
+            Some(dictionary) => Self::Compressed(value, dictionary.clone()),
+            None => Self::String(value),
+        }
+    }
+
     /// Returns the length to store in the header.
     fn length(&self) -> usize {
         match self {
-            Self::String(value) => value.len(),
+            Self::String(value) | Self::Compressed(value, _) => value.len(),
             Self::Collection(Edited::Packed(elements)) => elements.len(),
             Self::Collection(Edited::Large(collection)) => collection.bytes(),
         }
@@ -259,7 +342,7 @@ impl EntryValue<'_> {
     /// Returns the bytes to store in the entry's block.
     fn embedded(&self) -> &[u8] {
         match self {
-            Self::String(value) if value.len() < MIN_SHARED_VALUE => value,
+            Self::String(value) | Self::Compressed(value, _) if value.len() < MIN_SHARED_VALUE => value,
             Self::Collection(Edited::Packed(elements)) => elements,
             _ => &[],
         }
@@ -289,7 +372,7 @@ impl EntryStats {
 /// Owns an entry's block. The bits are explained at the top of this module.
 pub(super) struct EntryBox(*mut u8);
 
-// SAFETY: an entry owns its block alone and has no cell in it; a `Bytes` may be sent and shared.
+// SAFETY: an entry owns its block alone and has no cell in it; a `Bytes` and a `Dictionary` may be sent and shared.
 unsafe impl Send for EntryBox {}
 // SAFETY: as above; `&EntryBox` only reads.
 unsafe impl Sync for EntryBox {}
@@ -302,7 +385,9 @@ impl EntryBox {
             // SAFETY: the block was made for these contents; such a header begins after the handle (4).
             unsafe {
                 match &contents.value {
-                    EntryValue::String(value) => handle(block).write(value.to_bytes()),
+                    EntryValue::String(value) | EntryValue::Compressed(value, _) => {
+                        handle(block).write(value.to_bytes());
+                    }
                     EntryValue::Collection(Edited::Large(collection)) => {
                         collection_handle(block).write(collection.clone());
                     }
@@ -312,7 +397,11 @@ impl EntryBox {
         }
         // SAFETY: the block was made for these contents.
         unsafe { header.write(contents, block) };
-        Self(block.map_addr(|address| address | (hash as u16 as usize) << TAG_SHIFT))
+        let entry = Self(block.map_addr(|address| address | (hash as u16 as usize) << TAG_SHIFT));
+        if header.is_compressed {
+            CompressedView(&entry).count(1);
+        }
+        entry
     }
 
     /// Replaces the contents by others with the same map and key. The use count stays. Returns the former and the new
@@ -321,7 +410,8 @@ impl EntryBox {
         let old = self.header();
         let new = NewHeader::new(contents);
         let stats = (self.stats_at(&old, hash), new.stats(hash, contents));
-        if (new.flags() | old.flags) & SHARED_VALUE == 0 && new.layout() == old.layout() {
+        let owns_more = (new.flags() | old.flags) & SHARED_VALUE != 0 || new.is_compressed || old.is_compressed();
+        if !owns_more && new.layout() == old.layout() {
             // SAFETY: the block has the size that these contents need, and they are borrowed from elsewhere,
             // because `self` is borrowed mutably.
             unsafe { new.write(contents, self.block()) };
@@ -350,7 +440,7 @@ impl EntryBox {
     }
 
     pub(super) fn map(&self) -> MapId {
-        MapId(self.header().map)
+        MapId(self.header().map >> 1)
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -363,7 +453,7 @@ impl EntryBox {
 
     #[inline]
     fn key_and_tags(&self, header: &ParsedHeader) -> (&[u8], &[u8]) {
-        let both = self.slice(header.key, header.key_length);
+        let both = self.slice(header.key, header.key_length - usize::from(header.is_compressed()) * POINTER_BYTES);
         let tags = if header.flags & TAGGED == 0 { 0 } else { tags::length_at_end(both) };
         both.split_at(both.len() - tags)
     }
@@ -372,10 +462,10 @@ impl EntryBox {
     #[inline]
     pub(super) fn is(&self, map: MapId, key: &[u8]) -> bool {
         let header = self.header();
-        if header.flags & TAGGED != 0 {
-            return header.map == map.0 && self.key_and_tags(&header).0 == key;
+        if header.flags & TAGGED != 0 || header.map != map.0 << 1 {
+            return header.map >> 1 == map.0 && self.key_and_tags(&header).0 == key;
         }
-        header.map == map.0 && header.key_length == key.len() && bytes_equal(self.slice(header.key, key.len()), key)
+        header.key_length == key.len() && bytes_equal(self.slice(header.key, key.len()), key)
     }
 
     pub(super) fn value(&self) -> Value<'_> {
@@ -384,6 +474,9 @@ impl EntryBox {
 
     #[inline]
     fn value_at(&self, header: &ParsedHeader) -> Value<'_> {
+        if header.is_compressed() {
+            return Value::Compressed(CompressedView(self));
+        }
         if header.flags & SHARED_VALUE == 0 {
             let value = self.embedded(header);
             return if is_collection(header.flags) {
@@ -400,14 +493,23 @@ impl EntryBox {
         Value::Shared(unsafe { &*handle(self.block()) })
     }
 
-    /// Takes out a string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`] the
-    /// contents.
+    /// Takes out a plain string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`]
+    /// the contents.
     pub(super) fn take_long_string(&mut self) -> Option<Bytes> {
-        self.long_string_mut().map(std::mem::take)
+        let is_plain = !self.header().is_compressed();
+        self.long_string_mut().filter(|_| is_plain).map(std::mem::take)
+    }
+
+    /// The string or frame, if it is not in the block.
+    fn long_string(&self) -> Option<&Bytes> {
+        is_long_string(self.first_bytes()[0]).then(|| {
+            // SAFETY: (4); the handle is as good as borrowed, because `self` is.
+            unsafe { &*handle(self.block()) }
+        })
     }
 
     pub(super) fn long_string_mut(&mut self) -> Option<&mut Bytes> {
-        matches!(self.value(), Value::Shared(_)).then(|| {
+        is_long_string(self.first_bytes()[0]).then(|| {
             // SAFETY: (4); the handle is as good as borrowed mutably, because `self` is.
             unsafe { &mut *handle(self.block()) }
         })
@@ -429,8 +531,8 @@ impl EntryBox {
     pub(super) fn reallocate(&mut self) -> usize {
         let layout = self.header().layout();
         let block = allocate(layout);
-        // SAFETY: both blocks have this layout (1, 3). A handle moves with its bytes, so the old block is freed without
-        // dropping the handle (4).
+        // SAFETY: both blocks have this layout (1, 3). A handle or a dictionary's reference moves with its bytes, so
+        // the old block is freed without dropping it (4, 5).
         unsafe {
             ptr::copy_nonoverlapping(self.block(), block, layout.size());
             dealloc(self.block(), layout);
@@ -467,6 +569,10 @@ impl EntryBox {
         match (self.value(), self.large_collection()) {
             (Value::Embedded(value), _) => EntryValue::String(Bytes::copy_from_slice(value).into()),
             (Value::Shared(value), _) => EntryValue::String(value.clone().into()),
+            (Value::Compressed(value), _) => {
+                let Compressed { frame, dictionary } = value.to_owned();
+                EntryValue::Compressed(frame.into(), dictionary)
+            }
             (Value::Collection(_), Some(large)) => EntryValue::Collection(Edited::Large(large.clone())),
             (Value::Collection(_), None) => {
                 EntryValue::Collection(Edited::Packed(self.embedded(&self.header()).to_vec()))
@@ -612,6 +718,12 @@ impl EntryBox {
 impl Drop for EntryBox {
     fn drop(&mut self) {
         let header = self.header();
+        if header.is_compressed() {
+            let value = CompressedView(self);
+            value.count(-1);
+            // SAFETY: the block owns this reference (5), and nothing reads the pointer afterwards.
+            drop(unsafe { Arc::from_raw(value.pointer()) });
+        }
         // SAFETY: this entry owns the block (1) and the handle in it (4); the layout is the one that the block was
         // allocated with, because it follows from the header (3).
         unsafe {
@@ -631,6 +743,7 @@ impl Drop for EntryBox {
 #[derive(Clone, Copy)]
 struct ParsedHeader {
     flags: u8,
+    /// The map's number, shifted to make room for [`COMPRESSED`].
     map: u32,
     key_length: usize,
     value_length: usize,
@@ -649,6 +762,11 @@ impl ParsedHeader {
         Self { flags, map, key_length, value_length, epoch, sequence, deadline, key }
     }
 
+    #[inline]
+    fn is_compressed(&self) -> bool {
+        self.map & COMPRESSED != 0
+    }
+
     fn layout(&self) -> Layout {
         block_layout(self.flags, self.key + self.key_length, self.value_length)
     }
@@ -664,21 +782,23 @@ struct NewHeader {
     length: usize,
     key_length: usize,
     value_length: usize,
+    is_compressed: bool,
 }
 
 impl NewHeader {
     fn new(contents: &NewEntry<'_>) -> Self {
-        let key_length = contents.key.len() + contents.tags.len();
+        let is_compressed = matches!(contents.value, EntryValue::Compressed(..));
+        let key_length = contents.key.len() + contents.tags.len() + usize::from(is_compressed) * POINTER_BYTES;
         let value_length = contents.value.length();
-        let mut header = Self { bytes: [0; HEADER_READ + 3 * 8], length: 1, key_length, value_length };
-        for number in [contents.map.0 as usize, key_length, value_length] {
+        let mut header = Self { bytes: [0; HEADER_READ + 3 * 8], length: 1, key_length, value_length, is_compressed };
+        for number in [(contents.map.0 as usize) << 1 | usize::from(is_compressed), key_length, value_length] {
             header.push_varint(u32::try_from(number).unwrap_or_else(|_| panic!("a key or value of {number} bytes")));
         }
         let Version { epoch, sequence } = contents.version;
         header.push(EPOCH, epoch.0, significant_bytes(epoch.0));
         header.push(SEQUENCE, sequence, significant_bytes(sequence));
         let is_shared = match &contents.value {
-            EntryValue::String(_) => value_length >= MIN_SHARED_VALUE,
+            EntryValue::String(_) | EntryValue::Compressed(..) => value_length >= MIN_SHARED_VALUE,
             EntryValue::Collection(collection) => matches!(collection, Edited::Large(_)),
         };
         if matches!(contents.value, EntryValue::Collection(_)) {
@@ -753,10 +873,16 @@ impl NewHeader {
                 ptr::write_bytes(block, 0, HANDLE_OFFSET);
                 block.write(self.flags());
             }
-            for piece in [&self.bytes[..self.length], contents.key, contents.tags, embedded] {
+            for piece in [&self.bytes[..self.length], contents.key, contents.tags] {
                 ptr::copy_nonoverlapping(piece.as_ptr(), block.add(at), piece.len());
                 at += piece.len();
             }
+            if let EntryValue::Compressed(_, dictionary) = &contents.value {
+                block.add(at).cast::<*const Dictionary>().write_unaligned(Arc::into_raw(dictionary.clone()));
+                at += POINTER_BYTES;
+            }
+            ptr::copy_nonoverlapping(embedded.as_ptr(), block.add(at), embedded.len());
+            at += embedded.len();
             ptr::write_bytes(block.add(at), 0, self.layout().size() - at);
         }
     }
@@ -792,6 +918,11 @@ fn collection_handle(block: *mut u8) -> *mut Arc<Collection> {
 #[inline]
 fn is_collection(flags: u8) -> bool {
     flags & COLLECTION == COLLECTION
+}
+
+#[inline]
+fn is_long_string(flags: u8) -> bool {
+    flags & SHARED_VALUE != 0 && !is_collection(flags)
 }
 
 #[inline]

@@ -31,7 +31,7 @@ fn check(entry: &EntryBox, made: &Contents) {
     let contents = contents(made, &tags);
     assert_eq!(entry.tags(), tags.as_bytes());
     assert!(entry.is(contents.map, contents.key) && entry.map() == contents.map && entry.key() == contents.key);
-    assert_eq!(entry.view(Millis(0)).and_then(|entry| entry.string()), Some(&made.2[..]));
+    assert_eq!(entry.view(Millis(0)).and_then(|entry| entry.plain_string()), Some(&made.2[..]));
     assert_eq!((entry.expires(), entry.version()), (contents.expires, contents.version));
     assert!(
         !entry.is(contents.map, &[contents.key, b"x"].concat()) && !entry.is(MapId(contents.map.0 ^ 1), contents.key)

@@ -36,8 +36,8 @@ impl Record {
     /// Returns the accounted bytes that the entry takes in a store; an estimate for a piece of a large collection.
     pub fn loaded_bytes(&self) -> u64 {
         let (key, tags, value, expires) = match &self.op {
-            Op::Put { key, value, expires, tags, .. } => {
-                (key, tags.as_bytes(), EntryValue::String(NewValue::Owned(value.clone())), expires)
+            Op::Put { key, value, dictionary, expires, tags, .. } => {
+                (key, tags.as_bytes(), EntryValue::of_put(NewValue::Owned(value.clone()), dictionary.as_ref()), expires)
             }
             Op::Edit { key, edit, expires, .. } => {
                 let collection = edit_packed(edit.kind, &[], &edit.elements, HashOrder::new(0, ELEMENTS));

@@ -188,6 +188,7 @@ pub(crate) fn invalidation<'a>(
         map: kind,
         key: name.into(),
         value: value.freeze().into(),
+        dictionary: None,
         expires: Some(now + lasts),
         tags: Tags::default(),
     }

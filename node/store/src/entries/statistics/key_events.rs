@@ -89,7 +89,7 @@ pub(crate) enum KeyUse {
 
 impl KeyUse {
     pub(crate) fn of_read(found: Option<Entry<'_>>) -> Self {
-        found.map_or(Self::Miss, |entry| Self::Hit { bytes: entry.string().map_or(0, <[u8]>::len) })
+        found.map_or(Self::Miss, |entry| Self::Hit { bytes: entry.string_len().unwrap_or(0) })
     }
 }
 

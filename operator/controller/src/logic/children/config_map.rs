@@ -261,6 +261,7 @@ fn map_settings(
             shadow: rule.shadow,
             max_memory: bytes("rules: maxMemory", rule.max_memory.as_ref())?.unwrap_or_default(),
             eviction: rule.eviction.map(Into::into).unwrap_or_default(),
+            compress: rule.compress,
             compare_one_in: rule.compare_one_in.map_or(0, number),
             drill: rule.drill.as_ref().map(drill),
         })

@@ -9,7 +9,7 @@
 //!
 //! If a step is refused or takes too long, [`super::rolling_restart`] replaces the pod instead.
 
-use mizuya_settings::memory::is_same_budget;
+use mizuya_settings::memory::{headroom, is_same_budget};
 
 use super::step::KubernetesWrite;
 use crate::logic::observed::{Observed, PodState};
@@ -19,8 +19,8 @@ use crate::logic::observed::{Observed, PodState};
 const RESIZE_LIMIT_SECONDS: i64 = 60;
 /// Timeout for the nodes to free memory, measured from the start of the change.
 const SHRINK_LIMIT_SECONDS: i64 = 300;
-/// A lower limit is applied once the process uses at most this percentage of it.
-const SHRUNK_PERCENT: u64 = 90;
+/// A lower limit is applied once the process uses so little that this fraction of the new headroom is free.
+const FREE_PART: u64 = 3;
 
 /// The next stage in the resize of one pod.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,7 +55,8 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
     let has_new_budget = keeps_memory || totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));
     let Some(resize) = pod.resize.as_ref().filter(|resize| &resize.revision == revision) else {
         let enforced = pod.resize.as_ref().map_or(&present.resources, |earlier| &earlier.actual);
-        let has_shrunk = has_new_budget && reply.is_some_and(|it| it.resident_bytes <= limit / 100 * SHRUNK_PERCENT);
+        let shrunk_bytes = limit - headroom(limit, budget) / FREE_PART;
+        let has_shrunk = has_new_budget && reply.is_some_and(|it| it.resident_bytes <= shrunk_bytes);
         if enforced.memory_limit().is_some_and(|enforced| limit < enforced) && !has_shrunk {
             let waited = kubernetes.not_ready_since().map_or(0, |since| observed.now.as_second() - since.as_second());
             return (waited < SHRINK_LIMIT_SECONDS).then_some(ResizeStage::Shrink(limit));

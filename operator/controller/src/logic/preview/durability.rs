@@ -80,6 +80,7 @@ pub(super) fn of_quorums(risks: &mut Risks, settings: Diff<&Settings>, members: 
     };
     let text = format!("consistency goes from {} to {}", consistency.old, consistency.new);
     risks.weakens(consistency.falls(strength), &text);
+    risks.weakens(old.factor > 1 && new.factor == 1, "one copy loses the keys of every member that crashes");
     let known = old.warnings();
     for warning in new.warnings() {
         risks.weakens(!known.contains(&warning), &warning);

@@ -369,6 +369,10 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
     if !warnings.is_empty() {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
+    if observed.kubernetes.cluster.spec.replication.factor == 1 {
+        let message = "each key has one copy: planned changes hand the keys over, but those of a pod that crashes miss";
+        return ConditionValue::no(KIND, Reason::SingleCopy, message);
+    }
     let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
     let survives = |message: &str| ConditionValue::yes(KIND, Reason::SurvivesNodeLoss, message);
     let value = if let Some(at_risk) = failure_domains::partitions_at_risk(observed, machine) {
@@ -444,7 +448,7 @@ fn zone_resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
             _ if kubernetes.cluster.spec.replication.factor == 1 => ConditionValue::no(
                 KIND,
                 Reason::SingleCopy,
-                "each key has one copy, and so is in one zone: raise replication.factor",
+                "each key has one copy, so the keys of a zone that fails miss",
             ),
             _ => zone_spread(reconciled, &names),
         }

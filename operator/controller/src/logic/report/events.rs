@@ -199,8 +199,10 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
             ("Ready", "True") => has_turned.then(|| Event::normal("Ready", &now.message)),
             ("Stalled", "True") => (has_turned || has_new_reason).then(warning),
             ("Available", "False") if has_turned && old.is_some() => Some(Event::warning("Unavailable", &now.message)),
-            // No warning for a single node, which is a deliberate choice.
-            ("Resilient", "False") => (has_turned && reason != Some(Reason::SingleNode)).then(warning),
+            // No warning for a single node or copy, which is a deliberate choice.
+            ("Resilient", "False") => {
+                (has_turned && !matches!(reason, Some(Reason::SingleNode | Reason::SingleCopy))).then(warning)
+            }
             ("Reconciling", "True") => (has_new_reason && reason.is_some_and(is_problem)).then(warning),
             _ => None,
         }

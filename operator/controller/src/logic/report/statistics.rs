@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use mizuya_wire::admin::Totals;
+use mizuya_wire::admin::{RuleCompression, Totals};
 
 use super::Reconciled;
 use crate::{
-    crd::{Accuracy, Statistics},
+    crd::{Accuracy, CompressionRatio, Statistics},
     logic::{
         observed::{Observed, nodes::is_stopped},
         plan::{
@@ -48,7 +48,7 @@ pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let is_complete = reconciled.plan.progress == ClusterProgress::Complete;
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);
     let Some(totals) = totals else { return previous.cloned() };
-    let current = sum(&totals, Time(reconciled.observed.now));
+    let current = sum(&totals, reconciled.observed);
     // While the cache is stopped, these figures decide whether its memory may be lowered.
     if reconciled.plan.replicas == 0 && previous.is_none_or(|previous| previous.bytes < current.bytes) {
         return Some(current);
@@ -80,7 +80,7 @@ fn totals(observed: &Observed) -> Option<BTreeMap<String, Totals>> {
     running.map(|member| Some((member.name.clone(), own(&member.name).or(member.totals).filter(is_known)?))).collect()
 }
 
-fn sum(totals: &BTreeMap<String, Totals>, at: Time) -> Statistics {
+fn sum(totals: &BTreeMap<String, Totals>, observed: &Observed) -> Statistics {
     let sum = |number: fn(&Totals) -> u64| totals.values().map(number).sum::<u64>();
     let hits = sum(|t| t.recent_hits);
     let misses = sum(|t| t.recent_misses);
@@ -94,8 +94,17 @@ fn sum(totals: &BTreeMap<String, Totals>, at: Time) -> Statistics {
         hit_percent: (hits * 100).checked_div(hits + misses).map(|percent| percent as i32),
         evictions: sum(|t| t.evictions) as i64,
         accuracy: accuracy(sum(|t| t.compared_values), sum(|t| t.differing_values)),
-        at,
+        compression: compression(observed),
+        at: Time(observed.now),
     }
+}
+
+/// The nodes that were polled stand for all, because keys are spread by their hashes.
+fn compression(observed: &Observed) -> Vec<CompressionRatio> {
+    let rules = RuleCompression::merged(observed.nodes.successful().flat_map(|(_, reply)| &reply.compression));
+    let ratio =
+        |rule: RuleCompression| Some(CompressionRatio { ratio: format!("{:.1}", rule.ratio()?), prefix: rule.prefix });
+    rules.into_iter().filter_map(ratio).collect()
 }
 
 /// Returns `None` if nothing was compared.
@@ -130,6 +139,7 @@ fn is_worth_writing(old: &Statistics, new: &Statistics, occasion: Occasion) -> b
             || has_changed(old.max_bytes, new.max_bytes)
             || has_changed(old.evictions, new.evictions)
             || compared(&old.accuracy).into_iter().zip(compared(&new.accuracy)).any(|(old, new)| has_changed(old, new))
+            || old.compression != new.compression
             || has_changed(percent(old.hit_percent) + 1, percent(new.hit_percent) + 1))
 }
 
@@ -149,6 +159,7 @@ mod tests {
             hit_percent: None,
             evictions: 0,
             accuracy: None,
+            compression: Vec::new(),
             at: Time(Timestamp::from_second(second).unwrap()),
         };
         let old = statistics(1_000, 0);

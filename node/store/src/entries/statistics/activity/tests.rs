@@ -53,7 +53,14 @@ impl Node {
     fn put(&mut self, key: &str, bytes: usize, ttl: Option<u64>) {
         let value = Bytes::from(vec![0; bytes]).into();
         let expires = ttl.map(|ttl| Millis(self.now.0 + ttl));
-        self.apply(&Change::Put { map: MAP, key: key.as_bytes().into(), value, expires, tags: Tags::default() });
+        self.apply(&Change::Put {
+            map: MAP,
+            key: key.as_bytes().into(),
+            value,
+            dictionary: None,
+            expires,
+            tags: Tags::default(),
+        });
     }
 
     fn read(&mut self, key: &str) -> bool {

@@ -63,7 +63,10 @@ impl Cache {
                         let key = Bytes::copy_from_slice(&key.to_le_bytes());
                         let value = Bytes::from_static(&[0; 110]);
                         let expires = ttl.map(|ttl| Millis(now.0 + ttl));
-                        self.store.apply(&Op::Put { map, key, value, expires, tags: Tags::default() }, version);
+                        self.store.apply(
+                            &Op::Put { map, key, value, dictionary: None, expires, tags: Tags::default() },
+                            version,
+                        );
                     }
                 }
                 Request::Delete(key) => {
