@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::tree::Source;
 
-/// Where rules are defined.
-const DOCUMENTS: &str = "docs/internals";
+/// Where rules are defined: those of the operator, and those of the protocol.
+const DOCUMENTS: [&str; 2] = ["docs/internals", "docs/internals/rules"];
 /// Protobuf files cite them too.
 const PROTOS: &str = "node/wire/proto";
 
@@ -17,7 +17,8 @@ pub type Rule = (char, u8);
 
 /// Every rule that has a heading.
 pub fn defined() -> BTreeSet<Rule> {
-    files_in(DOCUMENTS, "md").iter().flat_map(|document| headings(&document.text)).collect()
+    let documents = DOCUMENTS.map(|folder| files_in(folder, "md")).concat();
+    documents.iter().flat_map(|document| headings(&document.text)).collect()
 }
 
 /// The protobuf files, which are not among [`super::tree::sources`].

@@ -31,7 +31,8 @@
 //! | [`topology`] | partition ownership: the plan for the next topology, and how members agree on it |
 //! | [`reports`] | status, problems and the miss-ratio curve |
 //!
-//! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
+//! `docs/internals/protocol.md` explains the protocol. The rules that comments cite (`rule W2`) are defined in
+//! `docs/internals/rules`.
 //!
 //! Locks are always taken in this order: control, a partition's queue, that partition, the forward table, the
 //! destination of a partition's forwards, a set of the near cache, the interests, an event feed, an outbox, discarded

@@ -1,4 +1,4 @@
-//! The mutants, ordered by the rules of `docs/internals/protocol.md` that they break.
+//! The mutants, ordered by the rules in `docs/internals/rules` that they break.
 
 use crate::invariants::{
     copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable, memory_and_queues_are_bounded,

@@ -1,5 +1,5 @@
-//! The states of a copy, as its primary sees them (rule W2, acknowledged writes). `docs/internals/protocol.md`
-//! specifies the transitions.
+//! The states of a copy, as its primary sees them (rule W2, acknowledged writes).
+//! `docs/internals/rules/replication.md` specifies the transitions.
 //!
 //! | state | has every acknowledged write | writes wait for it |
 //! |---|---|---|
