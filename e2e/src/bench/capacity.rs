@@ -88,7 +88,9 @@ impl Client {
             for _ in 0..sent {
                 line.clear();
                 ensure!(self.socket.read_line(&mut line)? > 0, "{} has closed the connection", self.kind);
-                ensure!(!line.starts_with('-') && !line.contains("ERROR"), "{}: {line}", self.kind);
+                // A full memcached refuses a value if it can't evict one of the same size class at once.
+                let is_refused = line.starts_with("SERVER_ERROR out of memory");
+                ensure!(is_refused || !line.starts_with('-') && !line.contains("ERROR"), "{}: {line}", self.kind);
                 let length = line.trim().trim_start_matches([':', '$', 'H', 'D', ' ', 's']).parse().unwrap_or(0);
                 if command == Command::Get && length > 0 {
                     std::io::copy(&mut self.socket.by_ref().take(length + 2), &mut std::io::sink())?;

@@ -97,6 +97,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "dictionary_outlives_a_flush",
         "scenarios::compression::no_dictionary_outlives_a_flush_although_clients_go_on_writing",
     ),
+    mutant("dictionary_outlives_a_missed_flush", "scenarios::compression::no_dictionary_outlives_a_missed_flush"),
     mutant(
         "training_outlives_a_flush",
         "scenarios::compression::no_dictionary_outlives_a_flush_although_clients_go_on_writing",

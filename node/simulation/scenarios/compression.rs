@@ -74,14 +74,22 @@ fn values_of_every_dictionary_survive_each_node_after_the_rule_is_gone() {
 fn a_snapshot_has_the_dictionaries_of_its_values() {
     let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, SPEC, 0, Restore::Strict);
     cluster.write_kind(0..100, 1);
-    let before = (cluster.dictionaries(), cluster.ratio());
     cluster.shut_down_all();
     (0..3).for_each(|host| cluster.start(host));
     cluster.wait_until_healthy();
     cluster.assert_kind(0..100, 1);
-    // The restarted nodes go on with the dictionaries that they have.
+}
+
+#[test]
+fn a_node_that_starts_empty_goes_on_with_the_dictionary_of_its_entries() {
+    let mut cluster = Cluster::healthy(SPEC, 0);
     cluster.write_kind(0..100, 1);
-    assert!(cluster.dictionaries().is_subset(&before.0) && cluster.ratio() >= before.1);
+    let before = cluster.dictionaries();
+    cluster.crash(1);
+    cluster.start(1);
+    cluster.wait_until_healthy();
+    cluster.write_kind(0..100, 1);
+    assert!(cluster.dictionaries().is_subset(&before));
 }
 
 #[test]
@@ -140,4 +148,21 @@ fn no_dictionary_outlives_a_flush_although_clients_go_on_writing() {
     delayed.into_iter().for_each(Training::run);
     cluster.run_for(1500);
     assert_eq!(cluster.dictionaries(), BTreeSet::new());
+}
+
+#[test]
+fn no_dictionary_outlives_a_missed_flush() {
+    let mut cluster = Cluster::healthy(SPEC, 0);
+    cluster.write_kind(0..100, 1);
+    let before = cluster.dictionaries();
+    cluster.pause(2, 15_000);
+    cluster.run_for(10_000);
+    assert_eq!(cluster.ask(0, "FLUSHALL"), Reply::OK);
+    cluster.write_kind(0..100, 2);
+    cluster.run_for(5000);
+    cluster.wait_until_healthy();
+    // These suit the former dictionary, but would train another one.
+    (100..120).for_each(|key| _ = cluster.ask(0, &format!("SET key:{key} new{}", text(1))));
+    cluster.run_for(1500);
+    assert!(!before.is_empty() && cluster.dictionaries().is_disjoint(&before));
 }

@@ -2080,7 +2080,7 @@ spec:
                     type: string
                   restore:
                     default: strict
-                    description: 'Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`: falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A change causes a rolling restart. Default: `strict`.'
+                    description: 'Which snapshots are restored after all copies of a key were down. `strict`: only snapshots written at shutdown. `lossy`: falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A change causes a rolling restart. Default: `strict`.'
                     enum:
                     - strict
                     - lossy

@@ -196,3 +196,18 @@ async fn a_disabled_cache_reads_every_row_from_the_database() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn a_rule_compresses_loaded_rows() -> Result<()> {
+    let shop = Shop::open().await?;
+    shop.sql("UPDATE users SET bio = repeat('tea ', 1000) WHERE id = 7").await?;
+    let cache = shop.cache(2, json!({ "maps": [{ "rules": [{ "prefix": "user:", "compress": true }] }] })).await?;
+    let row = text(&format!(r#"{{"id":7,"version":1,"bio":"{}"}}"#, "tea ".repeat(1000)));
+    for node in [0, 1, 0] {
+        assert_eq!(send(&mut cache.connect(node).await?, "GET user:7").await?, row);
+        cache.wait_for_metric("mizuya_rule_saved_bytes", |saved| saved > 3000).await;
+    }
+    assert_eq!(shop.queries().await?.count, 1);
+    Ok(())
+}

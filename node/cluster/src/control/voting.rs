@@ -207,6 +207,10 @@ impl Control {
         if has_joined {
             self.heartbeat_sender.hurry(cx.now());
             self.reachability.restart_listening(cx.now());
+            // The member may have missed a `FLUSHALL` (rule D3, training).
+            if !mutant!("dictionary_outlives_a_missed_flush") {
+                cx.shared.partitions.protection.compression.forget();
+            }
         }
         self.volume.keep_if_unserved(topology, cx);
         let transition = Transition {

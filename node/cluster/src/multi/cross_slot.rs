@@ -302,7 +302,8 @@ impl Steps<'_> {
     }
 
     async fn size_of(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
-        let sizes = self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key]).collect()).await?;
+        let sizes =
+            self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key, b"plain"]).collect()).await?;
         Ok(sizes.iter().map(|size| if let Reply::Integer(bytes) = size { *bytes as usize } else { 0 }).sum())
     }
 

@@ -46,6 +46,16 @@ fn rows_take_less_than_half_and_survive_a_crash_and_a_restart_from_volumes() {
     assert!(cluster.status(2).compression[0].ratio() > Some(2.0));
 }
 
+#[test]
+fn keys_of_several_slots_are_combined_only_if_their_plain_values_fit() {
+    let cluster = compressing(Cluster::new(1)).started();
+    let client = &mut cluster.client(1);
+    let keys: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
+    keys.iter().for_each(|key| _ = client.call(&[b"SET", key.as_bytes(), &[b'a'; 256 << 10]]));
+    let replies = client.pipeline(&parse(&format!("BITOP OR all {}", keys.join(" "))));
+    assert!(replies[0].text.contains("too large to combine"), "{}", replies[0].text);
+}
+
 /// Each of the unread replies has 256 MiB, from a few hundred stored bytes.
 #[test]
 fn a_value_that_compresses_a_thousandfold_takes_no_memory_for_unread_replies() {

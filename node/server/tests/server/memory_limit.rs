@@ -203,7 +203,9 @@ mod as_root {
             thread::scope(|scope| {
                 for number in 0..THREADS {
                     let (mut client, prefix) = (network.client(1), format!("{number}:{value_bytes}"));
-                    scope.spawn(move || write(&mut client, &["SET", &prefix], 0..bytes / THREADS / value_bytes, value_bytes));
+                    scope.spawn(move || {
+                        write(&mut client, &["SET", &prefix], 0..bytes / THREADS / value_bytes, value_bytes)
+                    });
                 }
             });
         };

@@ -86,7 +86,7 @@ impl Compression {
         state.compressors.clone()
     }
 
-    /// Makes sure that no further value uses a dictionary or a sample from before a `FLUSHALL`.
+    /// Makes sure that no further value uses a dictionary or a sample from before now, as after a `FLUSHALL`.
     pub fn forget(&self) {
         self.dictionaries.retire_all();
         self.state.lock().compressors.iter().for_each(|compressor| compressor.forget());

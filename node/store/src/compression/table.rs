@@ -17,7 +17,7 @@ pub struct Dictionaries(Mutex<BTreeMap<DictionaryId, Listed>>);
 struct Listed {
     dictionary: Arc<Dictionary>,
     unused_since: Option<Millis>,
-    /// The dictionary is older than a `FLUSHALL`, so no further value may use it.
+    /// The dictionary may be older than a `FLUSHALL`, so no further value may use it.
     is_retired: bool,
 }
 

@@ -79,6 +79,23 @@ fn at_the_limit_of_their_memory_no_dictionary_is_added() {
     assert!(compression.report(|_| 1)[0].is_at_limit);
 }
 
+/// Zstandard's trainer has crashed on few samples, and failed on samples without variety.
+#[test]
+#[cfg_attr(miri, ignore = "calls C")]
+fn degenerate_samples_leave_a_rule_that_compresses() {
+    let kinds: [fn(usize) -> Vec<u8>; 4] =
+        [|_| vec![0; 64], |_| vec![7; MAX_PLAIN_BYTES], |_| b"ab".repeat(300), |number| vec![number as u8; 5000]];
+    for value in kinds {
+        let (compression, compressor) = one_rule();
+        let training = (0..).find_map(|number| {
+            compressor.compress(&value(number), &mut 0);
+            compression.tick(MAX_BYTES, |_| 1, Millis(0)).training
+        });
+        training.unwrap().run();
+        assert!(compressor.compress(&value(1), &mut 0).unwrap().expand().unwrap() == value(1));
+    }
+}
+
 #[test]
 fn random_short_and_huge_values_are_not_tried() {
     assert!((0..1000).filter(|seed| is_worth_trying(&random(1000, *seed))).count() < 10);

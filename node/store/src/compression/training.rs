@@ -27,8 +27,8 @@ pub struct Training {
 }
 
 impl Training {
-    /// Gives the rule the best of the known dictionaries and a new one. A node that has restarted therefore goes on
-    /// with the dictionary of its entries, and nodes tend to agree on few.
+    /// Gives the rule the best of the known dictionaries and a new one. A new node therefore goes on with the
+    /// dictionary of the entries that it has received, and nodes tend to agree on few.
     pub fn run(self) {
         let mut training = Samples::default();
         let mut judged = Vec::new();

@@ -12,8 +12,8 @@ use crate::field_schemas;
 pub struct Memory {
     /// Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The
     /// default is 70 % of that limit up to 1Gi, and rises to 85 % from 2Gi on. A small pod keeps 96Mi free, but at most
-    /// two thirds. A higher setting is capped at 85 % of the limit minus 32Mi, or at the default. A key's value can take
-    /// at most an eighth of this memory: a string at most 64Mi, and a hash, set or list at most 1Gi.
+    /// two thirds. A higher setting is capped at 85 % of the limit minus 32Mi, or at the default. A key's value can
+    /// take at most an eighth of this memory: a string at most 64Mi, and a hash, set or list at most 1Gi.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::size")]
     pub max_memory: Option<Quantity>,

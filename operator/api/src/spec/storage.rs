@@ -24,9 +24,9 @@ pub struct Storage {
     /// Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node
     /// writes a snapshot only at shutdown. A change causes a rolling restart.
     pub snapshot_interval: Duration,
-    /// Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`:
-    /// falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A
-    /// change causes a rolling restart.
+    /// Which snapshots are restored after all copies of a key were down. `strict`: only snapshots written at shutdown.
+    /// `lossy`: falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted
+    /// since. A change causes a rolling restart.
     pub restore: Restore,
     /// How long partitions wait for a stopped pod whose volume has their only current copy, not counting the time that
     /// the pod writes or loads its snapshot. Their keys are unavailable meanwhile, and lost afterwards. A change

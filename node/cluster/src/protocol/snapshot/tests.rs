@@ -156,8 +156,8 @@ fn deadlines_go_on_at_wall_time_and_are_dropped_where_it_cannot_be_trusted() {
 #[test]
 fn other_formats_are_named() {
     let mut file = file(&sections(&[]));
-    file[8] = 3;
-    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::Format(3)));
+    file[8] = 200;
+    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::Format(200)));
     assert_eq!(read(b"REDIS0011", 64, CLOCK), Err(Unreadable::NoSnapshot));
     assert_eq!(read(b"", 64, CLOCK), Err(Unreadable::Torn(0)));
 }

@@ -188,3 +188,16 @@ async fn the_fill_of_a_variant_does_not_undo_an_invalidation() {
     assert_eq!(ports[0].get(path, &[]).await.body, "3");
     assert_eq!(ports[0].get(path, &german).await.body, "4");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_compresses_responses_and_every_node_serves_them_whole() {
+    let maps = || serde_json::from_str(r#"[{"rules": [{"prefix": "http:shop:", "compress": true}]}]"#).unwrap();
+    let compressing = move |settings| Settings { maps: maps(), ..settings };
+    let Setup { service, cluster, ports } = &Setup::start_with(3, Origin::default(), compressing).await;
+    let saved = async || cluster.total("mizuya_rule_saved_bytes");
+    for port in ports {
+        assert!(port.get("/large?cache-control=max-age=600", &[]).await.body == format!("1{}", " ".repeat(LARGE)));
+        wait_until_async("the response is stored compressed", saved, |saved| *saved > LARGE as u64).await;
+    }
+    assert_eq!(service.requests("/large"), 1);
+}

@@ -133,20 +133,25 @@ fn copy_to<'a>(call: &mut CommandCall<'a, '_>, target: &'a [u8], options: CopyOp
     Ok(true)
 }
 
-/// `MEMORY USAGE key [SAMPLES count]` and `MEMORY HELP`. Sizes are known exactly, so nothing is sampled.
+/// `MEMORY USAGE key [SAMPLES count | PLAIN]` and `MEMORY HELP`. Sizes are known exactly, so nothing is sampled. With
+/// `PLAIN`, a compressed value counts with the length that a reader gets.
 pub(crate) fn memory(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(options) = call.args.get(3..) else {
         let lines = ["MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", "USAGE <key>", "HELP"];
         return Ok(Reply::Array(lines.map(Reply::Simple).into()));
     };
-    for option in options.chunks(2) {
+    let is_plain = matches!(options, [option] if option.eq_ignore_ascii_case(b"plain"));
+    for option in options.chunks(2).filter(|_| !is_plain) {
         let [name, count] = option else { return Err(errors::syntax()) };
         if !name.eq_ignore_ascii_case(b"samples") || integer::parse(count).ok_or_else(errors::not_an_integer)? < 0 {
             return Err(errors::syntax());
         }
     }
     let entry = call.store.peek(call.map, call.arg(2), call.now());
-    Ok(entry.map_or(Reply::Nil, |entry| Reply::Integer(entry.bytes() as i64)))
+    Ok(entry.map_or(Reply::Nil, |entry| {
+        let plain = entry.string_len().filter(|_| is_plain).unwrap_or(0);
+        Reply::Integer(entry.bytes().max(plain as u64) as i64)
+    }))
 }
 
 /// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key` and `OBJECT HELP`. None of them counts as a use of the key.

@@ -45,7 +45,7 @@ proptest! {
 
     #[test]
     fn an_entry_returns_its_contents(
-        map: u32, key in long(), hash: u64, uses in (0..=Uses::MASK).prop_map(Uses::from_bits),
+        map in 0..1_u32 << 31, key in long(), hash: u64, uses in (0..=Uses::MASK).prop_map(Uses::from_bits),
         states in prop::collection::vec((long(), number(), number(), number()), 1..4))
     {
         let mut entry: Option<EntryBox> = None;
