@@ -101,12 +101,12 @@ impl Client {
         Ok(found)
     }
 
-    /// Writes values with this many bytes, beginning at a key. Returns the keys and the bytes that can still be read.
-    fn fill(&mut self, corpus: &Corpus, first: u64, bytes: u64) -> Result<(u64, u64)> {
-        let keys = first..first + (bytes as f64 / corpus.mean_bytes()) as u64;
+    /// Writes values with this many bytes. Returns the keys and the bytes that can still be read.
+    fn fill(&mut self, corpus: &Corpus, bytes: u64) -> Result<(u64, u64)> {
+        let keys = 0..(bytes as f64 / corpus.mean_bytes()) as u64;
         self.send(Command::Set, corpus, keys.clone())?;
         let held = self.send(Command::Length, corpus, keys.clone())?;
-        ensure!(held.0 < (keys.end - first) / 10 * 9, "{} is not full", self.kind);
+        ensure!(held.0 < keys.end / 10 * 9, "{} is not full", self.kind);
         Ok(held)
     }
 }
@@ -151,7 +151,7 @@ async fn pod_memory(run: &Run<'_>) -> Result<Vec<Row>> {
             let server = run.start_on(kind, &workload, &run.cores).await?;
             let capacity = workload.limit * workload.nodes as u64 / workload.copies as u64;
             let written = if workload.compresses { capacity * 3 } else { capacity * 3 / 2 };
-            let (_, bytes) = Client::connect(&server, kind)?.fill(&corpus, 0, written)?;
+            let (_, bytes) = Client::connect(&server, kind)?.fill(&corpus, written)?;
             let resident = server.memory()? / workload.nodes as u64;
             ensure!(resident < POD, "a process of {kind} takes {} MiB", resident >> 20);
             eprintln!("{kind}: {} MiB of values, {} MiB in each process", bytes >> 20, resident >> 20);
@@ -164,39 +164,41 @@ async fn pod_memory(run: &Run<'_>) -> Result<Vec<Row>> {
 
 /// How many times more keys a full node holds with `compress` than without.
 async fn keys_with_compression(run: &Run<'_>) -> Result<Vec<Row>> {
-    const NAME: &str = "compression: memory";
-    if !run.wants(NAME) {
-        return Ok(Vec::new());
-    }
+    type Source = fn() -> Result<Corpus>;
+    let sessions: Source = || Ok(Corpus::sessions(200_000));
+    let mixed = || Ok(Corpus::mixed(&[&Corpus::json_rows()?, &Corpus::html_fragments()?, &Corpus::sessions(200_000)]));
+    let cases: [(_, Option<Source>, Source, _); 6] = [
+        ("JSON rows", None, Corpus::json_rows, 2.5),
+        ("HTML fragments", None, Corpus::html_fragments, 2.5),
+        ("sessions", None, sessions, 2.0),
+        ("all three", None, mixed, 2.0),
+        ("JSON rows after sessions", Some(sessions), Corpus::json_rows, 2.5),
+        ("random bytes", None, || Ok(Corpus::random(10_000, 1000, 1000)), 1.0),
+    ];
     let kind = ServerKind::Mizuya;
-    let (json, html, sessions) = (Corpus::json_rows()?, Corpus::html_fragments()?, Corpus::sessions(200_000));
-    let mixed = Corpus::mixed(&[&json, &html, &sessions]);
-    let random = Corpus::random(10_000, 1000, 1000);
     let mut rows = Vec::new();
-    for (name, before, corpus, goal) in [
-        ("JSON rows", None, &json, 2.5),
-        ("HTML fragments", None, &html, 2.5),
-        ("sessions", None, &sessions, 2.0),
-        ("all three", None, &mixed, 2.0),
-        ("JSON rows after sessions", Some(&sessions), &json, 2.5),
-        ("random bytes", None, &random, 1.0),
-    ] {
+    for (name, before, corpus, goal) in cases {
+        let name = format!("compression: memory, {name}");
+        if !run.wants(&name) {
+            continue;
+        }
+        let corpus = &corpus()?;
         let mut keys = Vec::new();
         for compresses in [false, true] {
             let server = run.start(kind, &cache(1, 1, SMALL_CACHE, compresses)).await?;
             let mut client = Client::connect(&server, kind)?;
             if let Some(before) = before.filter(|_| compresses) {
-                client.fill(before, 1 << 40, 4 * SMALL_CACHE)?;
+                // The later values replace these, which the eviction policy would otherwise keep.
+                client.fill(&before()?, 3 * SMALL_CACHE)?;
                 // The round that is under way has samples of both kinds.
-                let began = Instant::now();
-                while began.elapsed() < Duration::from_secs(125) {
-                    client.send(Command::Set, corpus, 0..200)?;
+                for first in (0..2500).map(|step| step * 20) {
+                    client.send(Command::Set, corpus, first..first + 20)?;
                     std::thread::sleep(Duration::from_millis(50));
                 }
             }
-            keys.push(client.fill(corpus, 0, if compresses { 8 } else { 2 } * SMALL_CACHE)?.0 as f64);
+            keys.push(client.fill(corpus, if compresses { 8 } else { 2 } * SMALL_CACHE)?.0 as f64);
         }
-        let name = format!("{NAME}, {name} of {:.0} B", corpus.mean_bytes());
+        let name = format!("{name} of {:.0} B", corpus.mean_bytes());
         rows.push(row(name, "times the keys", Some(Goal::Ratio(goal)), vec![Cell::new(kind, vec![keys[1] / keys[0]])]));
     }
     Ok(rows)
