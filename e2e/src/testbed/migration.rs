@@ -26,7 +26,7 @@ impl Migration {
         Ok(Self { plugin, stderr, log })
     }
 
-    /// Presses Enter. Returns the plugin's result, such as `all 12 keys are equal`, or fails if keys differ.
+    /// Presses Enter. Returns the plugin's result, or fails if keys differ.
     pub async fn switch_over(self) -> Result<String> {
         let Self { mut plugin, mut stderr, mut log } = self;
         plugin.stdin.take().context("the pipe was just created")?.write_all(b"\n").await?;

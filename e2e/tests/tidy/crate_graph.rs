@@ -58,7 +58,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "operator/controller/Cargo.toml",
         &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-api", "mizuya-http-port"],
     ),
-    ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
+    // `migrate --check` looks up the source's commands in the store's table.
+    (
+        "operator/kubectl/Cargo.toml",
+        &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-api", "mizuya-operator", "mizuya-store"],
+    ),
     ("tools/kubernetes/Cargo.toml", &[]),
     // End-to-end tests use the node and the operator only from outside, as users do.
     ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-local-kubernetes"]),

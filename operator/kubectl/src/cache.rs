@@ -34,7 +34,7 @@ use crate::{
 type ClientStream = Either<DuplexStream, TlsStream<DuplexStream>>;
 
 /// Long enough to transfer a batch of values over a slow network.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod on a lost machine must not delay the report about the other pods for long.
 const POD_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_STATS_BYTES: usize = 16 << 20;
@@ -128,30 +128,16 @@ impl Cache {
     }
 
     async fn forward_as_client(&self, pod: &str, port: i32, tls: Option<ClientConfig>) -> Result<ClientStream> {
-        let stream = self.forward(pod, port).await?;
+        let stream = self.kubernetes.forward(pod, port).await?;
         let Some(tls) = tls else { return Ok(Either::Left(stream)) };
         let name = ServerName::try_from(format!("{}.{}.svc", self.id.name, self.id.namespace))?;
         Ok(Either::Right(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?))
     }
 
-    /// Connects through the API server, as `kubectl port-forward` does.
-    async fn forward(&self, pod: &str, port: i32) -> Result<DuplexStream> {
-        let port = u16::try_from(port)?;
-        let forwarder = self.kubernetes.request(self.kubernetes.api::<Pod>().portforward(pod, &[port])).await;
-        let mut forwarder = forwarder.map_err(|error| {
-            if format!("{error:#}").contains("403") {
-                anyhow!("port forwarding is forbidden: you need the RBAC verbs get and create on pods/portforward")
-            } else {
-                error.context("cannot forward a port")
-            }
-        })?;
-        forwarder.take_stream(port).context("the port was not forwarded")
-    }
-
     /// Reads a pod's `/_stats`, which needs no login and also works while the pod is not ready.
     pub(crate) async fn stats(&self, pod: &str) -> Result<Stats> {
         let read = async {
-            let stream = self.forward(pod, self.spec().ports.http).await?;
+            let stream = self.kubernetes.forward(pod, self.spec().ports.http).await?;
             let (mut sender, driver) = handshake(TokioIo::new(stream)).await?;
             tokio::spawn(driver);
             let request = Request::get("/_stats").header(header::HOST, "localhost").body(Empty::<Bytes>::new())?;

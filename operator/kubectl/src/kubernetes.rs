@@ -5,13 +5,14 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
 use hyper::Uri;
+use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Api, Client, Config, Resource,
     config::{AuthInfo, KubeConfigOptions, Kubeconfig},
     core::NamespaceResourceScope,
 };
 use mizuya_settings::parse_duration;
-use tokio::time::timeout;
+use tokio::{io::DuplexStream, time::timeout};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -155,6 +156,20 @@ impl Kubernetes {
         let response = timeout(if limit.is_zero() { Duration::MAX } else { limit }, Box::pin(request)).await;
         let response = response.map_err(|_| anyhow!("the API server did not answer in {limit:?} (--request-timeout)"));
         response?.map_err(Into::into)
+    }
+
+    /// Connects through the API server, as `kubectl port-forward` does.
+    pub(crate) async fn forward(&self, pod: &str, port: i32) -> Result<DuplexStream> {
+        let port = u16::try_from(port)?;
+        let forwarder = self.request(self.api::<Pod>().portforward(pod, &[port])).await;
+        let mut forwarder = forwarder.map_err(|error| {
+            if format!("{error:#}").contains("403") {
+                anyhow!("port forwarding is forbidden: you need the RBAC verbs get and create on pods/portforward")
+            } else {
+                error.context("cannot forward a port")
+            }
+        })?;
+        forwarder.take_stream(port).context("the port was not forwarded")
     }
 
     /// Returns the flags that a suggested command needs to reach the same namespace.

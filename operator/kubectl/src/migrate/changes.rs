@@ -1,4 +1,4 @@
-//! The keys that have changed in the source, and are not copied yet.
+//! The keys that have changed on one side, and are not copied or compared yet.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -8,12 +8,12 @@ use std::{
 
 use redis::{PushInfo, PushKind, Value};
 
-/// Above this, the names are dropped and the source is scanned again.
+/// Above this, the names are dropped and all keys are scanned again.
 const MAX_BYTES: usize = 64 << 20;
 /// The memory of a queued key besides its name.
 const KEY_BYTES: usize = 96;
 
-/// Keys whose changes are copied together.
+/// Keys whose changes are copied or compared together.
 pub(super) struct Batch {
     pub(super) keys: Vec<Vec<u8>>,
     /// When the first and the last of the keys were queued.
@@ -46,7 +46,7 @@ impl Changes {
         }
     }
 
-    fn add(&mut self, key: &[u8], now: Instant) {
+    pub(super) fn add(&mut self, key: &[u8], now: Instant) {
         if self.contains(key) {
             return;
         }

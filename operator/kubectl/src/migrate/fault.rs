@@ -87,6 +87,10 @@ impl Faults {
         self.listed.iter()
     }
 
+    pub(super) fn has_unlisted(&self) -> bool {
+        self.unlisted > 0
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.listed.len() as u64 + self.unlisted
     }

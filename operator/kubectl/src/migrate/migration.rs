@@ -1,4 +1,5 @@
-//! The main loop. Each step copies one batch of changed keys, and one page of a scan if one is running.
+//! The main loop. Each step copies one batch of changed keys, compares one, and does one page of a scan if one is
+//! running.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +10,7 @@ use anyhow::{Result, bail};
 use tokio::time::sleep;
 
 use super::{
-    changes::Batch,
+    changes::{Batch, Changes},
     console::{Confirmations, Progress, Status},
     fault::{Fault, Faults, Location},
     outcome::MigrationOutcome,
@@ -22,7 +23,7 @@ use crate::{output::error_line, replies::KEYS_PER_PAGE};
 
 /// Twice a page, so that a scan doesn't make the lag grow.
 const CHANGES_PER_STEP: usize = 2 * KEYS_PER_PAGE;
-/// A scan that copies gets this many times the time that changes of large keys have taken.
+/// A scan gets this many times the time that changes of large keys have taken.
 const SCAN_SHARE: u32 = 3;
 /// Lets the changes of a hot key accumulate.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
@@ -32,6 +33,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const OUTAGE_LIMIT: Duration = Duration::from_mins(2);
 /// Limits the reconnects between two complete scans. A key that breaks the connection would cause any number.
 const MAX_RECONNECTS: u32 = 20;
+/// Limits the scans that may start without a complete comparison. The writers may be what interrupts them.
+const MAX_SCANS: u32 = 10;
 /// Limits the warnings about keys that can't be copied. The outcome lists more.
 const MAX_WARNINGS: usize = 10;
 
@@ -44,11 +47,15 @@ enum Task {
     Compare(Scan),
 }
 
-/// The results of the final comparison so far.
+/// The results of a scan that compares, kept up to date: a key is compared again after each change on either side.
 #[derive(Default)]
 struct Comparison {
     outcome: MigrationOutcome,
     differences: Faults,
+    /// Taken from the target's changes, and kept until it is compared.
+    batch: Option<Batch>,
+    /// The scan has ended, and no change may have been missed since it began.
+    is_complete: bool,
 }
 
 /// The state of both sides that no invalidation reports.
@@ -56,13 +63,14 @@ struct Survey {
     at: Instant,
     /// The databases that have had keys on either side. A changed key is looked up in each of them.
     databases: BTreeSet<u32>,
-    swaps: u64,
+    source_swaps: u64,
+    target_swaps: u64,
     target_evictions: u64,
     /// The target's evictions since the start. Its counter begins again when the target restarts.
     evicted: u64,
 }
 
-/// How the scans that copy are getting on.
+/// How the scans are getting on.
 struct Copying {
     /// The databases that need a scan which starts after now.
     unscanned: BTreeSet<u32>,
@@ -74,6 +82,8 @@ struct Copying {
     next_changes: Instant,
     has_completed: bool,
     reconnects: u32,
+    /// The scans since the last complete comparison.
+    scans: u32,
     failures: Faults,
     warned: BTreeSet<Location>,
 }
@@ -104,7 +114,8 @@ impl<'a> Migration<'a> {
             );
         }
         let now = Instant::now();
-        let swaps = pair.source.swaps().await?;
+        let source_swaps = pair.source.swaps().await?;
+        let target_swaps = pair.target.swaps().await?;
         let target_evictions = pair.target.evictions().await?;
         let mut databases: BTreeSet<u32> = pair.source.sizes().await?.into_keys().collect();
         databases.extend(pair.target_sizes().await?.into_keys());
@@ -116,13 +127,14 @@ impl<'a> Migration<'a> {
             next_changes: now,
             has_completed: false,
             reconnects: 0,
+            scans: 0,
             failures: Faults::default(),
             warned: BTreeSet::new(),
         };
         Ok(Self {
             plan,
             pair,
-            survey: Survey { at: now, databases, swaps, target_evictions, evicted: 0 },
+            survey: Survey { at: now, databases, source_swaps, target_swaps, target_evictions, evicted: 0 },
             batch: None,
             task,
             copying,
@@ -135,18 +147,24 @@ impl<'a> Migration<'a> {
     pub(super) async fn run(mut self) -> Result<MigrationOutcome> {
         let mut confirmations = self.plan.follows.then(Confirmations::listen);
         let mut has_asked = false;
+        let mut shown_prompt = None;
         let mut failing_since = None;
         loop {
             if self.switchover.is_none() {
                 confirmations.as_mut().map(Confirmations::poll).transpose()?;
-                if let Some(confirmations) = confirmations.as_mut().filter(|_| self.copying.has_completed && !has_asked)
-                {
-                    confirmations.forget_typed();
-                    self.progress.say(&format!("The copy is complete, and follows the source's changes. {PROMPT}"));
+                let prompt = self.prompt();
+                if let Some(prompt) = prompt.as_ref().filter(|_| prompt != shown_prompt) {
+                    if let Some(confirmations) = &mut confirmations {
+                        if !has_asked {
+                            confirmations.forget_typed();
+                        }
+                        self.progress.say(prompt);
+                    }
                     has_asked = true;
                 }
-                if self.copying.has_completed && confirmations.as_mut().is_none_or(Confirmations::take) {
-                    self.switchover = Some(Switchover::new(Instant::now()));
+                shown_prompt = prompt;
+                if has_asked && confirmations.as_mut().is_none_or(Confirmations::take) {
+                    self.begin_pause();
                 }
             }
             match self.step().await {
@@ -157,17 +175,50 @@ impl<'a> Migration<'a> {
                     confirmations.forget_typed();
                     self.progress.say(&format!("Not finished: {why}. {PROMPT}"));
                     self.switchover = None;
-                    self.stop_comparing();
                 }
                 Err(error) => self.recover(error, *failing_since.get_or_insert_with(Instant::now)).await?,
             }
             let status = self.status();
             self.progress.show(&status);
         }
-        let Comparison { mut outcome, differences } = self.comparison;
+        let Comparison { mut outcome, differences, .. } = self.comparison;
         outcome.list(&differences, &self.copying.failures);
         outcome.evicted_by_target = self.survey.evicted;
         Ok(outcome)
+    }
+
+    /// Says why a comparison from before the pause doesn't count.
+    fn blind_spot(&self) -> Option<String> {
+        let interrupted = (self.copying.scans > MAX_SCANS).then(|| "invalidations are lost again and again".to_owned());
+        self.pair.source.blind_spot().or_else(|| self.pair.target.blind_spot()).or(interrupted)
+    }
+
+    /// Returns `None` until the pause can be as short as the servers allow.
+    fn prompt(&self) -> Option<String> {
+        match self.blind_spot() {
+            Some(why) => self
+                .copying
+                .has_completed
+                .then(|| format!("The copy is complete, but the pause will compare all keys, because {why}. {PROMPT}")),
+            None => self.comparison.is_complete.then(|| format!("The copy is complete and compared. {PROMPT}")),
+        }
+    }
+
+    fn begin_pause(&mut self) {
+        let overflow = self.comparison.differences.has_unlisted().then(|| "too many keys have differed".to_owned());
+        if let Some(why) = self.blind_spot().or(overflow) {
+            self.void_comparison(&why);
+        }
+        let now = Instant::now();
+        let switchover = self.switchover.insert(Switchover::new(now));
+        if self.comparison.is_complete {
+            switchover.note_compared(now);
+        }
+        self.comparison.outcome.compared_in_pause = 0;
+        // The user may have removed the cause of a failure.
+        for (location, _) in self.copying.failures.listed() {
+            self.pair.source.changes().add(&location.key, now);
+        }
     }
 
     /// After an error, the step can be repeated.
@@ -176,21 +227,27 @@ impl<'a> Migration<'a> {
             self.survey().await?;
         }
         let began = Instant::now();
-        let changes_wait = matches!(self.task, Task::Copy(_)) && began < self.copying.next_changes;
+        let is_paced = match self.task {
+            Task::Idle => false,
+            Task::Copy(_) => true,
+            Task::Compare(_) => self.switchover.is_none(),
+        };
+        let changes_wait = is_paced && began < self.copying.next_changes;
         if !changes_wait {
             self.copy_changes().await?;
+            self.compare_changes().await?;
             let usual = self.copying.page_time * (CHANGES_PER_STEP / KEYS_PER_PAGE) as u32;
             self.copying.next_changes = Instant::now() + began.elapsed().saturating_sub(usual) * SCAN_SHARE;
         }
         self.choose_task().await?;
         let is_scanning = match self.task {
             Task::Idle => false,
-            Task::Copy(_) => Instant::now() >= self.copying.next_page,
-            Task::Compare(_) => true,
+            Task::Compare(_) if self.switchover.is_some() => true,
+            Task::Copy(_) | Task::Compare(_) => Instant::now() >= self.copying.next_page,
         };
         if is_scanning {
             self.scan_page().await?;
-        } else if self.pair.changes().count() < CHANGES_PER_STEP || changes_wait {
+        } else if self.backlog() < CHANGES_PER_STEP || changes_wait {
             sleep(IDLE_PAUSE).await;
         }
         match self.verdict() {
@@ -199,20 +256,29 @@ impl<'a> Migration<'a> {
         }
     }
 
-    /// Also proves that each connection to the source is alive, and has delivered its earlier invalidations.
+    /// Also proves that each connection is alive, and has delivered its earlier invalidations.
     async fn survey(&mut self) -> Result<()> {
         self.pair.source.check_layout().await?;
         self.pair.target.check_layout().await?;
         for database in self.pair.source.sizes().await?.into_keys() {
             if self.survey.databases.insert(database) {
-                self.require_scan([database]);
+                self.require_scan([database], "the source uses another database");
+            }
+        }
+        for database in self.pair.target_sizes().await?.into_keys() {
+            if self.survey.databases.insert(database) {
+                self.void_comparison("the target uses another database");
             }
         }
         let swaps = self.pair.source.swaps().await?;
-        let has_swapped = std::mem::replace(&mut self.survey.swaps, swaps) != swaps;
-        if self.pair.changes().take_incomplete() || has_swapped {
-            self.require_scan(self.survey.databases.clone());
+        if std::mem::replace(&mut self.survey.source_swaps, swaps) != swaps {
+            self.require_scan(self.survey.databases.clone(), "the source has swapped databases");
         }
+        let swaps = self.pair.target.swaps().await?;
+        if std::mem::replace(&mut self.survey.target_swaps, swaps) != swaps {
+            self.void_comparison("the target has swapped databases");
+        }
+        self.notice_lost_changes();
         let evictions = self.pair.target.evictions().await?;
         let evicted = evictions.saturating_sub(std::mem::replace(&mut self.survey.target_evictions, evictions));
         if evicted > 0 && self.survey.evicted == 0 {
@@ -223,25 +289,42 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
+    fn notice_lost_changes(&mut self) {
+        if self.pair.source.changes().take_incomplete() {
+            self.require_scan(self.survey.databases.clone(), "the source was flushed, or has lost invalidations");
+        }
+        if self.pair.target.changes().take_incomplete() {
+            self.void_comparison("the target was flushed, or has lost invalidations");
+        }
+    }
+
     /// A running scan that copies goes on first, so that frequent invalidations can't starve its last keys.
-    fn require_scan(&mut self, databases: impl IntoIterator<Item = u32>) {
+    fn require_scan(&mut self, databases: impl IntoIterator<Item = u32>, why: &str) {
         self.copying.unscanned.extend(databases);
-        self.stop_comparing();
+        self.void_comparison(why);
+    }
+
+    fn void_comparison(&mut self, why: &str) {
+        if self.has_comparison() {
+            let advice = if self.switchover.is_none() { ". Let the writers run until the next prompt" } else { "" };
+            self.progress.say(&format!("All keys are compared again, because {why}{advice}."));
+        }
+        self.comparison = Comparison::default();
+        if let Task::Compare(_) = self.task {
+            self.task = Task::Idle;
+        }
         if let Some(switchover) = &mut self.switchover {
             switchover.interrupt(Instant::now());
         }
     }
 
-    fn stop_comparing(&mut self) {
-        if let Task::Compare(_) = self.task {
-            self.task = Task::Idle;
-        }
+    fn has_comparison(&self) -> bool {
+        self.comparison.is_complete || matches!(self.task, Task::Compare(_))
     }
 
     async fn copy_changes(&mut self) -> Result<()> {
         if self.batch.is_none() {
-            let batch = self.pair.changes().take(CHANGES_PER_STEP);
-            self.batch = batch;
+            self.batch = self.pair.source.changes().take(CHANGES_PER_STEP);
         }
         let Some(Batch { keys, newest, .. }) = &self.batch else { return Ok(()) };
         let all_keys = keys.clone();
@@ -256,7 +339,34 @@ impl<'a> Migration<'a> {
             }
         }
         self.batch = None;
+        if self.has_comparison() {
+            // The target doesn't report these writes, and may have stored something else.
+            let now = Instant::now();
+            for key in &all_keys {
+                self.pair.target.changes().add(key, now);
+            }
+        }
         Ok(())
+    }
+
+    async fn compare_changes(&mut self) -> Result<()> {
+        if self.has_comparison() && self.comparison.batch.is_none() {
+            // More than a step copies, because the target's keys also expire.
+            self.comparison.batch = self.pair.target.changes().take(2 * CHANGES_PER_STEP);
+        }
+        let Some(Batch { keys, .. }) = &self.comparison.batch else { return Ok(()) };
+        let all_keys: Vec<_> = keys.iter().filter(|key| !self.is_compared_later(key)).cloned().collect();
+        for database in self.survey.databases.clone() {
+            let keys = all_keys.iter().filter(|key| self.plan.scope.contains(database, key));
+            self.compare(database, keys.cloned().collect()).await?;
+        }
+        self.comparison.batch = None;
+        Ok(())
+    }
+
+    /// Whether the key waits to be copied, and so to be compared. In the pause, the migration could end before that.
+    fn is_compared_later(&self, key: &[u8]) -> bool {
+        self.switchover.is_none() && self.pair.source.changes().contains(key)
     }
 
     /// Returns one of the keys that were written or deleted.
@@ -277,10 +387,6 @@ impl<'a> Migration<'a> {
             if is_news && self.copying.warned.insert(location.clone()) {
                 self.progress.say(&format!("warning: cannot copy {location}: {fault}"));
             }
-            // The comparison may have passed this key already.
-            if self.switchover.is_some() {
-                self.comparison.differences.set(location.clone(), Some(fault.clone()));
-            }
             self.copying.failures.set(location, Some(fault));
         }
         Ok(changed)
@@ -295,15 +401,12 @@ impl<'a> Migration<'a> {
             self.task = Task::Copy(Scan::start(&mut self.pair, scope, &self.copying.unscanned).await?);
             self.copying.unscanned.clear();
             self.copying.failures.forget_unlisted();
-        } else if self.switchover.as_ref().is_some_and(|switchover| !switchover.is_compared()) {
-            // The user may have removed the cause of a failure.
-            for (database, keys) in self.copying.failures.keys() {
-                self.copy(database, keys, Action::Repair).await?;
-            }
-            let mut databases = self.survey.databases.clone();
-            databases.extend(self.pair.target_sizes().await?.into_keys());
-            self.task = Task::Compare(Scan::start(&mut self.pair, scope, &databases).await?);
-            self.comparison = Comparison::default();
+            self.copying.scans += 1;
+        } else if !self.comparison.is_complete && (self.switchover.is_some() || self.blind_spot().is_none()) {
+            // The scan sees all earlier changes.
+            *self.pair.target.changes() = Changes::default();
+            self.task = Task::Compare(Scan::start(&mut self.pair, scope, &self.survey.databases).await?);
+            self.copying.scans += 1;
         }
         Ok(())
     }
@@ -312,8 +415,8 @@ impl<'a> Migration<'a> {
         let (Task::Copy(scan) | Task::Compare(scan)) = &self.task else { return Ok(()) };
         let began = Instant::now();
         let Some(page) = scan.page(&mut self.pair, &self.plan.scope).await? else {
-            if let (Task::Compare(_), Some(switchover)) = (&self.task, &mut self.switchover) {
-                switchover.note_compared(Instant::now());
+            if let Task::Compare(_) = self.task {
+                self.complete_comparison();
             }
             self.copying.has_completed = true;
             self.copying.reconnects = 0;
@@ -322,30 +425,60 @@ impl<'a> Migration<'a> {
         };
         if let Task::Copy(_) = self.task {
             self.copy(page.database, page.keys.clone(), Action::Repair).await?;
-            self.copying.page_time = began.elapsed();
-            self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.plan.rate;
         } else {
-            self.compare(page.database, page.keys.clone()).await?;
+            self.comparison.outcome.compared += self.compare(page.database, page.keys.clone()).await?;
             self.comparison.outcome.skipped += page.skipped as u64;
         }
+        self.copying.page_time = began.elapsed();
+        self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.plan.rate;
         if let Task::Copy(scan) | Task::Compare(scan) = &mut self.task {
             scan.advance(&page);
         }
         Ok(())
     }
 
-    async fn compare(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<()> {
+    fn complete_comparison(&mut self) {
+        self.comparison.is_complete = true;
+        self.copying.scans = 0;
+        let differences = &self.comparison.differences;
+        if let Some(switchover) = &mut self.switchover {
+            switchover.note_compared(Instant::now());
+        } else if let Some((location, fault)) = differences.listed().next() {
+            let count = differences.count();
+            self.progress.say(&format!("warning: {count} keys differ at the moment, such as {location}: {fault}"));
+        }
+    }
+
+    /// Returns how many of the keys exist.
+    async fn compare(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<u64> {
         let outcomes = self.pair.visit(database, &keys, Action::Compare).await?;
+        let existing = outcomes.iter().filter(|outcome| **outcome != KeyOutcome::Absent).count() as u64;
+        self.comparison.outcome.compared_in_pause += existing;
         for (key, outcome) in keys.into_iter().zip(outcomes) {
-            self.comparison.outcome.equal += u64::from(outcome == KeyOutcome::Equal);
             let fault = if let KeyOutcome::Failed(fault) = outcome { Some(fault) } else { None };
+            let fault = fault.filter(|_| !self.is_compared_later(&key));
             self.comparison.differences.set(Location { database, key }, fault);
         }
-        Ok(())
+        Ok(existing)
+    }
+
+    fn oldest_uncopied(&self) -> Option<Instant> {
+        self.batch.as_ref().map(|batch| batch.oldest).or_else(|| self.pair.source.changes().oldest())
+    }
+
+    fn oldest_uncompared(&self) -> Option<Instant> {
+        let queued = || self.pair.target.changes().oldest().filter(|_| self.has_comparison());
+        self.comparison.batch.as_ref().map(|batch| batch.oldest).or_else(queued)
     }
 
     fn oldest_change(&self) -> Option<Instant> {
-        self.batch.as_ref().map(|batch| batch.oldest).or_else(|| self.pair.changes().oldest())
+        self.oldest_uncopied().into_iter().chain(self.oldest_uncompared()).min()
+    }
+
+    /// Counts the keys that wait to be copied or compared.
+    fn backlog(&self) -> usize {
+        let uncompared = if self.has_comparison() { self.pair.target.changes().count() } else { 0 };
+        self.pair.source.changes().count() + uncompared
     }
 
     fn verdict(&self) -> Verdict {
@@ -354,7 +487,7 @@ impl<'a> Migration<'a> {
     }
 
     /// Compares the differing keys once more, because their changes may have been on the way. Then makes sure that
-    /// nothing has happened in the source meanwhile.
+    /// nothing has happened on either side meanwhile.
     async fn check_again(&mut self) -> Result<Verdict> {
         for role in [Role::Source, Role::Target] {
             if let Some(slot) = self.pair.side(role).moving_slot().await? {
@@ -368,9 +501,15 @@ impl<'a> Migration<'a> {
             self.compare(database, keys).await?;
         }
         self.survey().await?;
-        while self.oldest_change().is_some_and(|reported| reported <= self.survey.at) {
+        while self.oldest_uncopied().is_some_and(|reported| reported <= self.survey.at) {
             self.copy_changes().await?;
         }
+        let copied = Instant::now();
+        while self.oldest_uncompared().is_some_and(|reported| reported <= copied) {
+            self.compare_changes().await?;
+        }
+        // A queue that overflows also drops the keys from before the survey.
+        self.notice_lost_changes();
         Ok(self.verdict())
     }
 
@@ -383,6 +522,10 @@ impl<'a> Migration<'a> {
                 return Err(error.context(format!("no scan was completed in {MAX_RECONNECTS} attempts")));
             }
             self.progress.say(&format!("warning: {}; reconnecting", error_line(&error)));
+            // Invalidations are lost, a side may have restarted, and cursors belong to the former nodes.
+            self.require_scan(self.survey.databases.clone(), "changes are missed during a reconnect");
+            self.task = Task::Idle;
+            self.batch = None;
         }
         loop {
             if since.elapsed() > OUTAGE_LIMIT {
@@ -398,10 +541,6 @@ impl<'a> Migration<'a> {
                 Err(next) => error = next,
             }
         }
-        // Invalidations are lost, a side may have restarted, and cursors belong to the former nodes.
-        self.task = Task::Idle;
-        self.batch = None;
-        self.require_scan(self.survey.databases.clone());
         Ok(())
     }
 
@@ -415,7 +554,7 @@ impl<'a> Migration<'a> {
             Task::Idle => ("following", None),
         };
         let age = self.oldest_change().map(|reported| reported.elapsed()).unwrap_or_default();
-        let keys = self.pair.changes().count() + self.batch.as_ref().map_or(0, |batch| batch.keys.len());
+        let keys = self.backlog() + self.batch.as_ref().map_or(0, |batch| batch.keys.len());
         // While keys may have been missed, the age of the known changes says too little.
         let knows_lag = self.plan.follows && activity != "scanning again";
         Status {

@@ -3,38 +3,48 @@
 //! The source reports the names of its changed keys through `CLIENT TRACKING … BCAST`, which managed services permit
 //! more often than `PSYNC`. Tracking starts first, then a scan copies all keys. A reported key is read again and
 //! copied as a whole, or deleted if the source lacks it. One loop does all of this in turn, so an older value never
-//! overwrites a newer one. Whenever reports may have been missed, both sides are scanned again. When the user has
-//! stopped the writers, a last scan compares every value and deadline, and its result is the exit status.
+//! overwrites a newer one. Whenever reports may have been missed, both sides are scanned again.
+//!
+//! A second scan compares every value and deadline while the writers still run. The target is tracked too, and a key is
+//! compared again after each change on either side. So only the last changes are left for the *pause*, in which the
+//! writers are stopped. Whatever may hide a change voids the comparison. Its result is the exit status.
 //!
 //! - [`migration`] is that loop, [`scan`] walks over the keys, and [`pair`] copies or compares some of them.
-//! - [`server`], [`side`] and [`read`] talk to one of the two servers, and [`console`] to the user.
+//! - [`server`], [`service`], [`side`] and [`read`] talk to one of the two servers, and [`console`] to the user.
 //! - [`changes`], [`entry`], [`fault`], [`layout`], [`outcome`], [`scope`] and [`switchover`] do no IO.
+//! - For `--check`, [`sample`] reads a source, and [`forecast`] draws the conclusions.
 
 mod changes;
 mod console;
 mod entry;
 mod fault;
+mod forecast;
 mod layout;
 mod migration;
 mod outcome;
 mod pair;
 mod read;
+mod sample;
 mod scan;
 mod scope;
 mod server;
+mod service;
 mod side;
 mod switchover;
 
 use std::{process::ExitCode, time::Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::{
+    forecast::Forecast,
     migration::Migration,
     pair::Plan,
+    sample::Sample,
     scope::{CacheKeys, DatabasePair, Scope},
     server::{Server, TlsFlags},
+    service::ForwardedService,
 };
 use crate::{
     cache::{Cache, CacheName},
@@ -49,6 +59,8 @@ const SOURCE_PASSWORD_VARIABLE: &str = "MIZUYA_FROM_PASSWORD";
 const TARGET_PASSWORD_VARIABLE: &str = "MIZUYA_TO_PASSWORD";
 
 const EXAMPLES: &str = "Examples:
+  kubectl mizuya migrate --check --from service/valkey                      # what a migration would need
+  kubectl mizuya migrate sessions --from service/valkey                     # through port forwarding
   kubectl mizuya migrate sessions --from redis://redis.example.com:6379     # all databases
   kubectl mizuya migrate sessions --from rediss://redis.example.com:6379/1  # only database 1, with TLS
   kubectl mizuya migrate sessions --to redis://redis.example.com:6379       # back to Redis
@@ -57,24 +69,26 @@ const EXAMPLES: &str = "Examples:
 
 /// Move the keys of a running application from Redis to a cache, or back.
 ///
-/// Copies strings, hashes, sets, sorted sets and lists with their TTLs, and follows the source's changes. To switch
-/// over, stop the writers and press Enter. Both sides are then compared, and the exit status is 0 only if they are
-/// equal.
+/// Copies strings, hashes, sets, sorted sets and lists with their TTLs, follows the source's changes, and compares both
+/// sides. To switch over, stop the writers and press Enter. The exit status is 0 only if both sides are then equal.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cache: CacheName,
-    /// The source: a URL such as `redis://USER@HOST:6379`, or another CacheCluster [default: the cache]
+    /// The source: a URL such as `redis://USER@HOST:6379`, `service/NAME[:PORT]` or a CacheCluster [default: the cache]
     ///
-    /// The password for a URL is read from the environment variable `MIZUYA_FROM_PASSWORD`.
-    #[arg(long, value_name = "CACHE|URL", required_unless_present = "to")]
+    /// The password for a URL or a Service is read from the environment variable `MIZUYA_FROM_PASSWORD`.
+    #[arg(long, value_name = "SERVER", required_unless_present = "to")]
     from: Option<String>,
-    /// The target [default: the cache]
+    /// The target: a URL, or `service/NAME[:PORT]` [default: the cache]
     ///
     /// Its password is read from the environment variable `MIZUYA_TO_PASSWORD`.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "SERVER")]
     to: Option<String>,
+    /// Only read the source for at most a minute, and print what a migration needs, with a CacheCluster that fits
+    #[arg(long, conflicts_with_all = ["to", "replace", "once"])]
+    check: bool,
     #[command(flatten)]
     source: SourceFlags,
     /// Migrate only this database. A number in a URL's path takes precedence for that side [default: all]
@@ -89,7 +103,7 @@ pub(crate) struct Arguments {
     /// Copy and compare without following changes, because the writers are stopped already
     #[arg(long)]
     once: bool,
-    /// Maximum number of keys that a scan copies per second. Changes and the comparison are not limited
+    /// Maximum number of keys that a scan reads per second. Changes and a comparison in the pause are not limited
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     #[command(flatten)]
@@ -103,15 +117,25 @@ pub(crate) async fn run(
     kubernetes: impl AsyncFnOnce() -> Result<Kubernetes>,
     format: Option<Format>,
 ) -> Result<ExitCode> {
-    let [source, target] = find_servers(arguments, kubernetes).await?;
-    let uses_tls = source.is_tls_url() || target.is_tls_url();
+    let (source, target) = find_servers(arguments, kubernetes).await?;
+    let uses_tls = source.is_tls_url() || target.as_ref().is_some_and(Server::is_tls_url);
     ensure!(uses_tls || arguments.tls.are_unset(), "--tls-ca and --tls-cert need a URL that starts with rediss://");
     let keys_of = |server: &Server| server.cache().map(|cache| CacheKeys::of(cache.spec())).transpose();
     let scope = Scope {
         prefix: arguments.prefix.clone(),
-        only: databases(source.database_in_url(), target.database_in_url(), arguments.database)?,
+        only: databases(
+            source.database_in_url(),
+            target.as_ref().and_then(Server::database_in_url),
+            arguments.database,
+        )?,
         source: keys_of(&source)?.unwrap_or_default(),
-        target: keys_of(&target)?.unwrap_or_default(),
+        target: target.as_ref().map_or(Ok(None), keys_of)?.unwrap_or_default(),
+    };
+    let Some(target) = target else {
+        let sample = Sample::read(&source, &scope, arguments.rate).await?;
+        let forecast = Forecast::of(&sample, arguments.cache.name.as_deref().unwrap_or("cache"), arguments.rate)?;
+        output::print(format, &forecast, ToString::to_string)?;
+        return Ok(ExitCode::SUCCESS);
     };
     scope.require_no_fill_window()?;
     let plan = Plan {
@@ -129,39 +153,61 @@ pub(crate) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the source and the target.
+/// Returns the source, and the target except for `--check`.
 async fn find_servers(
     arguments: &Arguments,
-    kubernetes: impl AsyncFnOnce() -> Result<Kubernetes>,
-) -> Result<[Server; 2]> {
-    let Arguments { from, to, tls, login, .. } = arguments;
-    let from_url = from.as_deref().filter(|from| from.contains("://"));
-    let source =
-        from_url.map(|url| Server::from_url(url, SOURCE_PASSWORD_VARIABLE, tls)).transpose().context("--from")?;
-    let target =
-        to.as_deref().map(|url| Server::from_url(url, TARGET_PASSWORD_VARIABLE, tls)).transpose().context("--to")?;
+    connect: impl AsyncFnOnce() -> Result<Kubernetes>,
+) -> Result<(Server, Option<Server>)> {
+    let Arguments { from, to, tls, login, source: flags, .. } = arguments;
+    let is_url = |text: &&str| text.contains("://");
+    let from_url = from.as_deref().filter(is_url);
+    let to_url = to.as_deref().filter(is_url);
+    let from_service = from.as_deref().filter(|from| !is_url(from)).and_then(service::address);
+    let to_service = to.as_deref().filter(|to| !is_url(to)).and_then(service::address);
+    let from_cache = from.as_deref().filter(|_| from_url.or(from_service).is_none());
+    // No error repeats the argument, which may contain a password.
+    let forms = "a URL with its scheme, such as redis://HOST:6379, or service/NAME";
+    let may_be_cache = |name: &str| to.is_none() && !arguments.check && !name.contains([':', '@', '.']);
+    ensure!(from_cache.is_none_or(may_be_cache), "--from must be {forms}");
+    ensure!(to.is_none() || to_url.or(to_service).is_some(), "--to must be {forms}");
     ensure!(
-        source.is_none() || arguments.source.are_unset(),
-        "--from-namespace, --from-context and --from-user are for a CacheCluster; put a server's user into its URL"
+        from_url.is_none() || flags.are_unset(),
+        "--from-namespace, --from-context and --from-user are not for a URL; put the user into the URL"
     );
     let name = arguments.cache.name.as_deref();
-    let find = async || anyhow::Ok(Cache::find(&kubernetes().await?, name).await?.with_login(login));
-    let boxed = |cache| Server::Cache(Box::new(cache));
-    match (source, target, from) {
-        (Some(source), Some(target), _) => {
-            let uses_cache = name.is_some() || login.cache_user.is_some() || login.cache_certificate.is_some();
-            ensure!(!uses_cache, "--from and --to are both URLs: remove the cache's name and its --cache- flags");
-            Ok([source, target])
-        }
-        (Some(source), None, _) => Ok([source, boxed(find().await?)]),
-        (None, Some(target), None) => Ok([boxed(find().await?), target]),
-        (None, None, Some(from)) => {
-            let target = find().await?;
-            let source = arguments.source.find(from, &target, login).await.context("--from")?;
-            Ok([boxed(source), boxed(target)])
-        }
-        _ => bail!("with --to, --from must be a URL; to migrate from a cache, write: migrate CACHE --to URL"),
+    let names_cache = name.is_some() || login.cache_user.is_some() || login.cache_certificate.is_some();
+    ensure!(
+        from.is_none() || to.is_none() || !names_cache,
+        "--from and --to name both sides: remove the cache's name and its --cache- flags"
+    );
+    let url = |url: Option<&str>, variable| url.map(|url| Server::from_url(url, variable, tls)).transpose();
+    let mut source = url(from_url, SOURCE_PASSWORD_VARIABLE).context("--from")?;
+    let mut target = url(to_url, TARGET_PASSWORD_VARIABLE).context("--to")?;
+    if let Some(source) = source.take_if(|_| target.is_some() || arguments.check) {
+        return Ok((source, target));
     }
+    let kubernetes = connect().await?;
+    if let Some(address) = from_service {
+        let service = ForwardedService::find(flags.kubernetes(&kubernetes).await?, address).await.context("--from")?;
+        source = Some(Server::from_service(service, flags.user.as_deref(), SOURCE_PASSWORD_VARIABLE)?);
+    }
+    if let Some(address) = to_service {
+        let service = ForwardedService::find(kubernetes.clone(), address).await.context("--to")?;
+        target = Some(Server::from_service(service, None, TARGET_PASSWORD_VARIABLE)?);
+    }
+    if let Some(source) = source.take_if(|_| target.is_some() || arguments.check) {
+        return Ok((source, target));
+    }
+    let cache = Cache::find(&kubernetes, name).await?.with_login(login);
+    let boxed = |cache| Server::Cache(Box::new(cache));
+    if let Some(from) = from_cache {
+        let found = flags.find(from, &cache, login).await;
+        source = Some(boxed(found.with_context(|| format!("--from (for a Service, write service/{from})"))?));
+    }
+    Ok(match source {
+        Some(source) => (source, Some(boxed(cache))),
+        None => (boxed(cache), target),
+    })
 }
 
 /// Chooses one database on each side, or `None` for all. A side without a number of its own uses the other side's.

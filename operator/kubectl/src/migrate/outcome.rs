@@ -1,4 +1,4 @@
-//! The result of the final comparison.
+//! The result of the comparison.
 
 use std::fmt;
 
@@ -21,7 +21,10 @@ struct DifferentKey {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MigrationOutcome {
-    pub(super) equal: u64,
+    /// The keys that the last complete comparison has found.
+    pub(super) compared: u64,
+    /// The keys that were compared after the writers had stopped.
+    pub(super) compared_in_pause: u64,
     /// The source's keys that belong to `spec.postgres.loads` or `spec.origins`.
     pub(super) skipped: u64,
     pub(super) different: u64,
@@ -58,12 +61,14 @@ impl fmt::Display for MigrationOutcome {
         if self.skipped > 0 {
             writeln!(f, "skipped {} keys that the cache fills from a database or an origin", self.skipped)?;
         }
+        let Self { compared, compared_in_pause, .. } = self;
+        writeln!(f, "keys in the complete comparison: {compared}, compared in the pause: {compared_in_pause}")?;
         if self.different == 0 {
-            return writeln!(f, "all {} keys are equal: start the writers on the target", self.equal);
+            return writeln!(f, "all keys are equal: start the writers on the target");
         }
         if self.evicted_by_target > 0 {
             writeln!(f, "the target has evicted {} keys: give it more memory", self.evicted_by_target)?;
         }
-        writeln!(f, "{} keys are equal, {} differ", self.equal, self.different)
+        writeln!(f, "{} keys differ", self.different)
     }
 }

@@ -1,18 +1,12 @@
 //! The source and the target together: copies or compares a list of keys.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, time::Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use futures::future::try_join;
-use redis::{ProtocolVersion, PushInfo, Value, cmd};
+use redis::{Value, cmd};
 
 use super::{
-    changes::Changes,
     entry::{Tolerance, UnixMillis},
     fault::Fault,
     read::{self, Found, Shape},
@@ -20,10 +14,10 @@ use super::{
     server::Server,
     side::{self, Request, Role, Side},
 };
-use crate::{cache::connection_config, replies};
+use crate::replies;
 
 /// Maximum size of the entries that are read together, unless one is larger.
-const BATCH_BYTES: u64 = 4 << 20;
+pub(super) const BATCH_BYTES: u64 = 4 << 20;
 /// A repair is stricter than a comparison, so that a deadline that passes the former also passes the latter.
 const REPAIR_TOLERANCE_MILLIS: i64 = 500;
 const COMPARISON_TOLERANCE_MILLIS: i64 = 2000;
@@ -37,7 +31,7 @@ pub(super) struct Plan {
     /// False for `--once`.
     pub(super) follows: bool,
     pub(super) may_replace: bool,
-    /// Maximum keys per second of a scan that copies.
+    /// Maximum keys per second of a scan, except for a comparison in the pause.
     pub(super) rate: u32,
     pub(super) started: Instant,
 }
@@ -67,40 +61,21 @@ pub(super) struct Pair<'a> {
     started: Instant,
     pub(super) source: Side,
     pub(super) target: Side,
-    changes: Arc<Mutex<Changes>>,
     max_argument_bytes: u64,
 }
 
 impl<'a> Pair<'a> {
-    /// Connects, and starts to collect the source's changes.
+    /// Connects, and starts to collect the changes of both sides.
     pub(super) async fn open(plan: &'a Plan) -> Result<Self> {
         let scope = &plan.scope;
-        let probe_key = format!("{}mizuya-migrate-{:016x}", scope.prefix, rand::random::<u64>()).into_bytes();
-        let changes = Arc::new(Mutex::new(Changes::default()));
-        let mut config = connection_config();
-        let mut protocol = ProtocolVersion::RESP2;
-        // Values are read on the connection that tracks: it bypasses a node's near cache, and a read fails if
-        // invalidations were lost with the connection.
-        if plan.follows {
-            let changes = changes.clone();
-            protocol = ProtocolVersion::RESP3;
-            config = config.set_push_sender(move |push: PushInfo| {
-                changes.lock().unwrap_or_else(PoisonError::into_inner).receive(&push, Instant::now());
-                Ok::<(), Infallible>(())
-            });
-        }
-        let only = scope.only.map(|only| only.source);
-        let mut source = Side::open(&plan.source, Role::Source, protocol, &config, only, &probe_key).await?;
-        if plan.follows {
-            let tracked = source.track(&scope.prefix).await;
-            tracked.context("cannot follow the changes; to copy while the writers are stopped, add --once")?;
-        }
+        let probe_key = scope.probe_key();
+        let prefix = plan.follows.then_some(scope.prefix.as_str());
+        let source =
+            Side::open(&plan.source, Role::Source, prefix, scope.only.map(|only| only.source), &probe_key).await?;
         let only = scope.only.map(|only| only.target);
-        let config = connection_config();
-        let mut target =
-            Side::open(&plan.target, Role::Target, ProtocolVersion::RESP2, &config, only, &probe_key).await?;
+        let mut target = Side::open_any(&plan.target, Role::Target, prefix, only, &probe_key).await?;
         let max_argument_bytes = target.max_argument_bytes(&plan.target).await?;
-        let mut pair = Self { scope, started: plan.started, source, target, changes, max_argument_bytes };
+        let mut pair = Self { scope, started: plan.started, source, target, max_argument_bytes };
         pair.require_two_servers(&probe_key).await?;
         Ok(pair)
     }
@@ -114,13 +89,9 @@ impl<'a> Pair<'a> {
         }
         let seen = self.source.call(request(cmd("EXISTS").arg(key))).await?;
         self.target.call(request(cmd("DEL").arg(key))).await?;
-        let is_same = seen[0] == [Value::Int(1)] || self.changes().contains(key);
+        let is_same = seen[0] == [Value::Int(1)] || self.source.changes().contains(key);
         ensure!(!is_same, "the source and the target are the same server");
         Ok(())
-    }
-
-    pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn side(&mut self, role: Role) -> &mut Side {
@@ -250,7 +221,7 @@ impl<'a> Pair<'a> {
 }
 
 /// Counts the first keys whose entries on both sides fit into `BATCH_BYTES`, but at least one.
-fn batch_length(source: &[Shape], target: &[Shape]) -> usize {
+pub(super) fn batch_length(source: &[Shape], target: &[Shape]) -> usize {
     let size = |shape: &Shape| if let Ok(Some((_, bytes))) = shape { *bytes } else { 0 };
     let mut bytes = 0;
     let fitting = source.iter().zip(target).take_while(|(source, target)| {

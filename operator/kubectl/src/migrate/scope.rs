@@ -75,6 +75,11 @@ impl Scope {
         self.only.map_or(database, |only| only.source)
     }
 
+    /// Returns a key with the prefix that no server has.
+    pub(super) fn probe_key(&self) -> Vec<u8> {
+        format!("{}mizuya-migrate-{:016x}", self.prefix, rand::random::<u64>()).into_bytes()
+    }
+
     pub(super) fn contains(&self, database: u32, key: &[u8]) -> bool {
         key.starts_with(self.prefix.as_bytes())
             && !self.source.fills(database, key)

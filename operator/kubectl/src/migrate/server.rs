@@ -9,10 +9,21 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use redis::{
     AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
-    ProtocolVersion, TlsCertificates, aio::MultiplexedConnection,
+    ProtocolVersion, RedisConnectionInfo, RedisResult, TlsCertificates, aio::MultiplexedConnection, cmd,
 };
 
-use crate::{cache::Cache, login::ConnectionUse};
+use tokio::time::timeout;
+
+use super::service::ForwardedService;
+use crate::{
+    cache::{Cache, RESPONSE_TIMEOUT},
+    login::ConnectionUse,
+};
+
+/// The context of an error after which a connection without tracking may still work.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot follow the changes; to copy while the writers are stopped, add --once")]
+pub(super) struct NoTracking;
 
 #[derive(Debug, Args)]
 pub(super) struct TlsFlags {
@@ -58,29 +69,40 @@ pub(super) enum Server {
         login: Box<ConnectionInfo>,
         /// The database in the URL's path.
         database: Option<u32>,
+        password_variable: &'static str,
+    },
+    Service {
+        service: Box<ForwardedService>,
+        login: RedisConnectionInfo,
+        password_variable: &'static str,
     },
 }
 
 impl Server {
     /// No error quotes the URL, which may contain a password.
-    pub(super) fn from_url(url: &str, password_variable: &str, tls: &TlsFlags) -> Result<Self> {
+    pub(super) fn from_url(url: &str, password_variable: &'static str, tls: &TlsFlags) -> Result<Self> {
         let malformed = || anyhow!("expected a URL such as redis://HOST:6379, or rediss://HOST:6379/0 with TLS");
         let parsed = redis::parse_redis_url(url).filter(|url| url.host().is_some()).ok_or_else(malformed)?;
         ensure!(parsed.query().is_none() && parsed.fragment().is_none(), "remove the options from the URL");
         let path = parsed.path().trim_matches('/');
         let database = (!path.is_empty()).then(|| path.parse()).transpose().map_err(|_| malformed())?;
         let mut login = url.into_connection_info().map_err(|_| malformed())?;
-        let mut settings = login.redis_settings().clone().set_db(0);
-        if let (None, Ok(password)) = (settings.password(), env::var(password_variable)) {
-            settings = settings.set_password(password);
-        }
-        let lacks_password = settings.username().is_some() && settings.password().is_none();
-        ensure!(!lacks_password, "the URL names a user: put the password into {password_variable}");
+        let settings = with_password(login.redis_settings().clone().set_db(0), password_variable)?;
         login = login.set_redis_settings(settings);
         if matches!(login.addr(), ConnectionAddr::TcpTls { .. }) {
             login = Client::build_with_tls(login, tls.read()?)?.get_connection_info().clone();
         }
-        Ok(Self::Url { login: Box::new(login), database })
+        Ok(Self::Url { login: Box::new(login), database, password_variable })
+    }
+
+    pub(super) fn from_service(
+        service: ForwardedService,
+        user: Option<&str>,
+        password_variable: &'static str,
+    ) -> Result<Self> {
+        let login = user.into_iter().fold(RedisConnectionInfo::default(), RedisConnectionInfo::set_username);
+        let login = with_password(login, password_variable)?;
+        Ok(Self::Service { service: Box::new(service), login, password_variable })
     }
 
     pub(super) fn cache(&self) -> Option<&Cache> {
@@ -102,9 +124,24 @@ impl Server {
         protocol: ProtocolVersion,
         config: AsyncConnectionConfig,
     ) -> Result<MultiplexedConnection> {
-        let login = match self {
+        let (login, password_variable) = match self {
             Self::Cache(cache) => return cache.connect_with(ConnectionUse::Commands, protocol, config).await,
-            Self::Url { login, .. } => login,
+            Self::Url { login, password_variable, .. } => (login, password_variable),
+            Self::Service { service, login, password_variable } => {
+                ensure!(
+                    primary.is_none(),
+                    "{service} is a Redis Cluster: use a URL, where all primaries are reachable"
+                );
+                let stream = service.forward().await?;
+                let login = login.clone().set_protocol(protocol);
+                let opened = timeout(RESPONSE_TIMEOUT, MultiplexedConnection::new_with_config(&login, stream, config));
+                let opened = opened.await.with_context(|| format!("{service} does not answer"))?;
+                let connected = opened.map(|(connection, driver)| {
+                    tokio::spawn(driver);
+                    connection
+                });
+                return check_login(connected, &service.to_string(), password_variable).await;
+            }
         };
         let mut address = login.addr().clone();
         if let (Some(primary), ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
@@ -117,12 +154,41 @@ impl Server {
         }
         let settings = login.redis_settings().clone().set_protocol(protocol);
         let client = Client::open(login.as_ref().clone().set_addr(address.clone()).set_redis_settings(settings))?;
-        match client.get_multiplexed_async_connection_with_config(&config).await {
-            // The server's error quotes the arguments of `HELLO`, and so the password.
-            Err(error) if error.to_string().contains("HELLO") && error.code() != Some("NOAUTH") => {
-                bail!("{address} lacks RESP3, which is needed to follow changes: stop the writers, and add --once")
-            }
-            connected => connected.with_context(|| format!("cannot connect to {address}")),
-        }
+        let connected = client.get_multiplexed_async_connection_with_config(&config).await;
+        check_login(connected, &address.to_string(), password_variable).await
     }
+}
+
+fn with_password(mut login: RedisConnectionInfo, password_variable: &str) -> Result<RedisConnectionInfo> {
+    if let (None, Ok(password)) = (login.password(), env::var(password_variable)) {
+        login = login.set_password(password);
+    }
+    let lacks_password = login.username().is_some() && login.password().is_none();
+    ensure!(!lacks_password, "a user needs a password: put it into {password_variable}");
+    Ok(login)
+}
+
+/// Turns the failure to connect or to log in into an error that names the fix.
+async fn check_login(
+    connected: RedisResult<MultiplexedConnection>,
+    server: &str,
+    password_variable: &str,
+) -> Result<MultiplexedConnection> {
+    let error = match connected {
+        // With RESP2, only a command shows that a password is missing.
+        Ok(mut connection) => match cmd("PING").exec_async(&mut connection).await {
+            Err(error) if error.code() == Some("NOAUTH") || error.is_io_error() => error,
+            _ => return Ok(connection),
+        },
+        Err(error) => error,
+    };
+    let advice = match error.code() {
+        Some("NOAUTH") => bail!("{server} needs a password: put it into {password_variable}"),
+        // The server's error quotes the arguments of `HELLO`, and so the password.
+        _ if error.to_string().contains("HELLO") => return Err(anyhow!("{server} lacks RESP3").context(NoTracking)),
+        Some("WRONGPASS") => format!("; check the user, and the password in {password_variable}"),
+        _ if server.contains(".svc") => "; from outside Kubernetes, write service/NAME instead of a URL".to_owned(),
+        _ => String::new(),
+    };
+    Err(error).context(format!("cannot connect to {server}{advice}"))
 }

@@ -2,23 +2,25 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    convert::Infallible,
     fmt,
-    time::{SystemTime, UNIX_EPOCH},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::try_join_all;
 use redis::{
-    Arg, AsyncConnectionConfig, Cmd, FromRedisValue, ProtocolVersion, Value, aio::MultiplexedConnection, cmd,
-    from_redis_value,
+    Arg, Cmd, FromRedisValue, ProtocolVersion, PushInfo, Value, aio::MultiplexedConnection, cmd, from_redis_value,
 };
 
 use super::{
+    changes::Changes,
     entry::{ClockOffset, UnixMillis},
     layout::Layout,
-    server::Server,
+    server::{NoTracking, Server},
 };
-use crate::{replies, snapshot::max_value_bytes};
+use crate::{cache::connection_config, replies, snapshot::max_value_bytes};
 
 /// Limits of one pipeline, so that a slow network transfers it within the response timeout.
 const PIPELINE_BYTES: usize = 4 << 20;
@@ -64,6 +66,8 @@ pub(super) struct Abilities {
     pub(super) field_deadlines: bool,
     pub(super) memory_usage: bool,
     info: bool,
+    /// Whether the server reports its changed keys.
+    pub(super) tracking: bool,
 }
 
 pub(super) struct Side {
@@ -77,18 +81,33 @@ pub(super) struct Side {
     pub(super) abilities: Abilities,
     pub(super) clock: ClockOffset,
     is_mizuya: bool,
+    changes: Arc<Mutex<Changes>>,
 }
 
 impl Side {
-    /// Connects to each primary. `probe_key` is a key that the user must be allowed to read.
+    /// Connects to each primary, and collects the changes of the keys with `tracked_prefix`. `probe_key` is a key that
+    /// the user must be allowed to read.
+    ///
+    /// Values are read on the connection that tracks: it bypasses a node's near cache, and a read fails if
+    /// invalidations were lost with the connection.
     pub(super) async fn open(
         server: &Server,
         role: Role,
-        protocol: ProtocolVersion,
-        config: &AsyncConnectionConfig,
+        tracked_prefix: Option<&str>,
         only_database: Option<u32>,
         probe_key: &[u8],
     ) -> Result<Self> {
+        let changes = Arc::new(Mutex::new(Changes::default()));
+        let mut config = connection_config();
+        let mut protocol = ProtocolVersion::RESP2;
+        if tracked_prefix.is_some() {
+            let changes = changes.clone();
+            protocol = ProtocolVersion::RESP3;
+            config = config.set_push_sender(move |push: PushInfo| {
+                changes.lock().unwrap_or_else(PoisonError::into_inner).receive(&push, Instant::now());
+                Ok::<(), Infallible>(())
+            });
+        }
         let connect = async |primary| server.connect(primary, protocol, config.clone()).await.context(role);
         let mut side = Self {
             role,
@@ -99,6 +118,7 @@ impl Side {
             abilities: Abilities::default(),
             clock: ClockOffset::default(),
             is_mizuya: server.cache().is_some(),
+            changes,
         };
         // Each node of Mizuya serves all keys, even if it describes itself as a cluster.
         let identity = [cmd("INFO").arg("server").clone(), cmd("COMMAND").arg("INFO").arg("INVALIDATEPREFIX").clone()];
@@ -120,7 +140,37 @@ impl Side {
         side.select(side.databases[0]).await?;
         side.probe_commands(probe_key).await?;
         side.clock = side.measure_clock().await?;
+        if let Some(prefix) = tracked_prefix {
+            side.track(prefix).await.context(NoTracking)?;
+        }
         Ok(side)
+    }
+
+    /// Like [`Self::open`], but also accepts a server that can't report its changes.
+    pub(super) async fn open_any(
+        server: &Server,
+        role: Role,
+        tracked_prefix: Option<&str>,
+        only_database: Option<u32>,
+        probe_key: &[u8],
+    ) -> Result<Self> {
+        match Self::open(server, role, tracked_prefix, only_database, probe_key).await {
+            Err(error) if error.is::<NoTracking>() => Self::open(server, role, None, only_database, probe_key).await,
+            opened => opened,
+        }
+    }
+
+    pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says why keys can change unnoticed, so that only a comparison after the last write counts.
+    pub(super) fn blind_spot(&self) -> Option<String> {
+        if !self.abilities.tracking {
+            return Some(format!("{} lacks or forbids CLIENT TRACKING", self.role));
+        }
+        let hides_swaps = !self.is_mizuya && !self.abilities.info;
+        hides_swaps.then(|| format!("{} forbids INFO, without which a SWAPDB goes unnoticed", self.role))
     }
 
     async fn current_layout(&mut self) -> Result<Layout> {
@@ -236,13 +286,15 @@ impl Side {
         Ok(setting.ok().and_then(|setting| setting.into_values().next()).unwrap_or(DEFAULT_MAX_ARGUMENT_BYTES))
     }
 
-    /// Makes each primary push the names of its changed keys.
-    pub(super) async fn track(&mut self, prefix: &str) -> Result<()> {
+    /// Makes each primary push the names of the keys that others change. A cache would report a batch of this
+    /// connection's own writes as a change of all keys.
+    async fn track(&mut self, prefix: &str) -> Result<()> {
         let mut command = cmd("CLIENT");
-        command.arg("TRACKING").arg("ON").arg("BCAST").arg((!prefix.is_empty()).then_some(("PREFIX", prefix)));
+        command.arg(&["TRACKING", "ON", "BCAST", "NOLOOP"]).arg((!prefix.is_empty()).then_some(("PREFIX", prefix)));
         for node in 0..self.nodes.len() {
             self.ask::<()>(node, command.clone()).await?;
         }
+        self.abilities.tracking = true;
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::fault::Location;
 
 /// The source must be unchanged for this long. A cache's invalidations can trail its writes.
-const QUIET: Duration = Duration::from_secs(2);
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// Writes may go on for this long after the comparison, while the last writers shut down.
 const GRACE: Duration = Duration::from_secs(5);
 /// Limits the time in which scans may keep interrupting the comparison.
@@ -23,7 +23,7 @@ pub(super) struct Switchover {
     requested: Instant,
     last_write: Option<(Instant, Location)>,
     last_interruption: Option<Instant>,
-    /// When the comparison ended, unless a scan has been needed since.
+    /// Since when the comparison has been complete, but not before `requested`.
     compared: Option<Instant>,
 }
 
@@ -46,11 +46,7 @@ impl Switchover {
         self.compared = Some(now);
     }
 
-    pub(super) fn is_compared(&self) -> bool {
-        self.compared.is_some()
-    }
-
-    /// All changes that were reported before `copied_until` have been copied.
+    /// All changes that were reported before `copied_until` have been copied and compared.
     pub(super) fn verdict(&self, copied_until: Instant) -> Verdict {
         if self.last_interruption.is_some_and(|at| at > self.requested + INTERRUPTIONS_LIMIT) {
             return Verdict::Abandon("the comparison is interrupted again and again".to_owned());

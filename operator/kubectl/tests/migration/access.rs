@@ -74,6 +74,22 @@ fn no_error_shows_the_password_of_a_url() {
 
 #[test]
 #[ignore = "needs Redis"]
+fn a_missing_password_or_scheme_is_named_with_its_fix() {
+    let (open, guarded) = (Redis::start(), Redis::start_with(&["--requirepass", "secret"]));
+    for flags in [&[][..], &["--once"]] {
+        Migration::start(guarded.address(), open.address(), flags)
+            .fails_with(&["needs a password: put it into MIZUYA_FROM_PASSWORD"]);
+        Migration::start(open.address(), guarded.address(), flags)
+            .fails_with(&["needs a password: put it into MIZUYA_TO_PASSWORD"]);
+    }
+    let bare = open.address().to_string();
+    let forms = "a URL with its scheme, such as redis://HOST:6379, or service/NAME";
+    Migration::check(&bare, &[]).fails_with(&["--from", forms]);
+    Migration::spawn(&mut Migration::command(&url(open.address()), &bare, &[])).fails_with(&["--to", forms]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
 fn a_server_without_tracking_is_copied_only_once() {
     let hidden = ["HELLO", "CLIENT", "PEXPIRETIME", "MEMORY", "CONFIG"].map(|name| ["--rename-command", name, ""]);
     let old = Redis::start_with(hidden.as_flattened());

@@ -38,6 +38,7 @@ fn a_swap_that_info_cannot_report_fails_the_comparison() {
     let cluster = one_node();
     run(&mut redis.client(), "SET key 0\nSELECT 1\nSET key 1");
     let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    assert!(migration.output().contains("the pause will compare all keys, because the source forbids INFO"));
     run(&mut redis.client(), "SWAPDB 0 1");
     migration.press_enter();
     migration.fails_with(&["key in database 0: the values differ", "key in database 1: the values differ"]);
@@ -99,6 +100,6 @@ fn a_burst_of_writes_is_followed_without_loss() {
     run(&mut redis.client(), "SET first 1");
     let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
     run(&mut redis.client(), "EVAL \"for n = 1, 30000 do redis.call('SET', 'key:' .. n, n) end\" 0");
-    assert!(migration.finish().contains("all 30001 keys are equal"));
+    assert!(migration.finish().contains("all keys are equal"));
     cluster.client(1).expect(&[("DBSIZE", ":30001")]);
 }

@@ -6,8 +6,10 @@
 
 mod access;
 mod application;
+mod check;
 mod contents;
 mod faults;
+mod pause;
 mod program;
 mod redis_cluster;
 mod refusals;

@@ -13,7 +13,7 @@ use mizuya_testkit::{Cluster, wait_within};
 use tempfile::TempDir;
 
 /// Longer than the plugin waits for a server.
-const LIMIT: Duration = Duration::from_mins(3);
+pub const LIMIT: Duration = Duration::from_mins(3);
 
 pub fn url(address: SocketAddr) -> String {
     format!("redis://{address}")
@@ -36,6 +36,11 @@ impl Migration {
         command
     }
 
+    pub fn check(from: &str, flags: &[&str]) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-mizuya"));
+        Self::spawn(command.args(["migrate", "--check", "--from", from]).args(flags))
+    }
+
     pub fn spawn(command: &mut Command) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let output = File::create(folder.path().join("output")).unwrap();
@@ -46,7 +51,7 @@ impl Migration {
         Self::spawn(&mut Self::command(&url(from), &url(to), flags))
     }
 
-    /// Waits until the first copy is complete.
+    /// Waits until the plugin asks to stop the writers.
     #[track_caller]
     pub fn following(mut self) -> Self {
         self.until_printed("press Enter");

@@ -26,7 +26,7 @@ fn keys_that_a_cache_cannot_hold_are_named_and_the_others_are_copied() {
         "far in database 20: the target has no such database",
     ];
     Migration::start(redis.address(), cluster.client_address(1), &["--once"])
-        .fails_with(&[&reasons[..], &["1 keys are equal, 4 differ"]].concat());
+        .fails_with(&[&reasons[..], &["comparison: 5,", "4 keys differ"]].concat());
     assert_eq!(cluster.client(1).ask_strings("KEYS *"), ["good"]);
 
     // The warnings come while the writers still run, and the user can remove their causes.

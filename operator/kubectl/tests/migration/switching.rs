@@ -11,7 +11,7 @@ use mizuya_testkit::{Cluster, Redis};
 
 use crate::{
     application::Application,
-    contents::{assert_equal, contents, repeat, run},
+    contents::{assert_equal, repeat, run},
     program::{Migration, one_node, url},
 };
 
@@ -29,7 +29,7 @@ fn an_application_migrates_in_and_out_under_logins_logouts_and_counters() {
     let application = application.stop();
     let printed = migration.finish();
     assert_equal(redis.address(), cluster.client_address(2));
-    assert!(printed.contains(&format!("all {} keys are equal", contents(redis.address()).len())), "{printed}");
+    assert!(printed.contains("all keys are equal"), "{printed}");
     assert!(printed.contains("copying [") && printed.contains(", lag "), "{printed}");
 
     // The former Redis still has the sessions of users who log out from now on.
@@ -78,7 +78,7 @@ fn the_comparison_names_what_was_changed_in_the_target_and_reverts_nothing() {
         "gone in database 0: missing in the target",
         "ttl in database 0: the TTLs differ",
         "new in database 5: exists only in the target",
-        "1 keys are equal, 6 differ",
+        "6 keys differ",
     ]);
     cluster.client(1).expect(&[("GET value", "$1 2"), ("SELECT 5", "+OK"), ("GET new", "$1 1")]);
 }
@@ -105,7 +105,7 @@ fn a_script_finishes_with_a_line_and_cannot_forget_to() {
     Migration::spawn(command(&[]).stdin(Stdio::null())).fails_with(&["standard input is closed"]);
     let printed = Migration::spawn(&mut command(&["--replace", "-o", "json"])).finish();
     let outcome: serde_json::Value = serde_json::from_str(&printed[printed.find('{').unwrap()..]).unwrap();
-    assert_eq!([&outcome["equal"], &outcome["different"]], [1, 0]);
+    assert_eq!([&outcome["compared"], &outcome["different"]], [1, 0]);
 }
 
 #[test]
@@ -133,6 +133,6 @@ fn a_large_key_that_keeps_changing_is_not_copied_again_for_each_page() {
     assert_equal(source.address(), target.address());
     let scans: usize =
         statistics.split("cmdstat_zscan:calls=").nth(1).unwrap().split(',').next().unwrap().parse().unwrap();
-    // One copy takes about 200 calls.
-    assert!(scans < 200 * PAGES / 10, "{scans}");
+    // One read takes about 200 calls. The copy scans the source, and the comparison both sides.
+    assert!(scans < 200 * 3 * PAGES / 10, "{scans}");
 }
