@@ -46,7 +46,7 @@ pub enum SecurityError {
     #[error(
         "members need certificates to authenticate each other: run `mizuya-node init-secrets DIR --name NAME` and set \
          security.dir to DIR (the same files on every member), or set security.insecure to true to accept anyone who \
-         reaches the peer port"
+         reaches the peer port. To run one node alone, pass `--mode single`"
     )]
     NotConfigured,
     /// A file is missing or invalid.

@@ -168,7 +168,7 @@ fn without_secrets_the_program_says_how_to_create_them() {
     let output = Command::new(node_program()).env_remove("MIZUYA_CONFIG").output().unwrap();
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("mizuya-node init-secrets DIR"), "{said}");
+    assert!(said.contains("mizuya-node init-secrets DIR") && said.contains("--mode single"), "{said}");
 }
 
 #[test]
