@@ -115,3 +115,34 @@ async fn the_setup_never_makes_an_update_fail() -> Result<()> {
     shop.sql("UPDATE parent SET id = 1; UPDATE derived SET id = 1").await?;
     wait_for_count(&shop.client, 3001, "SELECT count(*) FROM products").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
+async fn the_setup_refuses_a_key_with_a_column_outside_the_replica_identity() -> Result<()> {
+    let shop = without_publication(Value::Null).await?;
+    as_owner(
+        &shop,
+        "CREATE TABLE orders (id int, buyer int NOT NULL, PRIMARY KEY (id) INCLUDE (buyer));
+         CREATE UNIQUE INDEX both_columns ON orders (id, buyer)",
+    )
+    .await?;
+    let setup = async |field: &str, template: &str| {
+        let tables = json!([{ "name": "orders", field: ["order:{id}", template] }]);
+        let sql = script(&json!({ "secretName": "stream", "invalidation": { "tables": tables } }), &[]).await?;
+        anyhow::Ok(format!("{:?}", as_owner(&shop, &sql).await))
+    };
+    for field in ["keys", "tags"] {
+        let error = setup(field, "orders-of:{buyer}").await?;
+        assert!(error.contains("orders-of:{buyer} uses") && error.contains("REPLICA IDENTITY FULL"), "{error}");
+        wait_for_count(&shop.client, 0, PUBLICATIONS).await?;
+    }
+    assert!(setup("keys", "orders-of:{byer}").await?.contains("has no column"));
+    for identity in ["FULL", "USING INDEX both_columns"] {
+        as_owner(&shop, &format!("ALTER TABLE orders REPLICA IDENTITY {identity}")).await?;
+        assert_eq!(setup("keys", "orders-of:{buyer}").await?, "Ok(())");
+    }
+    as_owner(&shop, "ALTER TABLE orders REPLICA IDENTITY DEFAULT").await?;
+    let error = setup("keys", "orders-of:{buyer}").await?;
+    assert!(error.contains("replica identity"), "a table that is published is checked too: {error}");
+    Ok(())
+}

@@ -9,7 +9,7 @@ use clap::Args;
 use mizuya_api::{LoadedRows, Postgres};
 use mizuya_operator::logic::children::invalidation::publication;
 use mizuya_settings::{
-    invalidation::{quoted_name, quoted_table, slots_of_publication},
+    invalidation::{KeyTemplate, quoted_name, quoted_table, slots_of_publication},
     loads::RowKey,
 };
 use serde::Serialize;
@@ -29,8 +29,8 @@ const EXAMPLES: &str = "Examples:
 /// Print the SQL that prepares PostgreSQL for spec.postgres.
 ///
 /// The owner of the tables runs it: it creates the publication, and lets the role of spec.postgres.loads read the
-/// loaded columns. It can be run again, and changes nothing if a table's updates would fail in a publication. This
-/// command only prints.
+/// loaded columns. It can be run again. It changes nothing if a table's updates would fail in a publication, or a key
+/// uses a column outside the table's replica identity. This command only prints.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -94,7 +94,24 @@ fn setup(publication: &str, postgres: &Postgres, reader: &str) -> Result<String>
         invalidated.chain(loaded().map(|rows| quoted_table(&rows.table))).map(|name| literal(&name)).collect();
     let grants = loaded().map(|rows| grants(rows, reader)).collect::<Result<String>>()?;
     let publish = include_str!("publish.sql").replace("@publication", publication);
-    Ok(format!("BEGIN;\n{}{grants}COMMIT;\n", publish.replace("@tables", &tables.join(", "))))
+    let check = check_of_key_columns(postgres)?;
+    Ok(format!("BEGIN;\n{}{check}{grants}COMMIT;\n", publish.replace("@tables", &tables.join(", "))))
+}
+
+/// Fails for a template that the invalidation pod would refuse for its columns. Empty if no template has a column.
+fn check_of_key_columns(postgres: &Postgres) -> Result<String> {
+    let tables = postgres.invalidated_tables().iter();
+    let invalidated =
+        tables.flat_map(|table| table.keys.iter().chain(&table.tags).map(|key| (table.name.clone(), key)));
+    let loaded = postgres.loads.iter().flat_map(|loads| &loads.rows).map(|rows| (quoted_table(&rows.table), &rows.key));
+    let mut rows = Vec::new();
+    for (table, key) in invalidated.chain(loaded) {
+        let template: KeyTemplate = key.parse().map_err(anyhow::Error::msg)?;
+        let row = |column| format!("({}, {}, {})", literal(&table), literal(key), literal(column));
+        rows.extend(template.columns().map(row));
+    }
+    let check = include_str!("key_columns.sql").replace("@columns", &rows.join(", "));
+    Ok(if rows.is_empty() { String::new() } else { check })
 }
 
 /// Allows reading the key's column and the loaded columns, and no others.
