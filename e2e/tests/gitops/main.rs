@@ -30,9 +30,19 @@ fn block(language: &str) -> Result<String> {
 
 /// Returns the health that kstatus and Argo CD report for a cache, such as `Current Healthy`.
 async fn health(cache: &Cache) -> Result<String> {
+    assess(cache, &block("lua")?).await
+}
+
+/// Returns the health that kstatus reports, and Argo CD's health with its message.
+async fn health_with_message(cache: &Cache) -> Result<String> {
+    let check = format!("local health = (function()\n{}end)()", block("lua")?);
+    assess(cache, &format!("{check}\nreturn {{ status = health.status .. ' ' .. health.message }}")).await
+}
+
+async fn assess(cache: &Cache, lua: &str) -> Result<String> {
     let folder = tempfile::tempdir()?;
     let check = folder.path().join("check.lua");
-    std::fs::write(&check, block("lua")?)?;
+    std::fs::write(&check, lua)?;
     let program = tokio::task::spawn_blocking(|| test_program("health")).await??;
     let mut command = Command::new(program);
     command.arg(check);
@@ -56,7 +66,26 @@ fn health_is_understood_by_kstatus_and_argo_cd() {
         ensure!(health(&cache).await? == "InProgress Progressing", "{}", health(&cache).await?);
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(health(&cache).await? == "Current Healthy", "{}", health(&cache).await?);
-        Ok(())
+
+        let shows = async |problem: &str, argo_cd: &str| {
+            let is_worst =
+                |object: &DynamicObject| (object.data["status"]["problems"][0]["code"] == problem).then_some(());
+            cache.wait_for(problem, LIMIT, is_worst).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            let health = health_with_message(&cache).await?;
+            ensure!(health.starts_with(&format!("Current {argo_cd} {problem}: ")), "{health}");
+            let table = scenario.kubectl(&["get", "cc", "sessions"]).await?;
+            ensure!(table.contains(problem), "{table}");
+            anyhow::Ok(())
+        };
+        scenario.log("a problem that harms no answer stops no sync");
+        cache.patch(&json!({ "clientLimits": { "commandsPerSecond": { "nobody": 1 } } })).await?;
+        shows("UsersDiffer", "Healthy").await?;
+        scenario.log("stale answers do");
+        scenario.apply_secret("database", json!({ "uri": "postgresql://nobody@127.0.0.1:1/shop" })).await?;
+        let invalidation = json!({ "tables": [{ "name": "users", "keys": ["user:{id}"] }] });
+        cache.patch(&json!({ "postgres": { "secretName": "database", "invalidation": invalidation } })).await?;
+        shows("InvalidationStopped", "Degraded").await
     });
 }
 

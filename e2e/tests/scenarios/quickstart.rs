@@ -81,7 +81,7 @@ async fn kubectl_shows_the_state(scenario: &Scenario) -> Result<()> {
     println!("{table}");
     let mut lines = table.lines();
     let header = lines.next().unwrap_or_default();
-    for column in ["NAME", "NODES", "KEYS", "MEMORY", "HIT%", "AVAILABLE"] {
+    for column in ["NAME", "NODES", "KEYS", "MEMORY", "HIT%", "AVAILABLE", "STATUS", "PROBLEM"] {
         ensure!(header.contains(column), "no column {column} in: {header}");
     }
     let row = lines.next().context("`kubectl get cc` shows no cache")?;

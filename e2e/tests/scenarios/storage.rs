@@ -5,9 +5,10 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::ListParams;
 use mizuya_e2e::load::connection::{Command, Connection, Reply};
-use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition, has_condition, is_current};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_mins(10);
@@ -87,6 +88,35 @@ fn storage_that_is_retained_brings_nothing_back_that_was_deleted_meanwhile() {
         cache.wait_until_ready(LIMIT).await?;
         cache.wait_for_pods(3, READY_LIMIT).await?;
         check(&cache, |key| key % DELETED != 0).await
+    });
+}
+
+#[test]
+fn storage_that_is_added_shows_a_roll_and_then_the_age_of_the_snapshots() {
+    scenario("storage-shown", LIMIT, async |scenario| {
+        let cache = scenario.cache("shown");
+        cache.apply(&json!({ "replicas": 3 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        cache.patch(&json!({ "storage": { "snapshotInterval": "2s" } })).await?;
+        let normal =
+            ["Ready", "ChangingVolumes", "RollingOut", "WaitingForNodes", "UnderReplicated", "ApplyingSettings"];
+        let mut alarms = BTreeSet::new();
+        let is_done = |object: &kube::core::DynamicObject| {
+            let status = &object.data["status"];
+            let ready = condition(object, "Ready")?;
+            let serves = has_condition(object, "Available", "True") && status["readyReplicas"].as_i64() >= Some(2);
+            if !serves || !normal.contains(&ready.reason.as_str()) {
+                alarms.insert(format!("{} {}: {}", status["ready"], ready.reason, ready.message));
+            }
+            (is_current(object) && ready.status == "True" && status["lastSnapshotAt"].is_string()).then_some(())
+        };
+        cache.wait_for("the roll and a snapshot of each node", LIMIT, is_done).await?;
+        ensure!(alarms.is_empty(), "the status showed {alarms:#?}");
+        let table = scenario.kubectl(&["get", "cc", "--output=wide"]).await?;
+        let (header, row) = table.split_once('\n').context("a row")?;
+        let age = header.find("SNAPSHOT").and_then(|column| row.get(column..));
+        ensure!(age.is_some_and(|age| age.starts_with(|char: char| char.is_ascii_digit())), "{table}");
+        Ok(())
     });
 }
 

@@ -27,8 +27,8 @@ pub use spec::{
 };
 pub use status::{
     Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, CompressionRatio, DrainStatus, FirewallPort,
-    InternalStatus, LoadsStatus, OperatorFacts, PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason,
-    SizingState, SizingStatus, Statistics,
+    InternalStatus, LoadsStatus, OperatorFacts, PlannedChange, ProblemSeverity, ProblemStatus, QuorumStatus,
+    ReplicasFrom, SizingReason, SizingState, SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

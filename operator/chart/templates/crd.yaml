@@ -44,6 +44,10 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
+    - description: The worst of status.problems
+      jsonPath: .status.problems[0].code
+      name: Problem
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -57,6 +61,11 @@ spec:
       name: Consistency
       priority: 1
       type: string
+    - description: Age of the last periodic snapshot on the node whose snapshot is oldest
+      jsonPath: .status.lastSnapshotAt
+      name: Snapshot
+      priority: 1
+      type: date
     - description: Image of the nodes
       jsonPath: .status.image
       name: Image
@@ -2554,6 +2563,10 @@ spec:
                     format: date-time
                     type: string
                 type: object
+              lastSnapshotAt:
+                description: Time of the last periodic snapshot on the node whose snapshot is oldest. Absent without `spec.storage`, and until every node has written one.
+                format: date-time
+                type: string
               loads:
                 description: Effective limits on database connections. Absent without `spec.postgres.loads`.
                 properties:
@@ -2636,7 +2649,7 @@ spec:
                 maxItems: 32
                 type: array
               problems:
-                description: Problems that the nodes or the operator have found, each with its fix.
+                description: Problems that the nodes or the operator have found, each with its fix. The worst comes first.
                 items:
                   description: A problem that a node or the operator has found.
                   properties:
@@ -2647,6 +2660,13 @@ spec:
                     message:
                       description: What is wrong and how to fix it.
                       maxLength: 1024
+                      type: string
+                    severity:
+                      description: '`Critical`: answers are stale or fail. `Error`: a fault that has to be repaired. `Warning`: a risk, or harm that has passed.'
+                      enum:
+                      - Critical
+                      - Error
+                      - Warning
                       type: string
                     subject:
                       description: Node, address or object that has the problem.

@@ -18,7 +18,7 @@ pub struct VolumeQueue {
     is_stopping: AtomicBool,
 }
 
-/// Counters for the metrics.
+/// Counters for the metrics and the status.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeStats {
     /// Snapshots written since the start.
@@ -27,6 +27,8 @@ pub struct VolumeStats {
     pub failures: u64,
     /// Size of the last snapshot.
     pub last_bytes: u64,
+    /// When the last snapshot was begun, in Unix time.
+    pub last_unix_ms: u64,
 }
 
 /// A job for the thread that writes snapshots.
@@ -87,10 +89,11 @@ impl VolumeQueue {
         *self.stats.lock()
     }
 
-    pub(crate) fn count_snapshot(&self, bytes: u64) {
+    pub(crate) fn count_snapshot(&self, bytes: u64, began_unix_ms: u64) {
         let mut stats = self.stats.lock();
         stats.snapshots += 1;
         stats.last_bytes = bytes;
+        stats.last_unix_ms = began_unix_ms;
     }
 
     pub(crate) fn count_failure(&self) {

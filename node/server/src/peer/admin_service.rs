@@ -128,6 +128,7 @@ impl Admin for AdminService {
         status.loads = clients.loads().status();
         status.stream_position = clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();
+        status.snapshot_unix_ms = engine.volume().map_or(0, |volume| volume.stats().last_unix_ms);
         status.hash_seed = engine.node().config().hash_seed;
         status.secrets = security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
         Ok(Response::new(status))

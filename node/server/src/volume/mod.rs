@@ -369,7 +369,7 @@ impl SnapshotWriter {
         let sections = sections.take_while(|_| !is_cancelled());
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
             Ok(bytes) => {
-                queue.count_snapshot(bytes);
+                queue.count_snapshot(bytes, clock.wall);
                 node.volume().snapshot_written();
                 tracing::info!(bytes, ms = engine.clock().now.since(clock.now), "wrote a snapshot");
                 true

@@ -161,6 +161,9 @@ fn a_snapshot_that_was_not_served_is_reported_and_can_still_be_restored() {
         let snapshots = || cluster.metric(member, "mizuya_snapshots_total").unwrap();
         let before = snapshots();
         wait_until("a snapshot has all keys", snapshots, |count| *count >= before + 2);
+        let first = cluster.status(member).snapshot_unix_ms;
+        assert!(first > 0, "the status has the time of the last snapshot");
+        wait_until("a later snapshot", || cluster.status(member).snapshot_unix_ms, |time| *time > first);
     }
     (1..=3).for_each(|member| cluster.kill(member));
     (1..=3).for_each(|member| cluster.start(member));

@@ -93,6 +93,12 @@ pub use storage::{Restore, Retention, RetentionPolicy, Storage};
         json_path = ".status.conditions[?(@.type==\"Ready\")].reason",
         description = "Reason of the condition Ready"
     ),
+    printcolumn(
+        name = "Problem",
+        type_ = "string",
+        json_path = ".status.problems[0].code",
+        description = "The worst of status.problems"
+    ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
         name = "Progress",
@@ -106,6 +112,13 @@ pub use storage::{Restore, Retention, RetentionPolicy, Storage};
         type_ = "string",
         json_path = ".status.quorum.consistency",
         description = "Consistency guarantee of reads and writes",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Snapshot",
+        type_ = "date",
+        json_path = ".status.lastSnapshotAt",
+        description = "Age of the last periodic snapshot on the node whose snapshot is oldest",
         priority = 1
     ),
     printcolumn(

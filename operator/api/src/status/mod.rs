@@ -44,6 +44,10 @@ pub struct CacheClusterStatus {
     /// Size of the smallest volume, such as `12Gi`. Absent without `spec.storage`, and until a claim is bound.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_size: Option<String>,
+    /// Time of the last periodic snapshot on the node whose snapshot is oldest. Absent without `spec.storage`, and
+    /// until every node has written one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_snapshot_at: Option<Time>,
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
@@ -89,7 +93,7 @@ pub struct CacheClusterStatus {
     /// data moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer: Option<String>,
-    /// Problems that the nodes or the operator have found, each with its fix.
+    /// Problems that the nodes or the operator have found, each with its fix. The worst comes first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ProblemStatus>,
     /// Number of connections rejected on the peer port because the caller had no certificate of this cache, since the
@@ -275,9 +279,25 @@ pub struct Accuracy {
 pub struct ProblemStatus {
     /// Machine-readable reason, such as `EnvironmentMismatch`.
     pub code: String,
+    /// `Critical`: answers are stale or fail. `Error`: a fault that has to be repaired. `Warning`: a risk, or harm that
+    /// has passed.
+    #[serde(default)]
+    pub severity: ProblemSeverity,
     /// Node, address or object that has the problem.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub subject: String,
     /// What is wrong and how to fix it.
     pub message: String,
+}
+
+/// How bad a problem is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub enum ProblemSeverity {
+    /// Answers are stale or fail.
+    Critical,
+    /// A fault that has to be repaired.
+    #[default]
+    Error,
+    /// A risk, or harm that has passed.
+    Warning,
 }

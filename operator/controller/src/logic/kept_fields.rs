@@ -89,7 +89,7 @@ pub fn of_claim(mut claim: PersistentVolumeClaim) -> PersistentVolumeClaim {
     claim
 }
 
-/// Keeps the event's subject, message and last timestamp.
+/// Keeps the event's subject, reason, message and last timestamp.
 pub fn of_event(event: Event) -> Event {
     Event {
         metadata: ObjectMeta {
@@ -98,6 +98,7 @@ pub fn of_event(event: Event) -> Event {
             ..ObjectMeta::default()
         },
         regarding: event.regarding,
+        reason: event.reason,
         note: event.note,
         series: event.series,
         deprecated_last_timestamp: event.deprecated_last_timestamp,

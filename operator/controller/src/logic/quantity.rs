@@ -39,12 +39,12 @@ pub fn rough_time(seconds: u64) -> String {
     }
 }
 
-/// Formats a size, such as `12Mi` or `1.4Gi`.
+/// Formats a size, such as `368B`, `12Mi` or `1.4Gi`.
 pub fn human_readable(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 4] = [("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10), ("", 1)];
-    let (unit, size) = UNITS.into_iter().find(|(_, size)| bytes >= *size).unwrap_or(("", 1));
+    const UNITS: [(&str, u64); 4] = [("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10), ("B", 1)];
+    let (unit, size) = UNITS.into_iter().find(|(_, size)| bytes >= *size).unwrap_or(("B", 1));
     let tenths = u128::from(bytes) * 10 / u128::from(size);
-    if tenths >= 100 || unit.is_empty() {
+    if tenths >= 100 || size == 1 {
         format!("{}{unit}", tenths / 10)
     } else {
         format!("{}.{}{unit}", tenths / 10, tenths % 10)
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn memory_is_shown_with_two_digits_at_least() {
-        for (bytes, text) in [(0, "0"), (512, "512"), (1_536, "1.5Ki"), (12 << 20, "12Mi"), (3 << 30, "3.0Gi")] {
+        for (bytes, text) in [(0, "0B"), (512, "512B"), (1_536, "1.5Ki"), (12 << 20, "12Mi"), (3 << 30, "3.0Gi")] {
             assert_eq!(human_readable(bytes), text);
         }
     }

@@ -59,8 +59,8 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
 #[test]
 fn no_version_of_the_pod_template_ever_changes() {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/logic");
-    let samples =
-        || fs::read_dir(tests.join("../../../../manifests/samples")).unwrap().map(|entry| entry.unwrap().path());
+    let files = || fs::read_dir(tests.join("../../../../manifests/samples")).unwrap().map(|it| it.unwrap().path());
+    let samples = || files().filter(|file| fs::read_to_string(file).unwrap().contains("\nkind: CacheCluster\n"));
     for version in 1..=NEWEST_VERSION {
         let name = |sample: &Path| sample.file_stem().unwrap().to_string_lossy().into_owned();
         let templates: BTreeMap<String, Value> =

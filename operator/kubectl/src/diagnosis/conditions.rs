@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mizuya_api::{Mode, Reason};
+use mizuya_api::{Mode, ProblemSeverity, Reason};
+use mizuya_operator::logic::report::ranking::rank;
 
 use super::finding::{Finding, Severity};
 use crate::snapshot::{Snapshot, pod_of_member};
@@ -78,27 +79,10 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
     let in_status = snapshot.status().into_iter().flat_map(|status| &status.problems);
     let mut seen = BTreeSet::new();
     let problems = of_nodes.chain(in_status.map(|it| (&it.code, &it.subject, &it.message)));
-    let problems = problems.filter(|(code, subject, _)| seen.insert((*code, *subject)));
-    let findings = problems.map(|(code, subject, message)| {
-        let severity = match code.parse() {
-            Ok(
-                Reason::ClustersMerged
-                | Reason::CollectionNearLimit
-                | Reason::DrillStopped
-                | Reason::EvictedForCopies
-                | Reason::InvalidationGap
-                | Reason::LockContention
-                | Reason::NoReplicaReads
-                | Reason::NotIsolated
-                | Reason::ProtectedEntriesEvicted
-                | Reason::PartitionsLost
-                | Reason::PinnedMemoryFull
-                | Reason::UsersDiffer
-                | Reason::VolumeTooSmall
-                | Reason::VolumeUnreadable,
-            ) => Severity::Warning,
-            _ => Severity::Error,
-        };
+    let mut problems: Vec<_> = problems.filter(|(code, subject, _)| seen.insert((*code, *subject))).collect();
+    problems.sort_by_cached_key(|(code, ..)| rank(code));
+    let findings = problems.into_iter().map(|(code, subject, message)| {
+        let severity = if rank(code).0 == ProblemSeverity::Warning { Severity::Warning } else { Severity::Error };
         Finding::new(severity, code, message).about(pod_of_member(subject)).fix(fix(snapshot, code, message))
     });
     findings.collect()

@@ -1,16 +1,12 @@
 //! Numbers in short, readable units.
 
-use mizuya_operator::logic::quantity::human_readable;
+pub(crate) use mizuya_operator::logic::quantity::human_readable as bytes;
 
 /// Stands for a value that is unknown.
 pub(crate) const UNKNOWN: &str = "-";
 
 pub(crate) fn or_unknown<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), format)
-}
-
-pub(crate) fn bytes(bytes: u64) -> String {
-    if bytes < 1024 { format!("{bytes}B") } else { human_readable(bytes) }
 }
 
 pub(crate) fn count(count: u64) -> String {

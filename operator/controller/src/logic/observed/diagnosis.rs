@@ -21,6 +21,9 @@ use crate::logic::names::Child;
 const CREATION_SECONDS: i64 = 30;
 /// Identifies warnings about write conflicts. Kubernetes retries those, so they explain nothing.
 const CONFLICT: &str = "the object has been modified";
+/// The reason of warnings about a pod that exists. A `StatefulSet` that has gained volumes repeats one until the roll
+/// has replaced the pod.
+const FAILED_UPDATE: &str = "FailedUpdate";
 
 /// The collected explanations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,9 +66,12 @@ impl Subject {
 }
 
 impl Warning {
-    /// Returns the newest of these events, ignoring write conflicts.
+    /// Returns the newest of these events, ignoring write conflicts and failed updates.
     pub fn newest(events: impl IntoIterator<Item = Event>) -> Option<Self> {
         let warnings = events.into_iter().filter_map(|event| {
+            if event.reason.as_deref() == Some(FAILED_UPDATE) {
+                return None;
+            }
             let repeated = event.series.as_ref().map(|series| series.last_observed_time.0);
             // Kubernetes' own controllers still write the older fields.
             let older = || event.deprecated_last_timestamp.as_ref().map(|at| at.0);
@@ -114,5 +120,15 @@ mod tests {
         let quota = event("2026-01-01T00:00:00Z", "exceeded quota");
         let conflict = event("2026-01-01T00:00:01Z", "data-a-0: the object has been modified; please try again");
         assert_eq!(Warning::newest([quota, conflict]).unwrap().message, "exceeded quota");
+    }
+
+    #[test]
+    fn a_pod_that_lacks_its_new_volume_is_no_reason_for_another_to_be_missing() {
+        let event = |reason: &str| {
+            let event = json!({ "metadata": {}, "deprecatedLastTimestamp": "2026-01-01T00:00:00Z", "reason": reason });
+            crate::logic::kept_fields::of_event(serde_json::from_value(event).unwrap())
+        };
+        assert_eq!(Warning::newest([event("FailedUpdate")]), None);
+        assert!(Warning::newest([event("FailedCreate")]).is_some());
     }
 }

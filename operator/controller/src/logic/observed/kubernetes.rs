@@ -83,8 +83,7 @@ pub struct KubernetesState {
     pub secrets: BTreeMap<Child, OwnSecret>,
     /// The Secrets for clients that are missing or outdated.
     pub due_secrets: BTreeMap<Child, DueSecret>,
-    /// The pods of the `StatefulSet`, by ordinal. If it was deleted with `--cascade=orphan`, the pods that its
-    /// successor will adopt.
+    /// The pods of the `StatefulSet` by ordinal, including orphans that it or its successor will adopt.
     pub pods: BTreeMap<u32, PodState>,
     /// Zones by the name of the Kubernetes node, for those that our pods run on. Empty if the operator cannot read
     /// them.
@@ -115,7 +114,10 @@ impl KubernetesState {
         let daemon_set = typed::<DaemonSet>(&children, Child::DaemonSet)?.filter(|set| id.controls(&set.metadata));
         let workload = stateful_set.as_ref().map(|set| &set.metadata).or(daemon_set.as_ref().map(|set| &set.metadata));
         let owner = workload.and_then(|metadata| metadata.uid.as_deref());
-        let is_ours = |meta: &ObjectMeta| controller_uid(meta) == owner && (owner.is_some() || id.has_labelled(meta));
+        // While the `StatefulSet` is replaced, its pods lose their owner before it is gone, and get the next one only
+        // after that exists.
+        let is_ours =
+            |meta: &ObjectMeta| controller_uid(meta).map_or_else(|| id.has_labelled(meta), |uid| Some(uid) == owner);
         let mut pods: Vec<PodState> = pods.into_iter().filter(|pod| is_ours(&pod.metadata)).map(PodState::of).collect();
         pods.sort_by(|a, b| a.name.cmp(&b.name));
         let pods: BTreeMap<u32, PodState> = if daemon_set.is_some() {
@@ -578,11 +580,11 @@ impl KubernetesState {
         running.map(|(ordinal, _)| *ordinal).collect()
     }
 
-    /// Selects the nodes to poll first: one random node in steady state, otherwise all. Unclustered nodes know only
-    /// about themselves, so all are polled.
+    /// Selects the nodes to poll first: one random node in steady state, otherwise all. All are polled if
+    /// they are unclustered or have volumes, because no other node knows their state or their last snapshot.
     pub fn nodes_to_poll(&self, random: u32) -> BTreeSet<u32> {
         let running = self.running_nodes();
-        if !self.is_steady() || !self.is_clustered() || running.is_empty() {
+        if !self.is_steady() || !self.is_clustered() || self.cluster.spec.storage.is_some() || running.is_empty() {
             return running;
         }
         let selected = random as usize % running.len();
@@ -639,6 +641,20 @@ mod tests {
         let state = state("cluster");
         assert_eq!(state.pods.keys().collect::<Vec<_>>(), [&0]);
         assert_eq!(state.zones, BTreeMap::from([("machine".to_owned(), "zone of machine".to_owned())]));
+    }
+
+    #[test]
+    fn pods_count_while_their_stateful_set_has_released_them_or_has_yet_to_adopt_them() {
+        let orphan = |name: &str, labels: Value| -> Pod {
+            serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap()
+        };
+        let pods =
+            [orphan("quickstart-0", json!(Identity::of(&cluster()).labels())), orphan("quickstart-1", json!({}))];
+        let set = json!({ "metadata": { "uid": "set", "ownerReferences": owned_by("cluster") } });
+        for children in [BTreeMap::from([(Child::StatefulSet, set)]), BTreeMap::new()] {
+            let state = KubernetesState::new(cluster(), children, &pods, |_| None).unwrap();
+            assert_eq!(state.pods.keys().collect::<Vec<_>>(), [&0]);
+        }
     }
 
     #[test]

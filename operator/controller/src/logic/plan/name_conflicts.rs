@@ -6,6 +6,7 @@ use mizuya_wire::Reason;
 use super::{
     adoption::{is_orphan, metadata_of},
     progress::ClusterProgress,
+    volume_changes::recreation,
 };
 use crate::{
     crd::KIND,
@@ -53,7 +54,8 @@ fn conflict_among(kubernetes: &KubernetesState, is_included: impl Fn(Child) -> b
         }
         if !is_ours || metadata.deletion_timestamp.is_some() {
             let text = format!("{object} is being deleted and will be recreated");
-            waiting = Some(ClusterProgress::in_progress(Reason::WaitingForDeletion, text));
+            let planned = recreation(kubernetes).filter(|_| *child == Child::StatefulSet);
+            waiting = planned.or(Some(ClusterProgress::in_progress(Reason::WaitingForDeletion, text)));
         }
     }
     waiting

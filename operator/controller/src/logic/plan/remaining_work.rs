@@ -7,7 +7,7 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{paused, pending_pods, pod_problems::pod_problem, progress::ClusterProgress};
+use super::{paused, pending_pods, pod_problems::pod_problem, progress::ClusterProgress, volume_changes::recreation};
 use crate::logic::observed::Observed;
 
 /// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet` or
@@ -16,7 +16,8 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
     if !kubernetes.has_workload() && (replicas > 0 || !kubernetes.cluster.spec.placement.per_node) {
-        return ClusterProgress::in_progress(Reason::Creating, "creating the Kubernetes objects of the cluster");
+        let text = "creating the Kubernetes objects of the cluster";
+        return recreation(kubernetes).unwrap_or_else(|| ClusterProgress::in_progress(Reason::Creating, text));
     }
     if let Some(set) = &kubernetes.daemon_set {
         let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation);
@@ -59,7 +60,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     }
     let outdated = kubernetes.outdated_pods();
     if template_changes || outdated.is_none() {
-        return template_has_changed();
+        return recreation(kubernetes).unwrap_or_else(template_has_changed);
     }
     // Ignore removed pods: on a lost Kubernetes node they keep their old template forever.
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {

@@ -7,7 +7,7 @@
 //! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use mizuya_wire::admin::MemberState;
+use mizuya_wire::{Reason, admin::MemberState};
 use serde_json::json;
 
 use super::{
@@ -43,6 +43,16 @@ pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterS
         }
         (size, storage) => kubernetes.stateful_set.is_some() && size.is_some() != storage.is_some(),
     }
+}
+
+/// Returns the progress while the `StatefulSet` is deleted and created again for its volumes, and `None` otherwise.
+pub fn recreation(kubernetes: &KubernetesState) -> Option<ClusterProgress> {
+    let spec = &kubernetes.cluster.spec;
+    let has_volumes = spec.storage.is_some() || !kubernetes.volume_claims.is_empty();
+    let is_gone = has_volumes && !kubernetes.has_workload() && kubernetes.serving_pods().next().is_some();
+    let text = "recreating the StatefulSet for spec.storage; its pods keep running";
+    (is_gone || claim_templates_differ(kubernetes, spec))
+        .then(|| ClusterProgress::in_progress(Reason::ChangingVolumes, text))
 }
 
 fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {

@@ -4,6 +4,7 @@ mod conditions;
 pub mod events;
 mod failure_domains;
 mod problems;
+pub mod ranking;
 mod sizing;
 mod statistics;
 mod status;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_wire::Reason;
 
-use super::{Reconciled, text_limits};
+use super::{Reconciled, ranking::rank, text_limits};
 use crate::{
     crd::ProblemStatus,
     logic::{
@@ -22,15 +22,18 @@ const MAX_PROBLEMS: usize = 16;
 const ALL_NODES: &str = "all nodes";
 
 pub(super) fn problems(reconciled: &Reconciled<'_>, started_empty_at: Option<&Time>) -> Vec<ProblemStatus> {
-    let own = [expired_certificate(reconciled.observed), started_empty_at.map(|at| started_empty(reconciled, at))];
+    let observed = reconciled.observed;
+    let loss = started_empty_at.map(|at| started_empty(reconciled, at));
+    let own = [expired_certificate(observed), loss, differing_users(observed), small_volumes(observed)];
     let of_nodes = of_nodes(reconciled).into_iter().filter(|problem| !is_own(problem));
-    // These come last, because the first problem is the reason of `Degraded`.
-    let of_spec = [differing_users(reconciled.observed), small_volumes(reconciled.observed)];
-    own.into_iter().flatten().chain(of_nodes).chain(of_spec.into_iter().flatten()).take(MAX_PROBLEMS).collect()
+    let mut problems: Vec<ProblemStatus> = own.into_iter().flatten().chain(of_nodes).collect();
+    problems.sort_by_cached_key(|problem| rank(&problem.code));
+    let with_severity = |problem: ProblemStatus| ProblemStatus { severity: rank(&problem.code).0, ..problem };
+    problems.into_iter().take(MAX_PROBLEMS).map(with_severity).collect()
 }
 
 fn own_problem(reason: Reason, subject: &str, message: String) -> ProblemStatus {
-    ProblemStatus { code: reason.to_string(), subject: subject.to_owned(), message }
+    ProblemStatus { code: reason.to_string(), subject: subject.to_owned(), message, ..ProblemStatus::default() }
 }
 
 /// Whether the operator finds this problem itself, so that it must not be carried over from the previous status.
@@ -110,6 +113,7 @@ fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
             code: text_limits::reason(&problem.code),
             subject: problem.subject.clone(),
             message: text_limits::message(&problem.message),
+            ..ProblemStatus::default()
         });
         problems.entry((problem.code.clone(), problem.subject.clone())).or_insert(entry);
     }

@@ -51,6 +51,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
             .current_volume_size()
             .and(volumes::smallest(&kubernetes.volume_claims))
             .map(|size| size.0.clone()),
+        last_snapshot_at: last_snapshot_at(reconciled),
         endpoint: Some(id.endpoint(&kubernetes.cluster.spec)),
         binding: Some(Binding { name: Child::Connection.name(&id.name) }),
         origins: id.origin_urls(&kubernetes.cluster.spec),
@@ -96,6 +97,17 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
 /// Whether the children follow the spec.
 fn is_applied(reconciled: &Reconciled<'_>) -> bool {
     reconciled.plan.invalid_spec.is_none() && !reconciled.observed.kubernetes.cluster.spec.paused
+}
+
+/// Keeps the previous time while a node doesn't reply, or has written no snapshot since its start.
+fn last_snapshot_at(reconciled: &Reconciled<'_>) -> Option<Time> {
+    let Reconciled { observed, previous, .. } = *reconciled;
+    observed.kubernetes.cluster.spec.storage.as_ref()?;
+    let reply = |ordinal| observed.nodes.get(ordinal)?.as_ref().ok();
+    let times = (0..observed.kubernetes.current_replicas()).map(|ordinal| Some(reply(ordinal)?.snapshot_unix_ms));
+    let oldest = times.min().flatten().filter(|ms| *ms > 0);
+    let oldest = oldest.and_then(|ms| Timestamp::from_second((ms / 1000) as i64).ok());
+    oldest.map(Time).or_else(|| previous.last_snapshot_at.clone())
 }
 
 fn available_image(reconciled: &Reconciled<'_>) -> Option<String> {

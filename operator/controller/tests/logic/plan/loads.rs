@@ -134,9 +134,14 @@ fn every_problem_of_a_table_is_in_the_status_and_a_stale_table_makes_invalidatio
         let mut observed = world.observe();
         observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "readyReplicas": 1 } }));
         let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
+        let severity = match reason {
+            Reason::InvalidationGap => "Warning",
+            Reason::MaxAgeExceeded => "Error",
+            _ => "Critical",
+        };
         assert_eq!(
             json!(status.problems),
-            json!([{ "code": reason.as_str(), "subject": "prices", "message": "the fix" }])
+            json!([{ "code": reason.as_str(), "severity": severity, "subject": "prices", "message": "the fix" }])
         );
         assert_eq!(condition(&status, "Degraded").status, "True", "{reason}");
         let ready = condition(&status, "InvalidationReady");

@@ -16,6 +16,7 @@ mod refused_resources;
 mod replicas;
 mod rolling_restart;
 mod scale_down;
+mod shown_changes;
 mod status;
 mod stop;
 mod volumes;

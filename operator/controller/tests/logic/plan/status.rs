@@ -1,7 +1,7 @@
 //! What the status reports.
 
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Isolation, Mode, Tls},
+    crd::{CacheClusterSpec, Isolation, Mode, ProblemSeverity, Storage, Tls},
     logic::{
         names::Child,
         observed::{Credentials, PodState, credentials::NamedSecret, diagnosis},
@@ -135,6 +135,47 @@ fn a_problem_that_a_node_reports_becomes_a_condition() {
     world.nodes.problems.clear();
     world.run(20);
     assert_eq!(condition(&world).status, "False");
+}
+
+#[test]
+fn the_worst_problem_comes_first_even_if_the_list_is_cut_and_the_cache_stays_ready() {
+    let problem =
+        |code: &str, subject: u32| Problem { code: code.into(), subject: subject.to_string(), ..Problem::default() };
+    let mut world = World::settled(3);
+    world.nodes.problems = (0..20).map(|subject| problem("CollectionNearLimit", subject)).collect();
+    for (code, severity) in [
+        ("PartitionsLost", ProblemSeverity::Warning),
+        ("VolumeFailed", ProblemSeverity::Error),
+        ("LoadsFailing", ProblemSeverity::Critical),
+        ("InvalidationStopped", ProblemSeverity::Critical),
+    ] {
+        world.nodes.problems.push(problem(code, 0));
+        world.run(2);
+        let status = world.cluster.status.as_ref().unwrap();
+        assert_eq!((status.problems[0].code.as_str(), status.problems[0].severity), (code, severity));
+        assert_eq!(condition(status, "Degraded").reason, code);
+        assert_eq!(condition(status, "Ready").reason, "Ready");
+    }
+}
+
+#[test]
+fn the_last_snapshot_is_the_oldest_of_all_nodes_and_outlasts_a_restart() {
+    let mut world = World::settled_with(CacheClusterSpec { storage: Some(Storage::default()), ..Default::default() });
+    let mut shown_for = |seconds: [u64; 3]| {
+        let mut observed = world.observe();
+        for (ordinal, seconds) in (0..).zip(seconds) {
+            let mut reply = observed.nodes.get(ordinal).expect("all nodes are polled").clone().unwrap();
+            reply.snapshot_unix_ms = seconds * 1000;
+            observed.nodes.extend([(ordinal, Ok(reply))].into());
+        }
+        world.apply(&observed, &plan(&observed), usize::MAX);
+        world.cluster.status.as_ref().unwrap().last_snapshot_at.as_ref().map(|at| at.0.as_second())
+    };
+    let times = [[5, 0, 7], [5, 4, 7], [9, 0, 9], [9, 10, 9]];
+    assert_eq!(times.map(&mut shown_for), [None, Some(4), Some(4), Some(9)]);
+    world.edit(|spec| spec.storage = None);
+    world.run(1);
+    assert_eq!(world.cluster.status.unwrap().last_snapshot_at, None);
 }
 
 #[test]
