@@ -1,6 +1,6 @@
 # A cache for production: a generated password and certificate, CPU of its own, sessions that are evicted last, one pod
 # on each Kubernetes node, and connections that stay in their zone. Applications find address, password and CA in the
-# Secret production-connection.
+# Secret production-connection: production-client.yaml is an example.
 apiVersion: cache.mizuya.dev/v1alpha1
 kind: CacheCluster
 metadata:

@@ -8,6 +8,7 @@ use super::{Kubernetes, Wait};
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use kube::runtime::watcher::Config;
 use nix::unistd::Pid;
 use serde_json::json;
 use std::net::IpAddr;
@@ -42,15 +43,34 @@ impl IdlePod {
         let apply = ["apply", "--namespace", namespace, "-f", "-"];
         let created = async || Ok(kubernetes.kubectl_with_input(&apply, &pod.to_string()).await.ok());
         Wait::new("the pod to be accepted", READY_LIMIT).by_polling(created).await?;
+        Self::labelled(kubernetes, namespace, Self::NAME).await
+    }
+
+    /// Waits until a pod with this value of the label `app` runs.
+    pub async fn labelled(kubernetes: &Kubernetes, namespace: &str, app: &str) -> Result<Self> {
         let pods: Api<Pod> = Api::namespaced(kubernetes.client.clone(), namespace);
         let status = Wait::new("the application's pod", READY_LIMIT)
-            .for_object(pods, Self::NAME, |pod| Ok(pod.filter(|pod| is_up(pod)).map(|pod| json!(pod.status))))
+            .for_objects(pods, Config::default().labels(&format!("app={app}")), |pods| {
+                Ok(pods.values().find(|pod| is_up(pod)).map(|pod| json!(pod.status)))
+            })
             .await?;
         let container = status["containerStatuses"][0]["containerID"].as_str().context("the pod has no container")?;
         let process = processes_of(container)?.pop().context("the pod has no process: this needs the local cluster")?;
         let resolver = NamedTempFile::new()?;
         std::fs::copy(format!("/proc/{process}/root/etc/resolv.conf"), &resolver)?;
         Ok(Self { address: status["podIP"].as_str().context("the pod has no address")?.parse()?, process, resolver })
+    }
+
+    /// Returns the path on this machine of a file in the pod's container.
+    pub fn path(&self, in_container: &str) -> String {
+        format!("/proc/{}/root{in_container}", self.process)
+    }
+
+    /// Returns the environment variables of the pod's container.
+    pub fn environment(&self) -> Result<Vec<(String, String)>> {
+        let text = std::fs::read_to_string(format!("/proc/{}/environ", self.process))?;
+        let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
+        Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     /// Returns a command that runs with the pod's address.

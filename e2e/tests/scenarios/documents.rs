@@ -1,12 +1,16 @@
 //! The commands and examples of the documentation work as they are written.
 
 use anyhow::{Context, Result, ensure};
+use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::examples::paused_examples;
+use mizuya_e2e::testbed::idle_pod::IdlePod;
 use mizuya_e2e::testbed::page::run_page;
+use mizuya_e2e::testbed::program::run_successfully;
 use mizuya_e2e::testbed::{Wait, scenario};
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_mins(10);
 
@@ -38,6 +42,74 @@ fn documents_operations_work_as_written() {
         cache.apply(&json!({ "replicas": 3 })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         run_page(&scenario.kubernetes, &scenario.namespace, "operations.md", &[], &[]).await
+    });
+}
+
+/// The local cluster has no CSI driver, so copies of the volumes' folders stand in for the `VolumeSnapshot` objects.
+#[test]
+fn documents_backup_restores_the_keys_the_password_and_the_ca() {
+    scenario("documents-backup", LIMIT, async |scenario| {
+        let cache = scenario.cache("sessions");
+        cache.apply(&json!({ "replicas": 3, "storage": {}, "auth": {}, "tls": {} })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let keys: Vec<String> = (0..100).map(|key| format!("key:{key}")).collect();
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), "kept"]);
+        cache.call_as_bound(&std::iter::once("MSET").chain(pairs).collect::<Vec<_>>()).await?;
+        let connection = cache.secret_files("sessions-connection").await?;
+        let uid = cache.object().await?.metadata.uid;
+
+        let wait = "kubectl wait pvc/$claim --for=jsonpath='{.status.phase}'=Bound --timeout=3m";
+        let folder = "\"$(kubectl get pv \"$(kubectl get pvc $claim -o jsonpath='{.spec.volumeName}')\" \
+                      -o jsonpath='{.spec.hostPath.path}')\"";
+        let save = format!("cp --archive {folder} $claim\n  : <<END\napiVersion: snapshot");
+        let load = format!("END\n{wait}\ncp --archive --no-target-directory $claim {folder}\n");
+        let source =
+            "  dataSource: { apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: $claim-backup }\nEND\n";
+        let replace = [
+            ("kubectl create -f - <<END\napiVersion: snapshot", save.as_str()),
+            ("kubectl wait volumesnapshot", ": volumesnapshot"),
+            (source, load.as_str()),
+        ];
+        run_page(&scenario.kubernetes, &scenario.namespace, "backup.md", &replace, &[]).await?;
+
+        ensure!(cache.object().await?.metadata.uid != uid, "the cache was not replaced");
+        ensure!(cache.secret_files("sessions-connection").await? == connection, "clients need other credentials");
+        let exists: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
+        let found = cache.call_as_bound(&exists).await?;
+        ensure!(found == "100", "{found} of 100 keys are back");
+        Ok(())
+    });
+}
+
+/// The local cluster can't pull images, so this machine's `redis-cli` runs with the pod's network, variables and files.
+#[test]
+fn documents_client_of_the_production_sample_connects_with_password_and_tls() {
+    scenario("documents-client", LIMIT, async |scenario| {
+        let sample = |name: &str| -> Result<Value> {
+            let path = source_tree().join("manifests/samples").join(name);
+            Ok(serde_yaml_ng::from_str(&std::fs::read_to_string(path)?)?)
+        };
+        let production = sample("production.yaml")?;
+        let cache = scenario.cache(production["metadata"]["name"].as_str().context("a name")?);
+        let spec = &production["spec"];
+        cache.apply(&json!({ "replicas": 1, "auth": spec["auth"], "tls": spec["tls"] })).await?;
+        let mut client = sample("production-client.yaml")?;
+        let container = &mut client["spec"]["template"]["spec"]["containers"][0];
+        container["image"] = "localhost/mizuya/pause:1".into();
+        let command = container["command"].take();
+        scenario.apply(&client.to_string()).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+
+        let pod = IdlePod::labelled(&scenario.kubernetes, &scenario.namespace, "production-client").await?;
+        let line = command[2].as_str().and_then(|script| script.lines().find(|line| line.contains("redis-cli")));
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(line.context("a command")?.replace("/etc/cache", &pod.path("/etc/cache")));
+        shell.envs(pod.environment()?.into_iter().filter(|(name, _)| name != "PATH"));
+        let count =
+            async || Ok(run_successfully(pod.with_dns(&shell), "").await.inspect_err(|it| scenario.log(it)).ok());
+        let visits = Wait::new("the Service to lead to the pod", READY_LIMIT).by_polling(count).await?;
+        ensure!(visits.trim() == "1", "{visits}");
+        Ok(())
     });
 }
 
