@@ -30,7 +30,8 @@ pub(super) type Found = Result<Option<Entry>, Fault>;
 
 pub(super) async fn shapes(side: &mut Side, keys: &[Vec<u8>]) -> Result<Vec<Shape>> {
     let request = |key| {
-        let size = side.abilities.memory_usage.then(|| cmd("MEMORY").arg("USAGE").arg(key).clone());
+        let plain = side.abilities.plain_usage.then_some("PLAIN");
+        let size = side.abilities.memory_usage.then(|| cmd("MEMORY").arg("USAGE").arg(key).arg(plain).clone());
         [cmd("TYPE").arg(key).clone()].into_iter().chain(size).collect()
     };
     let requests = keys.iter().map(|key| Request { key, commands: request(key) }).collect();

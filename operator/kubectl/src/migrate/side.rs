@@ -65,6 +65,8 @@ pub(super) struct Abilities {
     /// `HPEXPIRETIME`, since Redis 7.4.
     pub(super) field_deadlines: bool,
     pub(super) memory_usage: bool,
+    /// The option `PLAIN` of `MEMORY USAGE`, without which a cache gives the compressed size.
+    pub(super) plain_usage: bool,
     info: bool,
     /// Whether the server reports its changed keys.
     pub(super) tracking: bool,
@@ -252,11 +254,13 @@ impl Side {
             cmd("PEXPIRETIME").arg(key).clone(),
             cmd("MEMORY").arg("USAGE").arg(key).clone(),
             cmd("HPEXPIRETIME").arg(key).arg("FIELDS").arg(1).arg("field").clone(),
+            cmd("MEMORY").arg("USAGE").arg(key).arg("PLAIN").clone(),
         ];
         let replies = self.call_node(node, commands).await?;
         let error = |index: usize| replies::errors(&replies[index..=index]).next();
         self.abilities.absolute_deadlines = error(0).is_none();
         self.abilities.memory_usage = error(1).is_none();
+        self.abilities.plain_usage = error(3).is_none();
         // If the command is only forbidden, hashes are reported instead of being copied without their fields' TTLs.
         self.abilities.field_deadlines = error(2).is_none_or(|error| error.code() == "NOPERM");
         Ok(())
