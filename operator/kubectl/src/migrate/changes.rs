@@ -27,7 +27,7 @@ pub(super) struct Changes {
     queue: VecDeque<(Arc<[u8]>, Instant)>,
     queued: HashSet<Arc<[u8]>>,
     bytes: usize,
-    is_incomplete: bool,
+    pub(super) is_incomplete: bool,
 }
 
 impl Changes {

@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use mizuya_settings::memory::MAX_VALUE_BYTES;
-use mizuya_store::compression::MAX_PLAIN_BYTES;
+use mizuya_store::{
+    commands::{Database, MAX_KEY_BYTES},
+    compression::MAX_PLAIN_BYTES,
+};
 use redis::cmd;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -143,6 +146,11 @@ impl Sample {
             if let Ok(Some((Content::String(_), bytes @ BATCH_BYTES..))) = shape {
                 let length = side.call(vec![Request { key, commands: vec![cmd("STRLEN").arg(key).clone()] }]).await?;
                 *bytes = redis::from_redis_value_ref(&length[0][0]).unwrap_or(*bytes);
+            }
+            if scan.scope.only.map_or(scan.database, |only| only.target) >= Database::COUNT.into() {
+                *shape = Err(Fault::NoDatabase);
+            } else if key.len() > MAX_KEY_BYTES {
+                *shape = Err(Fault::Rejected(format!("the key is longer than {MAX_KEY_BYTES} bytes")));
             }
             self.add(Location { database: scan.database, key: key.clone() }, shape);
             // One large collection could take all the time.

@@ -84,6 +84,8 @@ pub(super) struct Side {
     pub(super) clock: ClockOffset,
     is_mizuya: bool,
     changes: Arc<Mutex<Changes>>,
+    /// The server's count of all commands, at the last call of [`Self::swaps`].
+    commands: u64,
 }
 
 impl Side {
@@ -121,11 +123,13 @@ impl Side {
             clock: ClockOffset::default(),
             is_mizuya: server.cache().is_some(),
             changes,
+            commands: 0,
         };
         // Each node of Mizuya serves all keys, even if it describes itself as a cluster.
         let identity = [cmd("INFO").arg("server").clone(), cmd("COMMAND").arg("INFO").arg("INVALIDATEPREFIX").clone()];
         let identity = side.call_node(0, identity.into()).await?;
-        side.abilities.info = replies::errors(&identity[..1]).next().is_none();
+        let statistics = ["commandstats", "stats"].map(|section| cmd("INFO").arg(section).clone());
+        side.abilities.info = replies::errors(&side.call_node(0, statistics.into()).await?).next().is_none();
         side.is_mizuya |= info_field(&identity[0], "mizuya_version").is_some()
             || matches!(identity[1].as_sequence(), Some([Value::Array(_)]));
         let layout = side.current_layout().await?;
@@ -355,7 +359,15 @@ impl Side {
 
     /// Counts the calls of `SWAPDB`, for which Redis sends no invalidation.
     pub(super) async fn swaps(&mut self) -> Result<u64> {
-        if self.is_mizuya { Ok(0) } else { self.counter("commandstats", "cmdstat_swapdb").await }
+        if self.is_mizuya {
+            return Ok(0);
+        }
+        let swaps = self.counter("commandstats", "cmdstat_swapdb").await?;
+        let commands = self.counter("stats", "total_commands_processed").await?;
+        // After `CONFIG RESETSTAT`, the former count says nothing.
+        self.changes().is_incomplete |= commands < self.commands;
+        self.commands = commands;
+        Ok(swaps)
     }
 
     pub(super) async fn evictions(&mut self) -> Result<u64> {

@@ -96,3 +96,14 @@ fn a_check_predicts_what_compression_saves_in_a_node() {
     let what = format!("the node saves about {predicted} bytes of a value");
     wait_until(&what, saved, |saved| saved.abs_diff(predicted) < predicted / 5);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_check_names_a_database_and_a_key_that_a_cache_lacks_room_for() {
+    let redis = Redis::start_with(&["--databases", "32"]);
+    run(&mut redis.client(), &format!("SET {} 1\nSELECT 20\nSET far 1", "k".repeat(70_000)));
+    let printed = Migration::check(&url(redis.address()), &[]).succeeds();
+    for expected in ["far in database 20: the target has no such database", "the key is longer than 65535 bytes"] {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+}

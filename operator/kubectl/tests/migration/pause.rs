@@ -146,3 +146,17 @@ fn lost_invalidations_do_not_delay_the_prompt_for_ever() {
     wait_within(LIMIT, why, flush, |printed| printed.contains(why));
     assert!(compared_in_pause(&migration.finish()) >= KEYS);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn neither_reset_statistics_nor_hidden_ones_conceal_a_swap() {
+    for (before, during) in [("SWAPDB 2 3", "CONFIG RESETSTAT"), ("ACL SETUSER default -info +info|server", "PING")] {
+        let (redis, target) = (filled(), Redis::start());
+        run(&mut redis.client(), "SELECT 1\nSET other 1");
+        run(&mut target.client(), before);
+        let mut migration = Migration::start(redis.address(), target.address(), &[]).following();
+        run(&mut target.client(), &format!("MULTI\n{during}\nSWAPDB 0 1\nEXEC"));
+        migration.press_enter();
+        migration.fails_with(&["missing in the target"]);
+    }
+}
