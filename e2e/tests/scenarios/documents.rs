@@ -58,7 +58,9 @@ fn documents_backup_restores_the_keys_the_password_and_the_ca() {
         let connection = cache.secret_files("sessions-connection").await?;
         let uid = cache.object().await?.metadata.uid;
 
-        let wait = "kubectl wait pvc/$claim --for=jsonpath='{.status.phase}'=Bound --timeout=3m";
+        // Without a pod, a claim gets its volume only if it names a machine.
+        let wait = "kubectl annotate pvc/$claim volume.kubernetes.io/selected-node=\"$(kubectl get nodes \
+                    -o jsonpath='{.items[-1].metadata.name}')\"\nkubectl wait pvc/$claim --for=jsonpath='{.status.phase}'=Bound --timeout=3m";
         let folder = "\"$(kubectl get pv \"$(kubectl get pvc $claim -o jsonpath='{.spec.volumeName}')\" \
                       -o jsonpath='{.spec.hostPath.path}')\"";
         let save = format!("cp --archive {folder} $claim\n  : <<END\napiVersion: snapshot");

@@ -3,8 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::load::connection::{Connection, Reply, args};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::idle_pod::IdlePod;
 use mizuya_e2e::testbed::migration::Migration;
-use mizuya_e2e::testbed::{Authority, IdlePod, Scenario, Wait, scenario};
+use mizuya_e2e::testbed::{Authority, Scenario, Wait, scenario};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Stdio;

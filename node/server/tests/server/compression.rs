@@ -51,7 +51,9 @@ fn keys_of_several_slots_are_combined_only_if_their_plain_values_fit() {
     let cluster = compressing(Cluster::new(1)).started();
     let client = &mut cluster.client(1);
     let keys: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
-    keys.iter().for_each(|key| _ = client.call(&[b"SET", key.as_bytes(), &[b'a'; 256 << 10]]));
+    for key in &keys {
+        client.call(&[b"SET", key.as_bytes(), &vec![b'a'; 256 << 10]]);
+    }
     let replies = client.pipeline(&parse(&format!("BITOP OR all {}", keys.join(" "))));
     assert!(replies[0].text.contains("too large to combine"), "{}", replies[0].text);
 }
