@@ -106,12 +106,14 @@ pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitReason> {
 }
 
 /// Fails while partitions move, for example to nodes that were just added. The memory of those nodes is unused until
-/// the moves finish.
+/// the moves finish. A move ends only when the former copy is dropped, because that takes memory until then.
 pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitReason> {
-    match observed.nodes.newest_reply().map_or(0, |reply| reply.partitions_moving) {
-        0 => Ok(()),
-        _ => Err("partitions are still moving to other nodes".to_owned()),
+    let Some(reply) = observed.nodes.newest_reply() else { return Ok(()) };
+    let factor = reply.settings.map_or(usize::MAX, |settings| settings.factor as usize);
+    if reply.partitions_moving > 0 || reply.copy_sets.iter().any(|set| set.members.len() > factor) {
+        return Err("partitions are still moving to other nodes".to_owned());
     }
+    Ok(())
 }
 
 /// Compares the memory budget that the newest template gives a node with its current budget. `Greater` means that the

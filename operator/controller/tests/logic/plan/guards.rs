@@ -445,3 +445,13 @@ fn the_memory_of_an_overfull_node_is_not_lowered_while_partitions_move() {
     (0..3).for_each(|ordinal| edit_reply(&mut observed, ordinal, |reply| reply.partitions_moving = 1));
     assert_eq!(reason(&refusal(&observed).unwrap().progress), "WaitingForNodes");
 }
+
+/// A surge pod that still has the copies of the last pod has no room for those of the next.
+#[test]
+fn a_partition_moves_until_its_former_copy_is_dropped() {
+    let mut observed = World::filled(3, "256Mi", 30).observe();
+    assert_eq!(safety_checks::no_partition_moves(&observed), Ok(()));
+    let (polled, _) = observed.nodes.successful().next().unwrap();
+    edit_reply(&mut observed, polled, |reply| reply.copy_sets[0].members = vec![0, 1, 2]);
+    assert!(safety_checks::no_partition_moves(&observed).is_err());
+}
