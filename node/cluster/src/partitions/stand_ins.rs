@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::Partitions;
 use crate::{
-    membership::member::{Intent, MemberState},
+    membership::member::{Intent, Member, MemberState},
     replica::PartitionCopy,
     topology::{
         Copy, Purpose, Routing, Topology,
@@ -74,7 +74,9 @@ impl Partitions {
     /// Records that keys are evicted for a stand-in, if its chunk has exceeded the budget. Call it after each chunk.
     pub(crate) fn note_displacement(&self, partition: Partition, routing: &Routing, now: Millis) {
         let Some(topology) = routing.topology.as_ref().filter(|_| self.account.excess() > 0) else { return };
-        let departs = |id| topology.member(id).is_some_and(|it| it.state == MemberState::Leaving(Intent::Depart));
+        // With one copy, a scale-down is reported like a drain. Otherwise its evictions raise no alert.
+        let is_departing = |member: &Member| member.state == MemberState::Leaving(Intent::Depart);
+        let departs = |id| topology.live.factor == 1 && topology.member(id).is_some_and(is_departing);
         let displaces =
             |copy: &Copy| Some(copy.member) == routing.me && copy.purpose == Purpose::Repair || departs(copy.member);
         if topology.assignment(partition).copies.iter().any(displaces) {
