@@ -20,7 +20,7 @@ use zstd::zstd_safe::{DCtx, DDict, DParameter, FrameFormat};
 /// Longest value that is compressed. A command expands a value in one step (rule M3, short work).
 pub const MAX_PLAIN_BYTES: usize = 256 << 10;
 /// Twice as much would save 2 % more of JSON rows, and half as much 4 % less.
-pub(super) const MAX_CONTENT_BYTES: usize = 64 << 10;
+pub const MAX_CONTENT_BYTES: usize = 64 << 10;
 /// Estimated nanoseconds to expand a byte.
 const WORK_OF_EXPANDED_BYTE: usize = 2;
 
@@ -63,7 +63,7 @@ fn hash(parts: &[&[u8]]) -> u64 {
     hasher.finish().max(1)
 }
 
-/// What the values of one rule have in common. It holds fragments of these values, so it is user data.
+/// A Zstandard dictionary for the values of one rule. Its content has fragments of these values, and is user data.
 pub struct Dictionary {
     id: DictionaryId,
     rule: RuleId,

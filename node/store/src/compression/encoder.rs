@@ -7,11 +7,11 @@ use zstd::zstd_safe::{CCtx, CDict, CParameter, FrameFormat};
 use super::dictionary::{Compressed, Dictionary, MAX_PLAIN_BYTES, plain_length};
 
 /// Zstandard's default. Level 1 takes a quarter less time, and stores 7 % more of JSON rows.
-const LEVEL: i32 = 3;
+pub const LEVEL: i32 = 3;
 /// A shorter value saves too little of its entry.
-const MIN_PLAIN_BYTES: usize = 64;
+pub const MIN_PLAIN_BYTES: usize = 64;
 /// A value is stored compressed only if that saves this fraction of it, because every read has to expand it.
-const MIN_SAVED_PART: usize = 8;
+pub const MIN_SAVED_PART: usize = 8;
 
 thread_local! {
     static CONTEXT: RefCell<CCtx<'static>> = RefCell::new({

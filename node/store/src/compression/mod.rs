@@ -24,9 +24,10 @@ use parking_lot::Mutex;
 pub(crate) use self::dictionary::{expansion_work, plain_length};
 pub use self::{
     compressor::{Compressor, Sampling},
-    dictionary::{Compressed, Dictionary, DictionaryId, MAX_PLAIN_BYTES, RuleId},
+    dictionary::{Compressed, Dictionary, DictionaryId, MAX_CONTENT_BYTES, MAX_PLAIN_BYTES, RuleId},
+    encoder::{LEVEL, MIN_PLAIN_BYTES, MIN_SAVED_PART},
     table::Dictionaries,
-    training::Training,
+    training::{JUDGED_ONE_IN, Training},
 };
 use crate::clock::Millis;
 

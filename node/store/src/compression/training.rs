@@ -10,7 +10,7 @@ use super::{
 };
 
 /// One in this many samples is left out of the training, to judge the dictionaries by.
-const JUDGED_ONE_IN: usize = 4;
+pub const JUDGED_ONE_IN: usize = 4;
 /// A dictionary replaces another one only if it stores 1/20 less, because each takes memory on every node.
 const CLEARLY_BETTER: usize = 20;
 

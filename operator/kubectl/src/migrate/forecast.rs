@@ -5,7 +5,10 @@ use std::{cmp::Reverse, fmt};
 use anyhow::Result;
 use mizuya_api::CacheCluster;
 use mizuya_settings::memory::{COLLECTION, entries_budget};
-use mizuya_store::commands::command_table;
+use mizuya_store::{
+    commands::command_table,
+    compression::{JUDGED_ONE_IN, LEVEL, MAX_CONTENT_BYTES, MIN_SAVED_PART},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -14,11 +17,6 @@ use crate::output::{printable, units};
 
 const MAX_PRINTED_KEYS: usize = 10;
 const MAX_PRINTED_PREFIXES: usize = 5;
-/// How a node compresses, and how it divides its samples.
-const DICTIONARY_BYTES: usize = 64 << 10;
-const LEVEL: i32 = 3;
-const JUDGED_ONE_IN: usize = 4;
-const MIN_SAVED_PART: usize = 8;
 /// Compression is proposed if it saves this fraction of a prefix's memory.
 const WORTHWHILE_PART: u64 = 4;
 const REPLICATION_FACTOR: u64 = 2;
@@ -106,7 +104,7 @@ fn saved_share(values: &[Vec<u8>]) -> Result<f64> {
         |is_judged| values.iter().enumerate().filter(move |(index, _)| (index % JUDGED_ONE_IN == 0) == is_judged);
     let training: Vec<_> = part(false).map(|(_, value)| value).collect();
     // Training fails with too few values, and a node then also compresses without a dictionary.
-    let dictionary = zstd::dict::from_samples(&training, DICTIONARY_BYTES).unwrap_or_default();
+    let dictionary = zstd::dict::from_samples(&training, MAX_CONTENT_BYTES).unwrap_or_default();
     let mut compressor = zstd::bulk::Compressor::with_dictionary(LEVEL, &dictionary)?;
     let mut plain = 0;
     let mut saved = 0;

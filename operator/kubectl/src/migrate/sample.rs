@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use mizuya_settings::memory::MAX_VALUE_BYTES;
 use mizuya_store::{
     commands::{Database, MAX_KEY_BYTES},
-    compression::MAX_PLAIN_BYTES,
+    compression::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES},
 };
 use redis::cmd;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -35,8 +35,6 @@ const MAX_PREFIX_BYTES: usize = 64;
 /// Limits the values that are kept for one prefix, and for all. A node also trains with 1 MiB.
 const PREFIX_VALUES_BYTES: usize = 1 << 20;
 const ALL_VALUES_BYTES: usize = 64 << 20;
-/// A node compresses no shorter value.
-const MIN_PLAIN_BYTES: usize = 64;
 
 /// The keys that are equal up to their first colon. The sums are extrapolated to the whole source.
 #[derive(Default)]
