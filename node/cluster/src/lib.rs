@@ -70,7 +70,10 @@ use std::sync::{
     atomic::{self, Ordering},
 };
 
-use mizuya_store::clock::{Clock, Millis};
+use mizuya_store::{
+    clock::{Clock, Millis},
+    partition::Partition,
+};
 use parking_lot::Mutex;
 
 use crate::{
@@ -86,7 +89,7 @@ use crate::{
     partitions::{MAX_ENTRIES_PER_TICK, Partitions, eviction::EvictionContext},
     peers::Outboxes,
     protection::Protection,
-    protocol::message::Path,
+    protocol::{event::Event, message::Path},
     replica::CopyReports,
     reports::{sizing, status},
     requests::Requests,
@@ -252,6 +255,11 @@ impl Node {
         self.shared.record_recent_reads(clock.now);
         self.shared.refresh_heartbeat_report(clock.now);
         self.protection().tick(self.members(), clock, effects);
+        if self.protection().hides_other_keys.swap(false, Ordering::Acquire) {
+            // Members get new rules at different times, so each tells the clients of all (rule I5, missed changes).
+            let all = (0..self.config().partitions).map(Partition).map(Event::PartitionChanged);
+            all.filter_map(|event| self.events().address(event).event).for_each(|event| event.send(None, effects));
+        }
         self.shared.outboxes.tick(clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
         self.relay_events(effects);

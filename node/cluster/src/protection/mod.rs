@@ -69,6 +69,8 @@ pub struct Protection {
     quotas: ArcSwap<Quotas>,
     /// The next tick has to visit all partitions, because their stores count other groups of keys.
     pub(crate) has_new_groups: AtomicBool,
+    /// The next tick has to invalidate client-side caches, because reads may miss other keys than before.
+    pub(crate) hides_other_keys: AtomicBool,
     reads: ReadCounters,
 }
 
@@ -125,6 +127,7 @@ impl Protection {
             rules: ArcSwap::default(),
             has_rules: AtomicBool::new(false),
             has_new_groups: AtomicBool::new(false),
+            hides_other_keys: AtomicBool::new(false),
             fills: FillBudget::default(),
             samples: Samples::default(),
             compression: Compression::new(sampling),
@@ -206,8 +209,11 @@ impl Protection {
             self.quotas.store(Arc::new(quotas));
             self.has_new_groups.store(true, Ordering::Release);
         }
+        let former = self.rules.load_full();
+        let hides_other_keys = (former.hide_keys() || rules.hide_keys()) && *former != rules;
         self.rules.store(Arc::new(rules));
         self.has_rules.store(has_rules, Ordering::Relaxed);
+        self.hides_other_keys.fetch_or(hides_other_keys, Ordering::Release);
     }
 
     /// Logs the samples that differed, and ends drills that are over. `members` is the number of members that share the

@@ -289,6 +289,24 @@ fn broadcasts_name_only_keys_that_the_user_may_read() {
 }
 
 #[test]
+fn a_rule_that_hides_or_reveals_keys_reaches_the_clients_of_other_nodes() {
+    let cluster = Cluster::new(3).started();
+    let key = cluster.key_of(2);
+    assert_eq!(cluster.client(1).ask(&format!("SET {key} 1")), "+OK");
+    let mut client = CachingClient::tracking(&cluster, 1, "");
+    let mut listener = CachingClient::tracking(&cluster, 3, "BCAST");
+    let read = format!("GET {key}");
+    client.run(&read);
+    for (rule, is_hidden) in [(r#"{"shadow": true}"#, true), ("{}", false), (r#"{"enabled_percent": 0}"#, true)] {
+        let maps = serde_json::from_str(&format!(r#"[{{"rules": [{rule}]}}]"#)).unwrap();
+        cluster.process(2).configure(&Settings { maps, ..cluster.settings_of(2) });
+        client.invalidations_until(&key);
+        assert_eq!(client.ask(&read).text == "_", is_hidden, "{rule}");
+    }
+    listener.invalidations_until(EVERYTHING);
+}
+
+#[test]
 fn a_node_invalidates_everything_before_it_closes_a_connection() {
     let node = Embedded::single();
     let mut tracking = node.client();
