@@ -16,7 +16,8 @@ use super::{
     outcome::MigrationOutcome,
     pair::{Action, KeyOutcome, Pair, Plan},
     scan::{self, Scan},
-    side::{Role, Unavailable},
+    scope::Role,
+    side::Unavailable,
     switchover::{Switchover, Verdict},
 };
 use crate::{output::error_line, replies::KEYS_PER_PAGE};
@@ -227,12 +228,7 @@ impl<'a> Migration<'a> {
             self.survey().await?;
         }
         let began = Instant::now();
-        let is_paced = match self.task {
-            Task::Idle => false,
-            Task::Copy(_) => true,
-            Task::Compare(_) => self.switchover.is_none(),
-        };
-        let changes_wait = is_paced && began < self.copying.next_changes;
+        let changes_wait = self.is_paced() && began < self.copying.next_changes;
         if !changes_wait {
             self.copy_changes().await?;
             self.compare_changes().await?;
@@ -240,12 +236,8 @@ impl<'a> Migration<'a> {
             self.copying.next_changes = Instant::now() + began.elapsed().saturating_sub(usual) * SCAN_SHARE;
         }
         self.choose_task().await?;
-        let is_scanning = match self.task {
-            Task::Idle => false,
-            Task::Compare(_) if self.switchover.is_some() => true,
-            Task::Copy(_) | Task::Compare(_) => Instant::now() >= self.copying.next_page,
-        };
-        if is_scanning {
+        let page_waits = self.is_paced() && Instant::now() < self.copying.next_page;
+        if !matches!(self.task, Task::Idle) && !page_waits {
             self.scan_page().await?;
         } else if self.backlog() < CHANGES_PER_STEP || changes_wait {
             sleep(IDLE_PAUSE).await;
@@ -254,6 +246,11 @@ impl<'a> Migration<'a> {
             Verdict::Finish => self.check_again().await,
             verdict => Ok(verdict),
         }
+    }
+
+    /// Whether a scan runs under the rate limit.
+    fn is_paced(&self) -> bool {
+        matches!((&self.task, &self.switchover), (Task::Copy(_), _) | (Task::Compare(_), None))
     }
 
     /// Also proves that each connection is alive, and has delivered its earlier invalidations.

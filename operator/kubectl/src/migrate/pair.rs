@@ -10,9 +10,9 @@ use super::{
     entry::{Tolerance, UnixMillis},
     fault::Fault,
     read::{self, Found, Shape},
-    scope::Scope,
+    scope::{Role, Scope},
     server::Server,
-    side::{self, Request, Role, Side},
+    side::{self, Request, Side},
 };
 use crate::replies;
 
@@ -42,7 +42,7 @@ pub(super) enum Action {
     Overwrite,
     /// Copies the keys that differ.
     Repair,
-    /// Writes nothing.
+    /// Leaves the keys that differ as they are.
     Compare,
 }
 
@@ -68,15 +68,12 @@ impl<'a> Pair<'a> {
     /// Connects, and starts to collect the changes of both sides.
     pub(super) async fn open(plan: &'a Plan) -> Result<Self> {
         let scope = &plan.scope;
-        let probe_key = scope.probe_key();
-        let prefix = plan.follows.then_some(scope.prefix.as_str());
-        let source =
-            Side::open(&plan.source, Role::Source, prefix, scope.only.map(|only| only.source), &probe_key).await?;
-        let only = scope.only.map(|only| only.target);
-        let mut target = Side::open_any(&plan.target, Role::Target, prefix, only, &probe_key).await?;
+        let tracked = plan.follows.then_some(scope.prefix.as_str());
+        let source = Side::open(&plan.source, Role::Source, scope, tracked).await?;
+        let mut target = Side::open_any(&plan.target, Role::Target, scope, tracked).await?;
         let max_argument_bytes = target.max_argument_bytes(&plan.target).await?;
         let mut pair = Self { scope, started: plan.started, source, target, max_argument_bytes };
-        pair.require_two_servers(&probe_key).await?;
+        pair.require_two_servers(&scope.probe_key()).await?;
         Ok(pair)
     }
 
@@ -155,9 +152,7 @@ impl<'a> Pair<'a> {
             let found = keys.iter().zip(&originals).zip(copies);
             let judged = found.map(|((key, original), copy)| self.judge(database, key, original, &copy, action));
             let mut judged: Vec<KeyOutcome> = judged.collect();
-            if action != Action::Compare {
-                self.write(keys, originals, &mut judged).await?;
-            }
+            self.write(keys, originals, &mut judged, action).await?;
             outcomes.extend(judged);
         }
         Ok(outcomes)
@@ -184,15 +179,21 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Writes the keys whose outcome is `Failed`, and updates it. A key that can't be copied is deleted, so that the
-    /// target keeps neither an old value nor a part of a collection.
-    async fn write(&mut self, keys: &[Vec<u8>], originals: Vec<Found>, outcomes: &mut [KeyOutcome]) -> Result<()> {
+    /// Except in a comparison, writes the keys whose outcome is `Failed`, and updates it. A key that can't be copied is
+    /// deleted, so that the target keeps neither an old value nor a part of a collection.
+    async fn write(
+        &mut self,
+        keys: &[Vec<u8>],
+        originals: Vec<Found>,
+        outcomes: &mut [KeyOutcome],
+        action: Action,
+    ) -> Result<()> {
         let limit = self.max_argument_bytes;
         let delete = |key: &[u8]| vec![cmd("DEL").arg(key).clone()];
         let mut requests = Vec::new();
         for ((key, original), outcome) in keys.iter().zip(originals).zip(outcomes.iter_mut()) {
             let mut commands = Vec::new();
-            if let KeyOutcome::Failed(_) = outcome {
+            if action != Action::Compare && matches!(outcome, KeyOutcome::Failed(_)) {
                 (commands, *outcome) = match original {
                     Ok(Some(entry)) if entry.longest_argument() as u64 > limit => {
                         (delete(key), KeyOutcome::Failed(Fault::TooLarge { limit }))
@@ -201,8 +202,8 @@ impl<'a> Pair<'a> {
                     Ok(None) => (delete(key), KeyOutcome::Changed),
                     Err(fault) => (delete(key), KeyOutcome::Failed(fault)),
                 };
-            } else if matches!(original, Ok(None)) {
-                // The target may have a stale value, which the reads of a comparison don't see.
+            } else if *outcome == KeyOutcome::Absent && matches!(original, Ok(None)) {
+                // The target may have a stale value, which `GET` returns but no read here sees.
                 commands = delete(key);
             }
             requests.push(Request { key, commands });

@@ -20,9 +20,9 @@ use super::{
     fault::{Fault, Faults, Location},
     pair::{BATCH_BYTES, batch_length},
     read::{self, Shape},
-    scope::Scope,
+    scope::{Role, Scope},
     server::Server,
-    side::{Request, Role, Side},
+    side::{Request, Side},
 };
 use crate::replies::FIRST_CURSOR;
 
@@ -70,10 +70,9 @@ impl Sample {
     pub(super) async fn read(server: &Server, scope: &Scope, rate: u32) -> Result<Self> {
         let end = Instant::now() + SCAN_TIME;
         let read = async {
-            let only = scope.only.map(|only| only.source);
             let key = scope.probe_key();
             // Tracking a key that never changes shows whether it is permitted.
-            let mut side = Side::open_any(server, Role::Source, str::from_utf8(&key).ok(), only, &key).await?;
+            let mut side = Side::open_any(server, Role::Source, scope, str::from_utf8(&key).ok()).await?;
             ensure!(side.abilities.memory_usage, "--check needs MEMORY USAGE: give the user `+memory|usage`");
             let mut sample = Self { has_tracking: side.abilities.tracking, ..Self::default() };
             sample.read_calls(&mut side).await.context("--check needs INFO: give the user `+info`")?;

@@ -1,10 +1,13 @@
 //! One pass over the keys of both sides.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use anyhow::Result;
 
-use super::{pair::Pair, scope::Scope, side::Role};
+use super::{
+    pair::Pair,
+    scope::{Role, Scope},
+};
 use crate::replies::FIRST_CURSOR;
 
 /// The keys of one database on one node.
@@ -40,10 +43,9 @@ impl Scan {
         let mut parts = VecDeque::new();
         let mut total = 0;
         for (role, sizes) in [(Role::Target, pair.target_sizes().await?), (Role::Source, pair.source.sizes().await?)] {
-            let sizes: BTreeMap<_, _> = sizes.into_iter().filter(|(number, _)| databases.contains(number)).collect();
-            total += sizes.values().sum::<u64>();
             let nodes = pair.side(role).node_count();
-            for database in sizes.into_keys() {
+            for (database, keys) in sizes.into_iter().filter(|(number, _)| databases.contains(number)) {
+                total += keys;
                 parts.extend((0..nodes).map(|node| Part { role, database, node }));
             }
         }

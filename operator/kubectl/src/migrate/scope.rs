@@ -1,15 +1,26 @@
 //! Which keys a migration covers.
 
+use std::fmt;
+
 use anyhow::{Result, bail};
 use mizuya_api::{CacheClusterSpec, Postgres};
 use mizuya_operator::logic::children::invalidation;
 use mizuya_settings::{KeyRule, Origin};
 
-use super::{
-    entry::{Content, Entry, Shortening},
-    side::Role,
-};
+use super::entry::{Content, Entry, Shortening};
 use crate::loaded_keys::LoadedKeys;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Source,
+    Target,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Source { "the source" } else { "the target" })
+    }
+}
 
 /// One database of the source, and the database of the target that receives its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

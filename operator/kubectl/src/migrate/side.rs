@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, HashMap},
     convert::Infallible,
-    fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
@@ -18,6 +17,7 @@ use super::{
     changes::Changes,
     entry::{ClockOffset, UnixMillis},
     layout::Layout,
+    scope::{Role, Scope},
     server::{NoTracking, Server},
 };
 use crate::{cache::connection_config, replies, snapshot::max_value_bytes};
@@ -32,18 +32,6 @@ const DEFAULT_MAX_ARGUMENT_BYTES: u64 = 512 << 20;
 const CLOCK_SAMPLES: usize = 3;
 /// Clocks that differ by less count as synchronized, so that deadlines are copied unchanged.
 const CLOCK_NOISE_MILLIS: i64 = 100;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Source,
-    Target,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::Source { "the source" } else { "the target" })
-    }
-}
 
 /// An error reply that passes by itself. The connection stays usable, and has missed no invalidation.
 #[derive(Debug, thiserror::Error)]
@@ -89,22 +77,15 @@ pub(super) struct Side {
 }
 
 impl Side {
-    /// Connects to each primary, and collects the changes of the keys with `tracked_prefix`. `probe_key` is a key that
-    /// the user must be allowed to read.
+    /// Connects to each primary, and collects the changes of the keys with the `tracked` prefix.
     ///
     /// Values are read on the connection that tracks: it bypasses a node's near cache, and a read fails if
     /// invalidations were lost with the connection.
-    pub(super) async fn open(
-        server: &Server,
-        role: Role,
-        tracked_prefix: Option<&str>,
-        only_database: Option<u32>,
-        probe_key: &[u8],
-    ) -> Result<Self> {
+    pub(super) async fn open(server: &Server, role: Role, scope: &Scope, tracked: Option<&str>) -> Result<Self> {
         let changes = Arc::new(Mutex::new(Changes::default()));
         let mut config = connection_config();
         let mut protocol = ProtocolVersion::RESP2;
-        if tracked_prefix.is_some() {
+        if tracked.is_some() {
             let changes = changes.clone();
             protocol = ProtocolVersion::RESP3;
             config = config.set_push_sender(move |push: PushInfo| {
@@ -139,29 +120,23 @@ impl Side {
         side.layout = layout;
         // Fails early if the command is forbidden.
         side.moving_slot().await?;
-        side.databases = match only_database {
-            Some(database) => vec![database],
+        side.databases = match scope.only {
+            Some(only) => vec![scope.number_in(role, only.source)],
             None => (0..side.count_databases().await?).collect(),
         };
         side.select(side.databases[0]).await?;
-        side.probe_commands(probe_key).await?;
+        side.probe_commands(&scope.probe_key()).await?;
         side.clock = side.measure_clock().await?;
-        if let Some(prefix) = tracked_prefix {
+        if let Some(prefix) = tracked {
             side.track(prefix).await.context(NoTracking)?;
         }
         Ok(side)
     }
 
     /// Like [`Self::open`], but also accepts a server that can't report its changes.
-    pub(super) async fn open_any(
-        server: &Server,
-        role: Role,
-        tracked_prefix: Option<&str>,
-        only_database: Option<u32>,
-        probe_key: &[u8],
-    ) -> Result<Self> {
-        match Self::open(server, role, tracked_prefix, only_database, probe_key).await {
-            Err(error) if error.is::<NoTracking>() => Self::open(server, role, None, only_database, probe_key).await,
+    pub(super) async fn open_any(server: &Server, role: Role, scope: &Scope, tracked: Option<&str>) -> Result<Self> {
+        match Self::open(server, role, scope, tracked).await {
+            Err(error) if error.is::<NoTracking>() => Self::open(server, role, scope, None).await,
             opened => opened,
         }
     }

@@ -83,6 +83,14 @@ fn stale_values_in_the_target_count_as_keys_and_are_replaced() {
     for _ in 0..2 {
         cluster.client(1).expect(&[(read, "*3 $3 new $-1 $-1")]);
     }
+
+    // Another client leaves a stale value after the comparison.
+    let migration = migrate(&["--replace"]).following();
+    run(&mut target, "SET page:late old\nINVALIDATE page:late");
+    migration.finish();
+    for _ in 0..2 {
+        cluster.client(1).expect(&[("GET page:late", "$-1")]);
+    }
 }
 
 #[test]

@@ -124,15 +124,16 @@ fn a_large_key_that_keeps_changing_is_not_copied_again_for_each_page() {
                 thread::sleep(Duration::from_millis(10));
             }
         });
-        let migration = Migration::start(source.address(), target.address(), &["--rate", "1000000"]).following();
+        let mut migration = Migration::start(source.address(), target.address(), &["--rate", "1000000"]);
+        migration.until_printed("comparing");
         is_copied.store(true, Ordering::Relaxed);
         migration
     });
     let statistics = source.client().ask("INFO commandstats");
-    migration.finish();
+    migration.following().finish();
     assert_equal(source.address(), target.address());
     let scans: usize =
         statistics.split("cmdstat_zscan:calls=").nth(1).unwrap().split(',').next().unwrap().parse().unwrap();
-    // One read takes about 200 calls. The copy scans the source, and the comparison both sides.
-    assert!(scans < 200 * 3 * PAGES / 10, "{scans}");
+    // One read takes about 200 calls.
+    assert!(scans < 200 * PAGES / 10, "{scans}");
 }
