@@ -36,6 +36,22 @@ impl Cache {
         topology.partitions.iter().filter(|each| topology.is_under_replicated(each)).count()
     }
 
+    /// Restarts each node as the operator does, and removes the surge node afterwards.
+    fn roll_with_surge_node(&mut self) {
+        let members = self.layout.members;
+        self.add_surge_node(members);
+        for host in (0..members).rev() {
+            self.assert_nothing_lost();
+            self.stop(&[host]);
+            self.run_for(1000);
+            self.start(host);
+        }
+        self.assert_nothing_lost();
+        self.cluster.drain(members);
+        self.cluster.wait_until_empty(members);
+        self.run_for(2000);
+    }
+
     fn partitions_in_one_zone(&self) -> usize {
         let topology = self.cluster.nodes.topology().expect("a topology");
         topology.partitions.iter().filter(|each| topology.holders(each).all(|member| member.zone == "a")).count()
@@ -586,17 +602,7 @@ fn a_roll_of_a_full_cache_evicts_nothing_with_a_surge_node() {
         let zones: &[&str] = if seed < 3 { &[""] } else { &["a", "b", "c"] };
         let mut cache = Cache::new(Layout { members, factor, write_quorum: factor, zones, ..Layout::FULL }, seed);
         let keys = cache.keys();
-        cache.add_surge_node(members);
-        for host in (0..members).rev() {
-            cache.assert_nothing_lost();
-            cache.stop(&[host]);
-            cache.run_for(1000);
-            cache.start(host);
-        }
-        cache.assert_nothing_lost();
-        cache.cluster.drain(members);
-        cache.cluster.wait_until_empty(members);
-        cache.run_for(2000);
+        cache.roll_with_surge_node();
         assert_eq!(cache.keys().len(), keys.len(), "seed {seed}");
     }
 }

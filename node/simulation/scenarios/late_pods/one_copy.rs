@@ -23,17 +23,7 @@ fn a_roll_loses_nothing() {
     for (seed, members) in [(0, 3), (1, 4)] {
         let mut cache = Cache::new(Layout { members, ..ONE_COPY }, seed);
         let keys = cache.keys();
-        cache.add_surge_node(members);
-        for host in (0..members).rev() {
-            cache.assert_nothing_lost();
-            cache.stop(&[host]);
-            cache.run_for(1000);
-            cache.start(host);
-        }
-        cache.assert_nothing_lost();
-        cache.cluster.drain(members);
-        cache.cluster.wait_until_empty(members);
-        cache.run_for(2000);
+        cache.roll_with_surge_node();
         assert!(cache.keys() == keys && !cache.reports_eviction(), "seed {seed}");
     }
 }
