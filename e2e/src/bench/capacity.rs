@@ -22,12 +22,24 @@ const POD: u64 = 2 << 30;
 /// The shares of a pod that the charts of memcached and Valkey give to entries, in percent.
 const MEMCACHED_PERCENT: u64 = 83;
 const VALKEY_PERCENT: u64 = 75;
-/// Valkey's chart runs a primary with two replicas. One process is measured, because all three hold the same.
-const VALKEY_PODS: u64 = 3;
+/// A primary and its replica. One process is measured, because both hold the same.
+const VALKEY_PODS: u64 = 2;
 /// The memory for entries where only the ratio of two caches matters.
 const SMALL_CACHE: u64 = 256 << 20;
 const PIPELINE_BYTES: usize = 256 << 10;
 const MAX_PIPELINE: usize = 256;
+
+/// How Mizuya stores the values. Other servers ignore it.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    copies: usize,
+    compresses: bool,
+}
+
+impl Layout {
+    pub(super) const DEFAULT: Self = Self { copies: 2, compresses: false };
+    pub(super) const COMPRESSED: Self = Self { compresses: true, ..Self::DEFAULT };
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Command {
@@ -120,7 +132,7 @@ fn row(name: String, unit: &'static str, goal: Option<Goal>, cells: Vec<Cell>) -
 }
 
 pub(super) async fn measure(run: &Run<'_>) -> Result<Vec<Row>> {
-    let mut rows = pod_memory(run).await?;
+    let mut rows = pod_memory_rows(run).await?;
     rows.extend(keys_with_compression(run).await?);
     if run.wants("compression: CPU") {
         rows.extend(cpu_of_compression(run).await?);
@@ -128,38 +140,44 @@ pub(super) async fn measure(run: &Run<'_>) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// GiB of the pods' memory limits for each GiB of values that a full cache holds.
-async fn pod_memory(run: &Run<'_>) -> Result<Vec<Row>> {
+async fn pod_memory_rows(run: &Run<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for (name, copies, compresses) in [
-        ("pod memory: JSON, two copies, compressed", 2, true),
-        ("pod memory: JSON, two copies", 2, false),
-        ("pod memory: random, one copy", 1, false),
+    for (name, layout) in [
+        ("pod memory: JSON, two copies, compressed", Layout::COMPRESSED),
+        ("pod memory: JSON, two copies", Layout::DEFAULT),
+        ("pod memory: random, one copy", Layout { copies: 1, compresses: false }),
     ] {
         if !run.wants(name) {
             continue;
         }
-        let corpus = if copies == 2 { Corpus::json_rows()? } else { Corpus::random(2000, 200, 1_000_000) };
+        let corpus = if layout.copies == 2 { Corpus::json_rows()? } else { Corpus::random(2000, 200, 1_000_000) };
         let mut cells = Vec::new();
         for &kind in &run.servers {
-            let (workload, pods) = match kind {
-                ServerKind::Mizuya => (cache(3, copies, entries_budget(POD, None), compresses), 3),
-                ServerKind::Memcached => (cache(1, 1, POD / 100 * MEMCACHED_PERCENT, false), 1),
-                ServerKind::Valkey => (cache(1, 1, POD / 100 * VALKEY_PERCENT, false), VALKEY_PODS),
-                _ => continue,
-            };
-            let server = run.start_on(kind, &workload, &run.cores).await?;
-            let capacity = workload.limit * workload.nodes as u64 / workload.copies as u64;
-            let written = if workload.compresses { capacity * 3 } else { capacity * 3 / 2 };
-            let (_, bytes) = Client::connect(&server, kind)?.fill(&corpus, written)?;
-            let resident = server.memory()? / workload.nodes as u64;
-            ensure!(resident < POD, "a process of {kind} takes {} MiB", resident >> 20);
-            eprintln!("{kind}: {} MiB of values, {} MiB in each process", bytes >> 20, resident >> 20);
-            cells.push(Cell::new(kind, vec![(pods * POD) as f64 / bytes as f64]));
+            if matches!(kind, ServerKind::Mizuya | ServerKind::Memcached | ServerKind::Valkey) {
+                cells.push(Cell::new(kind, vec![pod_memory(run, kind, layout, &corpus).await?]));
+            }
         }
         rows.push(row(name.to_owned(), "GiB for 1 GiB of data", None, cells));
     }
     Ok(rows)
+}
+
+/// GiB of the pods' memory limits for each GiB of values that a full cache holds.
+pub(super) async fn pod_memory(run: &Run<'_>, kind: ServerKind, layout: Layout, corpus: &Corpus) -> Result<f64> {
+    let (workload, pods) = match kind {
+        ServerKind::Mizuya => (cache(3, layout.copies, entries_budget(POD, None), layout.compresses), 3),
+        ServerKind::Memcached => (cache(1, 1, POD / 100 * MEMCACHED_PERCENT, false), 1),
+        _ => (cache(1, 1, POD / 100 * VALKEY_PERCENT, false), VALKEY_PODS),
+    };
+    let server = run.start_on(kind, &workload, &run.cores).await?;
+    let capacity = workload.limit * workload.nodes as u64 / workload.copies as u64;
+    let written = if workload.compresses { capacity * 3 } else { capacity * 3 / 2 };
+    let (_, bytes) = Client::connect(&server, kind)?.fill(corpus, written)?;
+    let resident = server.memory()? / workload.nodes as u64;
+    ensure!(resident < POD, "a process of {kind} takes {} MiB", resident >> 20);
+    let cost = (pods * POD) as f64 / bytes as f64;
+    eprintln!("{kind}: {} MiB of values, {} MiB in each process, {cost:.2} GiB for 1 GiB", bytes >> 20, resident >> 20);
+    Ok(cost)
 }
 
 /// How many times more keys a full node holds with `compress` than without.

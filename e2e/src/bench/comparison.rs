@@ -13,8 +13,19 @@ use super::workload::{CLUSTER, KEYS, Keys, Request, SCARCE_MEMORY, Workload};
 use anyhow::{Context, Result};
 use std::rc::Rc;
 
-/// The name of the table that the chart shows.
-pub(super) const SETUPS: &str = "compare: setups";
+const SETUPS: &str = "compare: setups";
+
+/// The CPU times of the README's chart. Both setups have two copies of each key.
+pub(super) const CHART: Comparison = Comparison {
+    name: "chart",
+    groups: &[&[Setup::plain(Mizuya, CLUSTER), Setup::plain(HaProxy, 1)]],
+    columns: &[
+        Column::new("GET of 100 B", Request::Get, 1),
+        Column::new("SET of 100 B", Request::Set, 1),
+        Column::new("GET of 120 KB", Request::Get, 1).with_values(120_000),
+        Column::new("SET of 120 KB", Request::Set, 1).with_values(120_000),
+    ],
+};
 
 pub(super) const ALL: [Comparison; 5] = [
     Comparison {
@@ -26,7 +37,7 @@ pub(super) const ALL: [Comparison; 5] = [
             Setup::through_one_node(MizuyaBefore, CLUSTER),
             Setup::plain(Mizuya, CLUSTER).nearest(),
             Setup::plain(Mizuya, CLUSTER).with_copies(3).nearest(),
-            Setup::plain(HaProxy, 1),
+            Setup::plain(HaProxy, 1).with_copies(3),
             Setup::plain(Twemproxy, CLUSTER),
             Setup::cluster(Mizuya, CLUSTER),
             Setup::cluster(MizuyaBefore, CLUSTER),
@@ -81,7 +92,7 @@ pub(super) const ALL: [Comparison; 5] = [
 
 /// Mizuya's defaults, and their usual alternative.
 const DEFAULTS: &[Setup] =
-    &[Setup::plain(Mizuya, CLUSTER), Setup::plain(MizuyaBefore, CLUSTER), Setup::plain(HaProxy, 1)];
+    &[Setup::plain(Mizuya, CLUSTER), Setup::plain(MizuyaBefore, CLUSTER), Setup::plain(HaProxy, 1).with_copies(3)];
 
 const SET: Column = Column::new("SET", Request::Set, 1);
 const GET: Column = Column::new("GET", Request::Get, 1);

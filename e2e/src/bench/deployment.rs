@@ -18,9 +18,6 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Replicas of the primary behind `ServerKind::HaProxy`.
-pub(super) const HAPROXY_REPLICAS: usize = 2;
-
 /// The processes of a server, before they are started.
 #[derive(Debug)]
 pub(super) struct Deployment {
@@ -196,7 +193,7 @@ impl Deployment {
 
     /// With zones, each gets a proxy, so that no command crosses more than one.
     fn add_haproxy(&mut self, workload: &Workload) -> Result<()> {
-        let primary = self.add_shard(HAPROXY_REPLICAS, workload)?;
+        let primary = self.add_shard(workload.copies - 1, workload)?;
         self.addresses = self.next_addresses(if self.hosts == Hosts::Zones { ZONES.len() } else { 1 });
         for address in self.addresses.clone() {
             let configuration = format!(

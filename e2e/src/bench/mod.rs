@@ -38,8 +38,6 @@ use self::server_kind::ServerKind;
 use self::table::Table;
 use self::workload::{Request, Workload};
 use anyhow::{Context, Result, ensure};
-use std::fs;
-use std::path::Path;
 
 pub use self::baseline::Baseline;
 pub use self::run::{BaselineUse, Mode, Options};
@@ -50,9 +48,6 @@ const MEMORY_SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
 
 /// Runs the measurements that the options select, and prints them.
 pub async fn run(options: &Options) -> Result<()> {
-    let selected: Vec<_> = comparison::ALL.iter().filter(|comparison| comparison.is_selected(options)).collect();
-    let has_chart = options.mode == Mode::Processes && selected.iter().any(|it| it.name == comparison::SETUPS);
-    ensure!(options.plot.is_none() || has_chart, "the chart shows the table \"{}\": select it too", comparison::SETUPS);
     let run = Run::new(options)?;
     let mut tables = Vec::new();
     // Each table is printed immediately, so that it is not lost if a later measurement fails.
@@ -64,7 +59,8 @@ pub async fn run(options: &Options) -> Result<()> {
     };
     let mut rows = Vec::new();
     let mut counts = None;
-    match options.mode {
+    match &options.mode {
+        Mode::Chart(path) => publish(plot::draw(&run, path).await?),
         Mode::Pods => publish(pods::measure(&run).await?),
         Mode::Zones => zones::measure(&run, publish).await?,
         Mode::Instructions => {
@@ -73,13 +69,9 @@ pub async fn run(options: &Options) -> Result<()> {
             publish(table);
         }
         Mode::Processes => {
-            for comparison in selected {
+            for comparison in comparison::ALL.iter().filter(|comparison| comparison.is_selected(options)) {
                 eprintln!("{}", comparison.name);
-                let table = comparison.measure(&run).await?;
-                if let Some(path) = options.plot.as_ref().filter(|_| table.name == comparison::SETUPS) {
-                    write_chart(&table, path).with_context(|| format!("can't write {}", path.display()))?;
-                }
-                publish(table);
+                publish(comparison.measure(&run).await?);
             }
             if run.wants(open_loop::NAME) {
                 publish(open_loop::measure(&run, None).await?);
@@ -101,11 +93,6 @@ pub async fn run(options: &Options) -> Result<()> {
         (Some(counts), Some(BaselineUse::Update)) => counts.record(),
         _ => Ok(()),
     }
-}
-
-fn write_chart(table: &Table, path: &Path) -> Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    Ok(fs::write(path, plot::svg(table)?)?)
 }
 
 /// Measures the workloads that have one row each.

@@ -23,7 +23,7 @@ pub(super) const NAME: &str = "compare: open loop";
 const PROCESSES: [Setup; 3] = [
     Setup::plain(ServerKind::Mizuya, CLUSTER),
     Setup::plain(ServerKind::MizuyaBefore, CLUSTER),
-    Setup::plain(ServerKind::HaProxy, 1),
+    Setup::plain(ServerKind::HaProxy, 1).with_copies(3),
 ];
 const BESIDE_PODS: [Setup; 3] = [
     Setup::plain(ServerKind::Mizuya, CLUSTER),

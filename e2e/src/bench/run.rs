@@ -21,10 +21,12 @@ const SETTLE_TIME: Duration = Duration::from_millis(10);
 const SHORT_ROUNDS: Schedule = Schedule { rounds: 35, duration: Duration::from_millis(200) };
 
 /// Which kind of measurement runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// CPU time, latency and memory of processes on this machine.
     Processes,
+    /// Only what the chart of the README shows, which is written to this SVG file.
+    Chart(PathBuf),
     /// Latency at a fixed rate, with Mizuya as pods of the Kubernetes that `$CLUSTER` selects.
     Pods,
     /// Instructions per command, counted by callgrind.
@@ -60,8 +62,6 @@ pub struct Options {
     pub entries: u64,
     /// Print JSON instead of a table.
     pub json: bool,
-    /// Where to write the chart, as an SVG file.
-    pub plot: Option<PathBuf>,
     /// The folder in which callgrind's profiles are kept.
     pub profiles: Option<PathBuf>,
     pub baseline: Option<BaselineUse>,

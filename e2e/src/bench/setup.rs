@@ -1,7 +1,6 @@
 //! A way to deploy a cache and to connect to it: one row of a comparison.
 
 use super::{
-    deployment::HAPROXY_REPLICAS,
     server_kind::ServerKind,
     workload::{CLUSTER_CONNECTIONS, COPIES, Request, Workload},
 };
@@ -13,7 +12,7 @@ pub(super) struct Setup {
     /// Mizuya's nodes, or the primaries of other servers.
     pub(super) nodes: usize,
     pub(super) client: Client,
-    /// Mizuya's replication factor.
+    /// Mizuya's replication factor, or the number of servers behind `ServerKind::HaProxy`.
     pub(super) copies: usize,
     pub(super) read_from: ReadFrom,
 }
@@ -92,11 +91,12 @@ impl Setup {
             (copies, ReadFrom::Primary) => format!(", factor {copies}"),
             (copies, ReadFrom::Nearest) => format!(", factor {copies}, nearest"),
         };
+        let replicas = if self.copies == 2 { "1 replica".to_owned() } else { format!("{} replicas", self.copies - 1) };
         match (self.kind, self.client) {
             (ServerKind::HaProxy, Client::SameZone) => {
-                format!("{title} in each zone + {}, 1 primary, {HAPROXY_REPLICAS} replicas", backend())
+                format!("{title} in each zone + {}, 1 primary, {replicas}", backend())
             }
-            (ServerKind::HaProxy, _) => format!("{title} + {}, 1 primary, {HAPROXY_REPLICAS} replicas", backend()),
+            (ServerKind::HaProxy, _) => format!("{title} + {}, 1 primary, {replicas}", backend()),
             (ServerKind::Twemproxy, _) => format!("{title} + {}, {nodes} primaries, {nodes} replicas", backend()),
             (ServerKind::Redis | ServerKind::Valkey, Client::Cluster) => {
                 format!("{title} Cluster, {nodes} primaries, {nodes} replicas, cluster client")

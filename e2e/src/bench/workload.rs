@@ -104,7 +104,7 @@ pub(super) struct Workload {
     pub(super) connections: usize,
     /// Mizuya's nodes, or the primaries of a Redis Cluster or behind twemproxy. All run on the servers' core.
     pub(super) nodes: usize,
-    /// Copies of each key if there are several nodes.
+    /// Copies of each key if there are several nodes, or behind `ServerKind::HaProxy`.
     pub(super) copies: usize,
     pub(super) read_from: ReadFrom,
     /// Whether all keys have a rule with `compress`.

@@ -29,8 +29,8 @@ struct Arguments {
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Also write a chart of the setups with one address to this SVG file.
-    #[arg(long)]
+    /// Only measure what the chart of the README shows, and write it to this SVG file.
+    #[arg(long, conflicts_with_all = ["instructions", "before", "only", "pods", "zones"])]
     plot: Option<PathBuf>,
     /// Only measure latencies at a fixed rate, with three pods on the Kubernetes that $CLUSTER selects.
     #[arg(long, conflicts_with_all = ["instructions", "before", "only"])]
@@ -79,6 +79,8 @@ async fn main() -> Result<ExitCode> {
     };
     let mode = if arguments.pods {
         Mode::Pods
+    } else if let Some(path) = arguments.plot {
+        Mode::Chart(path)
     } else if arguments.zones {
         Mode::Zones
     } else if arguments.instructions {
@@ -95,7 +97,6 @@ async fn main() -> Result<ExitCode> {
         only: arguments.only,
         entries: arguments.entries,
         json: arguments.json,
-        plot: arguments.plot,
         profiles: arguments.profiles,
         baseline: arguments.baseline,
     };

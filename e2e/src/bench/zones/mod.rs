@@ -32,7 +32,7 @@ const SETUPS: &[Setup] = &[
     Setup::in_same_zone(Mizuya, CLUSTER).nearest(),
     Setup::in_same_zone(Mizuya, CLUSTER).with_copies(3),
     Setup::in_same_zone(Mizuya, CLUSTER).with_copies(3).nearest(),
-    Setup::in_same_zone(HaProxy, 1),
+    Setup::in_same_zone(HaProxy, 1).with_copies(3),
 ];
 /// The reads come first, so that no replication of earlier writes is counted for them.
 const COLUMNS: [Column; 5] = [
