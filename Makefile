@@ -71,7 +71,7 @@ generate: build ## Regenerate the CRD, the manifests, the Helm chart and the ref
 	@GENERATE=1 scripts/cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
 ##@ Kubernetes for development
-.PHONY: cluster-tools cluster-up cluster-down kubeconfig images install
+.PHONY: cluster-tools cluster-up cluster-down kubeconfig images install install-measured
 
 # Reports what is missing before the build, which takes minutes. The local cluster installs its own packages.
 cluster-tools:
@@ -99,18 +99,21 @@ endif
 install: images ## Build and install the operator of this source tree.
 	@$(BIN)/demo install
 
-##@ More demos
-.PHONY: demo-db demo-autoscale
-
-demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg, PROFILE=ci (skips the release build of the node).
-	@.ci/tools initdb=postgresql
+# For targets whose figures are published. With CLUSTER=current, the image has a release build already.
+install-measured: install
 ifneq ($(CLUSTER), current)
 	@$(BUILD_MEASURED_NODE)
 	@$(LOAD_MEASURED_NODE)
 endif
-	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
-demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
+##@ More demos
+.PHONY: demo-db demo-autoscale
+
+demo-db: install-measured ## Show what rules do for a slow PostgreSQL when popular keys expire. SCENARIO=changes compares no cache, rules, invalidation, FETCH and loads while rows change. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg, PROFILE=ci (skips the release build of the node).
+	@.ci/tools initdb=postgresql
+	@$(BIN)/demo-db --scenario $(or $(SCENARIO),expiry) --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
+
+demo-autoscale: $(if $(PLOT),install-measured,install) ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
@@ -197,9 +200,10 @@ chaos: install ## Inject faults into a cache for MINUTES (10) and check its data
 attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
-monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
+monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name; PICTURES=1 takes the screenshots, of a release build.
 	@.ci/tools go openssl prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter)
-	@scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
+	@$(if $(PICTURES),$(BUILD_MEASURED_NODE))
+	@$(if $(PICTURES),MIZUYA_TEST_NODE="$$(realpath $(MEASURED_NODE))") scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
 
 gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
 	@.ci/tools go python3
@@ -241,7 +245,7 @@ LOAD_MEASURED_NODE = mkdir -p $(STATIC_BUILDS)/measured && cp $(MEASURED_NODE) $
 SCHEDULE = $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(MILLIS),--millis $(MILLIS))
 BENCH_OPTIONS = --node $(MEASURED_NODE) $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
-bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (35; latencies 7), MILLIS=length of a measurement (200; latencies 4000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg, PROFILE=ci or guided.
+bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (35; latencies 7), MILLIS=length of a measurement (200; latencies 4000), BEFORE=an earlier mizuya-node, JSON=1, PROFILE=ci or guided. PLOT=FILE.svg measures and draws only the chart of the README.
 	@.ci/tools redis-server redis-cli=redis-tools memcached haproxy nutcracker
 	@$(BUILD)
 	@$(BUILD_MEASURED_NODE)
@@ -260,12 +264,8 @@ bench-instructions: ## Count the instructions of all nodes per command and per t
 	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)") \
 		$(if $(filter $(RELEASE)/%,$(MEASURED_NODE)),--baseline $(if $(UPDATE),update,check))
 
-bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7), PROFILE=ci.
+bench-pods: install-measured ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7), PROFILE=ci.
 	@.ci/tools redis-server redis-cli=redis-tools
-ifneq ($(CLUSTER), current)
-	@$(BUILD_MEASURED_NODE)
-	@$(LOAD_MEASURED_NODE)
-endif
 	@scripts/with-servers $(BIN)/bench --pods $(SCHEDULE)
 
 bench-transfer: ## Measure how fast data moves between nodes, beside the full sync of a Valkey replica. FLAGS=--help lists the options.
@@ -293,7 +293,7 @@ docs: ## Build the documentation site into target/docs/site, and check its links
 picture: images ## Run the demo, and render its output to docs/demo.svg.
 	@scripts/demo | scripts/picture docs/demo.svg
 
-picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
+picture-top: install-measured ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
 	@.ci/tools tmux
 	@TOP_SCREEN=$(CURDIR)/target/top.txt scripts/cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
 	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt

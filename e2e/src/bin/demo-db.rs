@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Parser;
-use mizuya_e2e::demo_db::{Options, show};
+use mizuya_e2e::demo_db::{Options, Scenario, show};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,10 +10,13 @@ use std::time::Duration;
 /// protection and loads. The cache runs on the Kubernetes that CLUSTER selects.
 #[derive(Debug, Parser)]
 struct Arguments {
+    /// Why clients miss keys.
+    #[arg(long, default_value = "expiry")]
+    scenario: Scenario,
     /// Seconds for each measurement.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Product updates per second.
+    /// Product updates per second, in the scenario `changes`.
     #[arg(long, default_value_t = 50)]
     changes: u32,
     /// How long stale values are served.
@@ -32,8 +35,8 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let Arguments { seconds, changes, serve_stale, outage, only, plot } = Arguments::parse();
+    let Arguments { scenario, seconds, changes, serve_stale, outage, only, plot } = Arguments::parse();
     let duration = Duration::from_secs(seconds);
     let outage = Duration::from_secs(outage);
-    show(&Options { duration, changes, serve_stale, outage, only, plot }).await
+    show(&Options { scenario, duration, changes, serve_stale, outage, only, plot }).await
 }

@@ -9,9 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Time to live of a product in the cache, in seconds.
-const TTL: &str = "10";
-
 /// How the application reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Strategy {
@@ -58,6 +55,8 @@ pub(super) struct Application {
     pub(super) strategy: Strategy,
     pub(super) database: Arc<Database>,
     pub(super) service: SocketAddr,
+    /// Time to live of a product in the cache, in seconds.
+    pub(super) ttl: String,
 }
 
 impl Application {
@@ -75,7 +74,7 @@ impl Application {
                     return Ok(version.parse()?);
                 }
                 let version = self.database.read(product).await?;
-                cache.call(&["SET", &key, &version.to_string(), "EX", TTL]).await?;
+                cache.call(&["SET", &key, &version.to_string(), "EX", &self.ttl]).await?;
                 Ok(version)
             }
             Strategy::FetchAndFill => self.fetch(cache, &key, product).await,
@@ -109,7 +108,7 @@ impl Application {
                         (Ok(version), _) => version,
                     };
                     if let Some(token) = text(2) {
-                        cache.call(&["FILL", key, token, &version.to_string(), "EX", TTL]).await?;
+                        cache.call(&["FILL", key, token, &version.to_string(), "EX", &self.ttl]).await?;
                     }
                     return Ok(version);
                 }

@@ -11,13 +11,12 @@ use tokio_postgres::Client;
 
 /// The application's connections to the database.
 const CONNECTIONS: usize = 20;
-/// How long a query takes, in seconds.
-const QUERY: f64 = 0.01;
 /// A value is stale if a newer one was committed this long before the read.
 const STALE: Duration = Duration::from_secs(2);
 
 pub(super) struct Database {
     pub(super) server: Postgres,
+    query_seconds: f64,
     idle: Mutex<Vec<Client>>,
     /// Limits the connections in use to `CONNECTIONS`.
     places: Semaphore,
@@ -30,9 +29,10 @@ pub(super) struct Database {
 
 impl Database {
     /// Creates the table with this number of products on a running server.
-    pub(super) async fn start(server: Postgres, products: usize) -> Result<Self> {
+    pub(super) async fn start(server: Postgres, products: usize, query_seconds: f64) -> Result<Self> {
         let database = Self {
             server,
+            query_seconds,
             idle: Mutex::default(),
             places: Semaphore::new(CONNECTIONS),
             versions: RowVersions::new(products),
@@ -41,10 +41,11 @@ impl Database {
             at_once: AtomicU32::new(0),
         };
         // `spec.postgres.loads` accepts no SQL, so its query can't call `pg_sleep`. It reads the column `delay`
-        // instead, whose conversion to JSON sleeps for `QUERY` seconds per row.
+        // instead, whose conversion to JSON sleeps for `query_seconds` per row.
         let create = format!(
             "CREATE TYPE slow AS ENUM ('slow');
-             CREATE FUNCTION slow_json(slow) RETURNS json LANGUAGE sql AS 'SELECT to_json(0) FROM pg_sleep({QUERY})';
+             CREATE FUNCTION slow_json(slow) RETURNS json LANGUAGE sql
+                 AS 'SELECT to_json(0) FROM pg_sleep({query_seconds})';
              CREATE CAST (slow AS json) WITH FUNCTION slow_json;
              CREATE TABLE products (id bigint PRIMARY KEY, version bigint NOT NULL, delay slow DEFAULT 'slow');
              ALTER TABLE products OWNER TO shop;
@@ -60,7 +61,9 @@ impl Database {
         self.at_once.fetch_max(running, Ordering::Relaxed);
         self.queries.fetch_add(1, Ordering::Relaxed);
         let sql = "SELECT version FROM products, pg_sleep($2) WHERE id = $1";
-        let row = self.with_connection(async |client| client.query_one(sql, &[&(product as i64), &QUERY]).await).await;
+        let row = self
+            .with_connection(async |client| client.query_one(sql, &[&(product as i64), &self.query_seconds]).await)
+            .await;
         self.running[product].fetch_sub(1, Ordering::Relaxed);
         Ok(row?.get(0))
     }

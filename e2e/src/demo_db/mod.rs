@@ -3,6 +3,7 @@
 
 mod application;
 mod database;
+mod scenario;
 mod statistics;
 
 use self::application::{Application, Strategy};
@@ -20,10 +21,11 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
+pub use self::scenario::Scenario;
+
 const NAMESPACE: &str = "default";
 const NAME: &str = "demo-db";
 const READER_SECRET: &str = "demo-db-reader";
-const PRODUCTS: usize = 1000;
 const CLIENTS: usize = 200;
 /// Mean pause between a client's requests.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -35,13 +37,14 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// The demo's options.
 #[derive(Clone, Debug)]
 pub struct Options {
+    pub scenario: Scenario,
     /// How long each strategy is measured.
     pub duration: Duration,
-    /// Product updates per second.
+    /// Product updates per second in [`Scenario::Changes`].
     pub changes: u32,
     /// How long stale values are served, such as `1m`.
     pub serve_stale: String,
-    /// How long the database is down after each measurement. Cached products have a TTL of 10 seconds.
+    /// How long the database is down after each measurement.
     pub outage: Duration,
     /// Substrings of the names of the strategies to measure, separated by `|`.
     pub only: String,
@@ -61,11 +64,14 @@ pub async fn show(options: &Options) -> Result<()> {
         let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": name }, "stringData": data });
         kubernetes.kubectl_with_input(&["apply", "--namespace", NAMESPACE, "-f", "-"], &secret.to_string()).await?;
     }
-    let database = Arc::new(Database::start(server, PRODUCTS).await?);
+    let scenario = options.scenario;
+    let database = Arc::new(Database::start(server, scenario.products(), scenario.query_seconds()).await?);
+    let ttl = scenario.ttl_seconds();
     let rule = |prefix| json!({ "prefix": prefix, "serveStale": options.serve_stale, "jitterPercent": 10, "fillWindow": "1s" });
     let tables = json!([{ "name": "products", "keys": ["changes:{id}"] }]);
+    let columns = ["version", "delay"];
     let rows =
-        json!([{ "key": "loads:{id}", "table": "public.products", "columns": ["version", "delay"], "ttl": "10s" }]);
+        json!([{ "key": "loads:{id}", "table": "public.products", "columns": columns, "ttl": format!("{ttl}s") }]);
     let spec = json!({
         "rules": [rule("rules:"), rule("changes:"), rule("fetch:"), rule("loads:")],
         "postgres": {
@@ -81,12 +87,13 @@ pub async fn show(options: &Options) -> Result<()> {
         let service = cache.service_address().await?;
         let mut all = Vec::new();
         let is_wanted = |strategy: &Strategy| options.only.split('|').any(|part| strategy.to_string().contains(part));
-        for strategy in Strategy::ALL.into_iter().filter(is_wanted) {
-            let application = Arc::new(Application { strategy, database: database.clone(), service });
+        for strategy in scenario.strategies().iter().copied().filter(is_wanted) {
+            let application =
+                Arc::new(Application { strategy, database: database.clone(), service, ttl: ttl.to_string() });
             let (mut statistics, changes) = measure(&application, options).await?;
             println!("{strategy}: {:.0} changes a second", changes as f64 / options.duration.as_secs_f64());
             database.server.stop();
-            statistics.outage = read_without_database(&application, options.outage).await?;
+            statistics.outage = read_without_database(&application, options).await?;
             database.server.restart().await?;
             all.push(statistics);
         }
@@ -108,7 +115,7 @@ pub async fn show(options: &Options) -> Result<()> {
 
 /// Measures clients that read products while writers update them. Also returns the number of updates.
 async fn measure(application: &Arc<Application>, options: &Options) -> Result<(Statistics, u64)> {
-    let duration = options.duration;
+    let Options { scenario, duration, .. } = *options;
     let counted_from = Instant::now() + WARM_UP;
     let end = counted_from + duration;
     let mut clients = JoinSet::new();
@@ -119,7 +126,7 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(S
             let mut connection = application.connect().await?;
             while Instant::now() < end {
                 let begun = Instant::now();
-                let product = any_product();
+                let product = scenario.any_product();
                 let version = application.read(&mut connection, product).await?;
                 if begun >= counted_from {
                     let is_stale = application.database.is_stale(product, version, begun);
@@ -131,15 +138,15 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(S
             anyhow::Ok(statistics)
         });
     }
-    let writers = options.changes.div_ceil(CHANGES_PER_CONNECTION);
+    let writers = if scenario == Scenario::Changes { options.changes.div_ceil(CHANGES_PER_CONNECTION) } else { 0 };
     let changes = try_join_all((0..writers).map(async |writer| {
         let mut connection = application.connect().await?;
         let mut next = Instant::now();
         let mut changed = 0;
         while Instant::now() < end {
             // Each writer has its own products, so that their versions are committed in order.
-            let product = any_product() / writers as usize * writers as usize + writer as usize;
-            application.change(&mut connection, product.min(PRODUCTS - 1)).await?;
+            let product = scenario.any_product() / writers as usize * writers as usize + writer as usize;
+            application.change(&mut connection, product.min(scenario.products() - 1)).await?;
             changed += u64::from(Instant::now() >= counted_from);
             next += Duration::from_secs(1) * writers / options.changes;
             sleep_until(next.into()).await;
@@ -169,7 +176,8 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(S
 }
 
 /// Runs the clients while the database is down. Returns the number of failed reads and of all reads.
-async fn read_without_database(application: &Arc<Application>, outage: Duration) -> Result<(u64, u64)> {
+async fn read_without_database(application: &Arc<Application>, options: &Options) -> Result<(u64, u64)> {
+    let Options { scenario, outage, .. } = *options;
     let end = Instant::now() + outage;
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
@@ -179,7 +187,7 @@ async fn read_without_database(application: &Arc<Application>, outage: Duration)
             let mut failed = 0;
             let mut all = 0;
             while Instant::now() < end {
-                failed += u64::from(application.read(&mut connection, any_product()).await.is_err());
+                failed += u64::from(application.read(&mut connection, scenario.any_product()).await.is_err());
                 all += 1;
                 sleep(PAUSE).await;
             }
@@ -192,10 +200,4 @@ async fn read_without_database(application: &Arc<Application>, outage: Duration)
         sum = (sum.0 + failed, sum.1 + all);
     }
     Ok(sum)
-}
-
-/// Popularity is skewed: the first product is read as often as the second and third together.
-fn any_product() -> usize {
-    let uniform: f64 = rand::rng().random_range(0.0..1.0);
-    (PRODUCTS as f64).powf(uniform) as usize - 1
 }

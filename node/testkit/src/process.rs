@@ -21,9 +21,10 @@ use crate::wait::wait_until;
 const SETTINGS_FILE: &str = "settings.yaml";
 const LOG_FILE: &str = "log";
 
-/// Returns the path of the `mizuya-node` that was built with this test.
+/// Returns the path in `MIZUYA_TEST_NODE`, or else that of the `mizuya-node` that was built with this test.
 pub fn node_program() -> PathBuf {
-    let file = env::current_exe().unwrap().parent().unwrap().with_file_name("mizuya-node");
+    let built = env::current_exe().unwrap().parent().unwrap().with_file_name("mizuya-node");
+    let file = env::var_os("MIZUYA_TEST_NODE").map_or(built, PathBuf::from);
     assert!(file.is_file(), "{} is missing: build it with the profile of this test", file.display());
     file
 }
