@@ -4,8 +4,8 @@
 //! 2. [`plan`]: the steps that are safe to take now, and what the cluster still waits for. Start reading there.
 //! 3. [`report`]: status, conditions and events, after [`crate::io::apply`] carried out the steps.
 //!
-//! [`children`] renders the Kubernetes objects of a cluster, with one file for each kind. [`drift`] compares them with
-//! the live ones. [`install`] renders the objects of the operator's own installation.
+//! [`children`] renders the Kubernetes objects of a cluster. [`drift`] compares them with the live ones. [`install`]
+//! renders the objects of the operator's own installation.
 //!
 //! [`preview`] predicts the effects of a spec change.
 //!

@@ -349,7 +349,7 @@ impl Identity {
         }
     }
 
-    /// Builds the manifest of a child whose spec is untyped.
+    /// Builds the manifest of a child that has a spec.
     pub fn manifest(&self, child: Child, spec: &Value) -> Value {
         let ApiResource { api_version, kind, .. } = child.resource();
         json!({ "apiVersion": api_version, "kind": kind, "metadata": self.metadata(child), "spec": spec })

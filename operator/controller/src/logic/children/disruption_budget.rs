@@ -2,14 +2,7 @@
 //!
 //! [`crate::logic::plan::disruption_budget`] decides on the number.
 
-use k8s_openapi::{
-    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec},
-    apimachinery::pkg::{
-        apis::meta::v1::{LabelSelector, ObjectMeta},
-        util::intstr::IntOrString,
-    },
-};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{DesiredState, without_label};
 use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity, ZERO_REFUSED_ANNOTATION};
@@ -27,28 +20,19 @@ pub struct Budget {
 
 /// Renders the budget. Its selector excludes drained pods, so the operator can evict them while all others stay
 /// protected.
-pub fn render(desired: &DesiredState<'_>, budget: Budget) -> PodDisruptionBudget {
+pub fn render(desired: &DesiredState<'_>, budget: Budget) -> Value {
     let Identity { name, namespace, .. } = &desired.id;
     let help = format!(
         "allow one pod at a time with: kubectl patch pdb {name} -n {namespace} -p '{{\"spec\":{{\"maxUnavailable\":1}}}}'"
     );
-    let unready_pods = if budget.protects_unready_pods { "IfHealthyBudget" } else { "AlwaysAllow" };
-    PodDisruptionBudget {
-        metadata: ObjectMeta {
-            annotations: Some([(HELP_ANNOTATION.to_owned(), help)].into()),
-            ..desired.id.metadata(Child::DisruptionBudget)
-        },
-        spec: Some(PodDisruptionBudgetSpec {
-            max_unavailable: Some(IntOrString::Int(budget.max_unavailable)),
-            selector: Some(LabelSelector {
-                match_labels: Some(desired.id.labels()),
-                match_expressions: Some(vec![without_label(HANDED_OVER_LABEL)]),
-            }),
-            unhealthy_pod_eviction_policy: Some(unready_pods.to_owned()),
-            ..PodDisruptionBudgetSpec::default()
-        }),
-        ..PodDisruptionBudget::default()
-    }
+    let fields = json!({
+        "maxUnavailable": budget.max_unavailable,
+        "selector": { "matchLabels": desired.id.labels(), "matchExpressions": [without_label(HANDED_OVER_LABEL)] },
+        "unhealthyPodEvictionPolicy": if budget.protects_unready_pods { "IfHealthyBudget" } else { "AlwaysAllow" },
+    });
+    let mut manifest = desired.id.manifest(Child::DisruptionBudget, &fields);
+    manifest["metadata"]["annotations"][HELP_ANNOTATION] = help.into();
+    manifest
 }
 
 /// Turns a rendered budget of 0 into a budget of 1 that records the refusal. Returns `None` for any other budget.

@@ -12,7 +12,7 @@ use mizuya_settings::{
 };
 use serde_json::{Value, json};
 
-use super::{DesiredState, RenderError, loads};
+use super::{DesiredState, RenderError, loads, unless_empty};
 use crate::{
     crd::Postgres,
     logic::{
@@ -143,10 +143,7 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     let labels = id.labels_of(INVALIDATION);
     let additions = spec.pod_template.clone().unwrap_or_default();
     let all_labels: BTreeMap<_, _> = additions.metadata.labels.into_iter().chain(labels.clone()).collect();
-    let mut metadata = json!({ "labels": all_labels });
-    if !additions.metadata.annotations.is_empty() {
-        metadata["annotations"] = json!(additions.metadata.annotations);
-    }
+    let mut metadata = json!({ "labels": all_labels, "annotations": unless_empty(&additions.metadata.annotations) });
     // With `loads.maxAge`, nodes serve no cached row until the pod sends watermarks of the change stream. The
     // annotation restarts the pod, which takes seconds; updating a mounted file takes a minute.
     if postgres.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
@@ -177,15 +174,9 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
         ] } },
         { "name": "database", "secret": { "secretName": postgres.secret_name, "defaultMode": program_pod::FILE_MODE } },
     ]);
-    if !spec.image_pull_secrets.is_empty() {
-        pod["imagePullSecrets"] = json!(spec.image_pull_secrets);
-    }
-    if !spec.placement.node_selector.is_empty() {
-        pod["nodeSelector"] = json!(spec.placement.node_selector);
-    }
-    if !spec.placement.tolerations.is_empty() {
-        pod["tolerations"] = json!(spec.placement.tolerations);
-    }
+    pod["imagePullSecrets"] = unless_empty(&spec.image_pull_secrets);
+    pod["nodeSelector"] = unless_empty(&spec.placement.node_selector);
+    pod["tolerations"] = unless_empty(&spec.placement.tolerations);
     let deployment = json!({
         "replicas": 1,
         // Allow unavailability: the new pod can only use the slot after the old pod has stopped.

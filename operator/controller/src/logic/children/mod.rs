@@ -1,7 +1,7 @@
-//! Renders the desired state of the objects that a CacheCluster owns (its children), with one file per kind.
+//! Renders the desired state of the objects that a CacheCluster owns (its children). Each kind with more than a
+//! few fields has its own file. A field that is null is left out.
 
 pub mod config_map;
-pub mod daemon_set;
 pub mod disruption_budget;
 pub mod invalidation;
 pub mod loads;
@@ -10,7 +10,6 @@ pub mod pod_additions;
 pub mod pod_size;
 pub mod pod_template;
 pub mod secrets;
-pub mod service_account;
 pub mod services;
 pub mod stateful_set;
 
@@ -21,6 +20,7 @@ use k8s_openapi::{
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::LabelSelectorRequirement},
 };
 use mizuya_settings::Environments;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::disruption_budget::Budget;
@@ -98,27 +98,36 @@ impl DesiredState<'_> {
             | Child::ClientAuthority
             | Child::ClientCertificate
             | Child::Connection => return Ok(None),
-            Child::ServiceAccount | Child::InvalidationAccount => {
-                json!(service_account::render(self, child))
-            }
+            // The accounts have no rights, and their tokens are not mounted by default.
+            Child::ServiceAccount | Child::InvalidationAccount => json!({
+                "apiVersion": "v1",
+                "kind": "ServiceAccount",
+                "metadata": self.id.metadata(child),
+                "automountServiceAccountToken": false,
+            }),
             Child::Settings => json!(config_map::render(self)?),
-            Child::PeersService => json!(services::peers(self)),
-            Child::ClientService => json!(services::client(self)),
-            Child::OriginsService => json!(services::origins(self)),
+            Child::PeersService => services::peers(self),
+            Child::ClientService => services::client(self),
+            Child::OriginsService => services::origins(self),
             Child::NetworkPolicy => network_policy::render(self),
             Child::InvalidationPolicy => network_policy::of_invalidation(self),
             Child::DaemonSet if self.replicas == 0 => return Ok(None),
-            Child::DaemonSet => json!(daemon_set::render(self, self.pod_template()?)),
-            Child::StatefulSet => json!(stateful_set::render(self, self.pod_template()?)),
+            // The nodes of `placement.perNode` share no keys, so Kubernetes' own rolling update is safe.
+            Child::DaemonSet => {
+                let selector = json!({ "matchLabels": self.id.labels() });
+                self.id.manifest(child, &json!({ "selector": selector, "template": self.pod_template()? }))
+            }
+            Child::StatefulSet => stateful_set::render(self, &self.pod_template()?),
             Child::Invalidation => match &self.cluster.spec.postgres {
                 Some(spec) => invalidation::deployment(self, spec),
                 None => return Ok(None),
             },
             Child::DisruptionBudget => match self.budget {
-                Some(budget) => json!(disruption_budget::render(self, budget)),
+                Some(budget) => disruption_budget::render(self, budget),
                 None => return Ok(None),
             },
         };
+        remove_nulls(&mut json);
         if child.is_workload() {
             json["metadata"]["annotations"][TEMPLATE_VERSION_ANNOTATION] = self.template_version.to_string().into();
             json["metadata"]["annotations"][TEMPLATE_ANNOTATION] =
@@ -137,6 +146,22 @@ impl DesiredState<'_> {
         }
         Ok(template)
     }
+}
+
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+/// Returns null for an empty list or map.
+fn unless_empty(items: &impl Serialize) -> Value {
+    Some(json!(items)).filter(|items| *items != json!([]) && *items != json!({})).into()
 }
 
 fn without_label(label: &str) -> LabelSelectorRequirement {

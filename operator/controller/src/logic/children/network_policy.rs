@@ -37,36 +37,31 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
         egress.extend(urls.flat_map(|url| to_url(&url, &desired.id.namespace)));
         egress.extend(spec.network.egress.rules.iter().map(|rule| json!(rule)));
     }
-    policy(desired, Child::NetworkPolicy, &nodes, &ingress, spec.network.egress.enabled.then_some(egress))
+    let has_egress = spec.network.egress.enabled;
+    let fields = json!({
+        "podSelector": nodes["podSelector"],
+        "policyTypes": if has_egress { vec!["Ingress", "Egress"] } else { vec!["Ingress"] },
+        "ingress": ingress,
+        "egress": has_egress.then_some(egress),
+    });
+    desired.id.manifest(Child::NetworkPolicy, &fields)
 }
 
 /// Renders the invalidation pod's policy. Egress is unrestricted, because the operator knows neither the database's
 /// address nor the API server's.
 pub fn of_invalidation(desired: &DesiredState<'_>) -> Value {
-    let pod = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
-    let ingress = json!([{ "ports": [tcp(desired.cluster.spec.ports.http)] }]);
-    let egress = if desired.operator.forbids_egress { to_nodes_and_dns(desired) } else { vec![json!({})] };
-    policy(desired, Child::InvalidationPolicy, &pod, &ingress, Some(egress))
+    let fields = json!({
+        "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) },
+        "policyTypes": ["Ingress", "Egress"],
+        "ingress": [{ "ports": [tcp(desired.cluster.spec.ports.http)] }],
+        "egress": if desired.operator.forbids_egress { to_nodes_and_dns(desired) } else { vec![json!({})] },
+    });
+    desired.id.manifest(Child::InvalidationPolicy, &fields)
 }
 
 fn to_nodes_and_dns(desired: &DesiredState<'_>) -> Vec<Value> {
     let nodes = json!({ "to": [{ "podSelector": { "matchLabels": desired.id.labels() } }] });
     std::iter::once(nodes).chain(DNS_PORTS.map(|port| json!({ "ports": tcp_and_udp(port) }))).collect()
-}
-
-fn policy(
-    desired: &DesiredState<'_>,
-    child: Child,
-    pods: &Value,
-    ingress: &Value,
-    egress: Option<Vec<Value>>,
-) -> Value {
-    let mut spec = json!({ "podSelector": pods["podSelector"], "policyTypes": ["Ingress"], "ingress": ingress });
-    if let Some(egress) = egress {
-        spec["policyTypes"] = json!(["Ingress", "Egress"]);
-        spec["egress"] = egress.into();
-    }
-    desired.id.manifest(child, &spec)
 }
 
 fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {

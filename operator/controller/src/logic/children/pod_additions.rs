@@ -62,7 +62,7 @@ pub fn add(template: &mut PodTemplateSpec, id: &Identity, additions: &PodTemplat
 }
 
 /// Rejects labels and annotations that would override the operator's own.
-pub fn check_metadata(id: &Identity, additions: &PodTemplate) -> Result<(), String> {
+fn check_metadata(id: &Identity, additions: &PodTemplate) -> Result<(), String> {
     let is_ours = |key: &&String| key.starts_with(GROUP) || id.labels().contains_key(*key);
     let metadata = &additions.metadata;
     let labels = metadata.labels.keys().find(is_ours).map(|key| ("labels", key));

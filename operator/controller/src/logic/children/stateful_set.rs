@@ -3,18 +3,8 @@
 //! It is `Parallel`, so that all pods start at the same time, and `OnDelete`, so that only the operator decides when a
 //! pod gets a new template (rule O8, outdated pods).
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::{
-    api::{
-        apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy},
-        core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, VolumeResourceRequirements},
-    },
-    apimachinery::pkg::{
-        api::resource::Quantity,
-        apis::meta::v1::{LabelSelector, ObjectMeta},
-    },
-};
+use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::api::resource::Quantity};
+use serde_json::{Value, json};
 
 use super::{DesiredState, pod_template::DATA_VOLUME};
 use crate::{
@@ -24,46 +14,38 @@ use crate::{
     },
 };
 
-pub fn render(desired: &DesiredState<'_>, template: PodTemplateSpec) -> StatefulSet {
-    let storage = desired.cluster.spec.storage.as_ref();
-    let mode = (MODE_ANNOTATION.to_owned(), format!("{:?}", desired.cluster.spec.mode));
-    let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
-    let surged = desired.surged_from.map(|count| (SURGED_FROM_ANNOTATION.to_owned(), count.to_string()));
-    let lowered = desired.is_lowered_for_room.then(|| (LOWERED_FOR_ROOM_ANNOTATION.to_owned(), "true".to_owned()));
-    StatefulSet {
-        metadata: ObjectMeta {
-            annotations: Some(std::iter::once(mode).chain(stopped).chain(surged).chain(lowered).collect()),
-            ..desired.id.metadata(Child::StatefulSet)
-        },
-        spec: Some(StatefulSetSpec {
-            replicas: Some(desired.replicas),
-            service_name: Some(Child::PeersService.name(&desired.id.name)),
-            pod_management_policy: Some("Parallel".to_owned()),
-            update_strategy: Some(StatefulSetUpdateStrategy {
-                type_: Some("OnDelete".to_owned()),
-                rolling_update: None,
-            }),
-            selector: LabelSelector { match_labels: Some(desired.id.labels()), match_expressions: None },
-            template,
-            volume_claim_templates: storage.map(|storage| vec![claim(storage, &desired.volume_size)]),
-            ..StatefulSetSpec::default()
-        }),
-        status: None,
-    }
+pub fn render(desired: &DesiredState<'_>, template: &PodTemplateSpec) -> Value {
+    let spec = &desired.cluster.spec;
+    let fields = json!({
+        "replicas": desired.replicas,
+        "serviceName": Child::PeersService.name(&desired.id.name),
+        "podManagementPolicy": "Parallel",
+        "updateStrategy": { "type": "OnDelete" },
+        "selector": { "matchLabels": desired.id.labels() },
+        "template": template,
+        "volumeClaimTemplates": spec.storage.as_ref().map(|storage| [claim(storage, &desired.volume_size)]),
+    });
+    let mut manifest = desired.id.manifest(Child::StatefulSet, &fields);
+    manifest["metadata"]["annotations"] = json!({
+        MODE_ANNOTATION: format!("{:?}", spec.mode),
+        STOPPED_REPLICAS_ANNOTATION: desired.stopped_replicas.map(|count| count.to_string()),
+        SURGED_FROM_ANNOTATION: desired.surged_from.map(|count| count.to_string()),
+        LOWERED_FOR_ROOM_ANNOTATION: desired.is_lowered_for_room.then_some("true"),
+    });
+    manifest
 }
 
 /// Renders the volume claim template. The `StatefulSet` has no retention policy, so deleting it deletes no volume. The
 /// template has no owner reference, which would dangle after a restore. See [`crate::logic::plan::volume_changes`].
-fn claim(storage: &Storage, size: &Quantity) -> PersistentVolumeClaim {
-    let size = BTreeMap::from([("storage".to_owned(), size.clone())]);
-    PersistentVolumeClaim {
-        metadata: ObjectMeta { name: Some(DATA_VOLUME.to_owned()), ..ObjectMeta::default() },
-        spec: Some(PersistentVolumeClaimSpec {
-            access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
-            resources: Some(VolumeResourceRequirements { requests: Some(size), limits: None }),
-            storage_class_name: storage.storage_class_name.clone(),
-            ..PersistentVolumeClaimSpec::default()
-        }),
-        status: None,
-    }
+fn claim(storage: &Storage, size: &Quantity) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": { "name": DATA_VOLUME },
+        "spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "resources": { "requests": { "storage": size } },
+            "storageClassName": storage.storage_class_name,
+        },
+    })
 }
