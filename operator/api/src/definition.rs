@@ -72,10 +72,9 @@ fn add_rule(root: &mut Value, rule: &Rule) -> Result<(), SchemaError> {
     if !rule.field.is_empty() {
         entry["fieldPath"] = json!(rule.field);
     }
-    let object = field.as_object_mut().ok_or_else(|| SchemaError::NoSuchField(rule.path.to_owned()))?;
-    let list = object.entry("x-kubernetes-validations").or_insert_with(|| json!([]));
-    if let Some(list) = list.as_array_mut() {
-        list.push(entry);
+    match &mut field["x-kubernetes-validations"] {
+        Value::Array(list) => list.push(entry),
+        missing => *missing = json!([entry]),
     }
     Ok(())
 }
@@ -209,7 +208,7 @@ mod tests {
         let limits: Vec<&str> = RULES.iter().flat_map(|rule| rule.rule.split("duration('").skip(1)).collect();
         assert!(!limits.is_empty());
         for limit in limits {
-            let limit: crate::Duration = limit.split('\'').next().unwrap().parse().unwrap();
+            let limit: crate::Duration = limit.split('\'').next().unwrap().to_owned().try_into().unwrap();
             assert!(limit.0 < std::time::Duration::from_hours(24), "{limit}");
         }
     }

@@ -1,6 +1,6 @@
 //! The type of every duration in the spec.
 
-use std::{borrow::Cow, fmt, str::FromStr, time};
+use std::{borrow::Cow, fmt, time};
 
 use k8s_openapi::jiff::fmt::friendly::{Spacing, SpanPrinter};
 use mizuya_settings::parse_duration;
@@ -27,11 +27,6 @@ pub const NOT_A_DURATION: &str = "must be a duration such as 500ms, 5s, 1h30m or
 #[serde(try_from = "String", into = "String")]
 pub struct Duration(pub time::Duration);
 
-/// Text that is not a [`Duration`].
-#[derive(Debug, thiserror::Error)]
-#[error("'{0}' {NOT_A_DURATION}")]
-pub struct InvalidDuration(String);
-
 impl Duration {
     pub(crate) const fn from_secs(seconds: u64) -> Self {
         Self(time::Duration::from_secs(seconds))
@@ -42,14 +37,6 @@ impl Duration {
     }
 }
 
-impl FromStr for Duration {
-    type Err = InvalidDuration;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_duration(text).map(Self).ok_or_else(|| InvalidDuration(text.to_owned()))
-    }
-}
-
 impl fmt::Display for Duration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&SpanPrinter::new().spacing(Spacing::None).unsigned_duration_to_string(&self.0))
@@ -57,10 +44,10 @@ impl fmt::Display for Duration {
 }
 
 impl TryFrom<String> for Duration {
-    type Error = InvalidDuration;
+    type Error = String;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
+        parse_duration(&text).map(Self).ok_or_else(|| format!("'{text}' {NOT_A_DURATION}"))
     }
 }
 
@@ -115,16 +102,16 @@ mod tests {
             ("14d", 14 * 86_400_000, "336h"),
             ("9999d999999h", 1_239_975 * 3_600_000, "1239975h"),
         ] {
-            let duration: Duration = text.parse().unwrap();
+            let duration = Duration::try_from(text.to_owned()).unwrap();
             assert_eq!((duration.0.as_millis(), duration.to_string().as_str()), (milliseconds, printed), "{text}");
-            assert_eq!(printed.parse::<Duration>().unwrap(), duration);
+            assert_eq!(Duration::try_from(printed.to_owned()).unwrap(), duration);
         }
     }
 
     #[test]
     fn the_error_shows_examples() {
         for text in ["", "soon", "-1s", "30m1h", "1y"] {
-            assert_eq!(text.parse::<Duration>().unwrap_err().to_string(), format!("'{text}' {NOT_A_DURATION}"));
+            assert_eq!(Duration::try_from(text.to_owned()).unwrap_err(), format!("'{text}' {NOT_A_DURATION}"));
         }
     }
 }

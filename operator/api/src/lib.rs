@@ -15,21 +15,11 @@ mod status;
 pub mod validation_rules;
 
 pub use definition::crd;
-pub use duration::{Duration, InvalidDuration, NOT_A_DURATION};
+pub use duration::{Duration, NOT_A_DURATION};
 pub use field_schemas::NOT_A_SIZE;
 pub use mizuya_wire::Reason;
-pub use spec::{
-    Auth, Autoscaling, CacheCluster, CacheClusterSpec, Changes, ClientLimits, Drill, Egress, Environment, Eviction,
-    ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
-    Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Olric, Origin, Placement, PodMetadata, PodTemplate,
-    Ports, Postgres, ReadFrom, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy,
-    RuleEviction, Service, ServiceType, Sizing, Storage, Tls, TlsMode, TrafficDistribution, Update, Zones,
-};
-pub use status::{
-    Accuracy, Binding, CacheClusterStatus, CertificateStatus, ChangeKind, CompressionRatio, DrainStatus, FirewallPort,
-    InternalStatus, LoadsStatus, OperatorFacts, PlannedChange, ProblemSeverity, ProblemStatus, QuorumStatus,
-    ReplicasFrom, SizingReason, SizingState, SizingStatus, Statistics,
-};
+pub use spec::*;
+pub use status::*;
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.
 pub const DEFAULT_REPLICAS: i32 = 3;

@@ -339,7 +339,7 @@ fn an_older_pod_template_is_kept_until_the_image_changes() {
     assert_eq!(version(&world), NEWEST_VERSION.to_string());
     world.kubernetes.children.get_mut(&Child::StatefulSet).unwrap()["metadata"]["annotations"]
         [TEMPLATE_VERSION_ANNOTATION] = "0".into();
-    world.edit(|spec| spec.leave_timeout = "10s".parse().unwrap());
+    world.edit(|spec| spec.leave_timeout = "10s".to_owned().try_into().unwrap());
     world.run_until_rest(300);
     assert_eq!(version(&world), "0");
     world.edit(|spec| spec.image = Some("node:2".into()));
@@ -374,7 +374,7 @@ fn live_settings_restart_no_pod_and_others_restart_all() {
     assert!(!world.story.iter().any(|step| step.starts_with("evict")), "{:?}", world.story);
 
     world.story.clear();
-    world.edit(|spec| spec.leave_timeout = "10s".parse().unwrap());
+    world.edit(|spec| spec.leave_timeout = "10s".to_owned().try_into().unwrap());
     world.run_until_rest(300);
     assert_eq!(world.story.iter().filter(|step| step.starts_with("evict")).count(), 3, "{:?}", world.story);
 }
