@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::logic::{
-    leader_election::{DURATION, Decision, READ_EVERY, RENEW_EVERY, Record, STOP_AFTER, STOP_AT_THE_LATEST, decide},
+    leader_election::{DURATION, Decision, READ_EVERY, RENEW_EVERY, STOP_AFTER, STOP_AT_THE_LATEST, decide},
     names::MANAGER,
 };
 
@@ -26,7 +26,7 @@ pub struct Election {
     api: Api<Lease>,
     identity: String,
     /// The last observed state of the Lease, and when this process first saw that state.
-    seen: Option<(Record, Instant)>,
+    seen: Option<(LeaseSpec, Instant)>,
 }
 
 impl Election {
@@ -86,9 +86,9 @@ impl Election {
     async fn read_and_renew(&mut self) -> Result<bool, String> {
         let found = timeout(CALL_TIMEOUT, self.api.get_opt(MANAGER)).await;
         let lease = found.map_err(|_| "timed out".to_owned())?.map_err(|e| e.to_string())?;
-        let record = lease.as_ref().map(record);
-        let unchanged = self.unchanged_for(record.clone());
-        let decision = decide(&self.identity, record.as_ref(), unchanged);
+        let spec = lease.as_ref().and_then(|lease| lease.spec.clone()).unwrap_or_default();
+        let unchanged = self.unchanged_for(&spec);
+        let decision = decide(&self.identity, spec.holder_identity.as_deref(), unchanged);
         if decision == Decision::Wait {
             return Ok(false);
         }
@@ -106,16 +106,11 @@ impl Election {
         }
     }
 
-    /// Returns how long this process has seen the same `record`. A different record restarts the timer.
-    fn unchanged_for(&mut self, record: Option<Record>) -> Duration {
-        let Some(record) = record else { return Duration::ZERO };
-        match &self.seen {
-            Some((seen, since)) if *seen == record => since.elapsed(),
-            _ => {
-                self.seen = Some((record, Instant::now()));
-                Duration::ZERO
-            }
-        }
+    /// Returns how long this process has seen the same `spec`. A renewal changes it, and restarts the timer.
+    fn unchanged_for(&mut self, spec: &LeaseSpec) -> Duration {
+        self.seen.take_if(|(seen, _)| seen != spec);
+        let (_, since) = self.seen.get_or_insert_with(|| (spec.clone(), Instant::now()));
+        since.elapsed()
     }
 
     fn next(&self, lease: Option<Lease>, decision: Decision) -> Lease {
@@ -133,13 +128,5 @@ impl Election {
         spec.lease_duration_seconds = Some(DURATION.as_secs() as i32);
         spec.renew_time = Some(now);
         lease
-    }
-}
-
-fn record(lease: &Lease) -> Record {
-    let spec = lease.spec.clone().unwrap_or_default();
-    Record {
-        holder: spec.holder_identity.unwrap_or_default(),
-        renewed_at: spec.renew_time.map(|time| time.0.to_string()).unwrap_or_default(),
     }
 }

@@ -4,7 +4,6 @@
 pub mod apply;
 pub mod bounded;
 pub mod certificates;
-pub mod child_api;
 #[allow(clippy::doc_markdown)] // its documentation is the text of --help
 pub mod cli;
 pub mod controller;

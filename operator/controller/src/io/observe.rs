@@ -20,7 +20,10 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use kube::{Api, Client, Resource, ResourceExt, api::ListParams};
+use kube::{
+    Api, Client, Resource, ResourceExt,
+    api::{DynamicObject, ListParams},
+};
 use mizuya_pki::Files;
 use mizuya_wire::admin::{StatusReply, StatusRequest};
 use serde::de::DeserializeOwned;
@@ -29,7 +32,6 @@ use tracing::debug;
 
 use super::{
     bounded::{Bounded, if_readable, unreadable},
-    child_api::child_api,
     expiring_cache::ExpiringCache,
     kubernetes_error::{During, KubernetesError},
     node_client::{NodeAddress, NodeClient, NodeError},
@@ -457,30 +459,21 @@ impl Observer {
     /// Refreshes the objects that safety depends on, and the children in `changing`, with live reads. Returns false if
     /// the CacheCluster no longer exists.
     async fn read_live(&self, id: &Identity, changing: &BTreeSet<Child>, objects: &mut Objects) -> Result<bool> {
-        let name = &id.name;
-        let namespace = &id.namespace;
-        let clusters: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), namespace);
-        let stateful_sets = child_api(&self.client, Child::StatefulSet, namespace);
-        let budgets = child_api(&self.client, Child::DisruptionBudget, namespace);
-        let (cluster, stateful_set, budget) =
-            tokio::join!(clusters.get_opt(name), stateful_sets.get_opt(name), budgets.get_opt(name));
-        let reading = |what: &str| format!("read {what} of {namespace}/{name}");
-        match if_readable(cluster).during(reading("the CacheCluster"))? {
+        let clusters: Api<Bounded<CacheCluster>> = Api::namespaced(self.client.clone(), &id.namespace);
+        let (cluster, stateful_set, budget) = tokio::join!(
+            clusters.get_opt(&id.name),
+            self.read_uncached(id, Child::StatefulSet),
+            self.read_uncached(id, Child::DisruptionBudget),
+        );
+        match if_readable(cluster).during(format!("read the CacheCluster of {}", id.cluster_name()))? {
             Some(cluster) if cluster.metadata.uid.as_deref() == Some(&id.uid) => objects.cluster = cluster,
             _ => return Ok(false),
         }
-        for (child, found) in [
-            (Child::StatefulSet, if_readable(stateful_set).during(reading("the StatefulSet"))?),
-            (Child::DisruptionBudget, if_readable(budget).during(reading("the PodDisruptionBudget"))?),
-        ] {
+        // Removing a child makes `read_missing_children` fetch it.
+        objects.children.retain(|child, _| !changing.contains(child));
+        for (child, found) in [(Child::StatefulSet, stateful_set?), (Child::DisruptionBudget, budget?)] {
             objects.children.remove(&child);
-            if let Some(found) = found {
-                objects.children.insert(child, serde_json::to_value(found)?);
-            }
-        }
-        for child in changing.iter().filter(|child| !matches!(child, Child::StatefulSet | Child::DisruptionBudget)) {
-            // Removing the child makes `read_missing_children` fetch it.
-            objects.children.remove(child);
+            objects.children.extend(found.map(|found| (child, found)));
         }
         // Read the pods after the budget, so that a pod evicted under an earlier budget is seen as terminating.
         self.read_pods_and_claims(id, objects).await?;
@@ -572,10 +565,15 @@ impl Observer {
         Ok(assigns)
     }
 
-    /// Reads a child that the watch caches do not have, such as an object of another owner, which lacks our labels.
+    /// Returns an untyped API for a child, so that one function can handle all kinds.
+    pub fn child_api(&self, id: &Identity, child: Child) -> Api<Bounded<DynamicObject>> {
+        Api::namespaced_with(self.client.clone(), &id.namespace, &child.resource())
+    }
+
+    /// Reads a child from the API server. That also finds an object of another owner, which lacks our labels.
     async fn read_uncached(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
         let reading = format!("read {}", child.describe(&id.name));
-        let found = child_api(&self.client, child, &id.namespace).get_opt(&child.name(&id.name)).await;
+        let found = self.child_api(id, child).get_opt(&child.name(&id.name)).await;
         Ok(if_readable(found).during(reading)?.map(serde_json::to_value).transpose()?)
     }
 

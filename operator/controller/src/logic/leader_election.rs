@@ -18,15 +18,6 @@ pub const STOP_AT_THE_LATEST: Duration = Duration::from_secs(13);
 /// Time between two reads by a process that is not the leader.
 pub const READ_EVERY: Duration = Duration::from_secs(2);
 
-/// The state of the Lease.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Record {
-    /// Identity of the leader. Empty if it released the Lease.
-    pub holder: String,
-    /// Time of the last renewal by the leader's clock. It is only compared for equality.
-    pub renewed_at: String,
-}
-
 /// What a process does after it has read the Lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
@@ -38,12 +29,12 @@ pub enum Decision {
     Wait,
 }
 
-/// Decides the next step of the process `identity`. `unchanged` is how long it has seen the same `record`, which is
-/// `None` if the Lease does not exist.
-pub fn decide(identity: &str, record: Option<&Record>, unchanged: Duration) -> Decision {
-    match record {
-        Some(record) if record.holder == identity => Decision::Renew,
-        Some(record) if !record.holder.is_empty() && unchanged < DURATION => Decision::Wait,
+/// Decides the next step of the process `identity`. `holder` is `None` or empty if the Lease does not exist or was
+/// released, and `unchanged` is how long this process has seen no change of the Lease.
+pub fn decide(identity: &str, holder: Option<&str>, unchanged: Duration) -> Decision {
+    match holder {
+        Some(holder) if holder == identity => Decision::Renew,
+        Some(holder) if !holder.is_empty() && unchanged < DURATION => Decision::Wait,
         _ => Decision::Acquire,
     }
 }
@@ -54,18 +45,17 @@ mod tests {
 
     #[test]
     fn a_lease_is_taken_over_only_when_free_released_or_not_renewed_for_its_whole_duration() {
-        let held = |holder: &str| Some(Record { holder: holder.into(), renewed_at: "t".into() });
         let just_below = DURATION.checked_sub(Duration::from_millis(1)).unwrap();
         let cases = [
             (None, Duration::ZERO, Decision::Acquire),
-            (held(""), Duration::ZERO, Decision::Acquire),
-            (held("me"), DURATION, Decision::Renew),
-            (held("other"), Duration::ZERO, Decision::Wait),
-            (held("other"), just_below, Decision::Wait),
-            (held("other"), DURATION, Decision::Acquire),
+            (Some(""), Duration::ZERO, Decision::Acquire),
+            (Some("me"), DURATION, Decision::Renew),
+            (Some("other"), Duration::ZERO, Decision::Wait),
+            (Some("other"), just_below, Decision::Wait),
+            (Some("other"), DURATION, Decision::Acquire),
         ];
-        for (record, unchanged, expected) in cases {
-            assert_eq!(decide("me", record.as_ref(), unchanged), expected, "{record:?} {unchanged:?}");
+        for (holder, unchanged, expected) in cases {
+            assert_eq!(decide("me", holder, unchanged), expected, "{holder:?} {unchanged:?}");
         }
     }
 

@@ -19,7 +19,6 @@ use crate::{
     io::{
         bounded::Bounded,
         certificates::{self, Contents},
-        child_api::child_api,
         kubernetes_error::{During, KubernetesError},
         observe::{Observer, files_of},
     },
@@ -166,7 +165,7 @@ impl KubernetesWriter<'_> {
     async fn send(&self, child: Child, manifest: &Value, target: Target) -> Result<DynamicObject, KubernetesError> {
         let exists = target == Target::Existing;
         let name = child.name(&self.id.name);
-        let api = self.child_api(child);
+        let api = self.observer.child_api(self.id, child);
         let params = PatchParams { force: exists, ..PatchParams::apply(MANAGER) };
         let applied = api.patch(&name, &params, &Patch::Apply(manifest)).await.and_then(Bounded::readable);
         match applied.during(format!("apply {}", child.describe(&self.id.name))) {
@@ -202,7 +201,8 @@ impl KubernetesWriter<'_> {
     async fn adopt(&self, child: Child, uid: &str) -> Result<(), StepError> {
         let metadata = json!({ "uid": uid, "ownerReferences": [self.id.owner()] });
         let patch = Patch::Merge(json!({ "metadata": metadata }));
-        let adopted = self.child_api(child).patch(&child.name(&self.id.name), &as_manager(), &patch).await;
+        let api = self.observer.child_api(self.id, child);
+        let adopted = api.patch(&child.name(&self.id.name), &as_manager(), &patch).await;
         Ok(adopted.map(drop).during(format!("adopt {}", child.describe(&self.id.name)))?)
     }
 
@@ -210,7 +210,7 @@ impl KubernetesWriter<'_> {
     async fn delete(&self, child: Child, uid: &str) -> Result<(), StepError> {
         let params = if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() };
         let params = with_uid_precondition(uid, params);
-        let deleted = self.child_api(child).delete(&child.name(&self.id.name), &params).await;
+        let deleted = self.observer.child_api(self.id, child).delete(&child.name(&self.id.name), &params).await;
         Ok(deleted.map(drop).during(format!("delete {}", child.describe(&self.id.name)))?)
     }
 
@@ -266,10 +266,6 @@ impl KubernetesWriter<'_> {
 
     fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {
         Api::namespaced(self.observer.client.clone(), &self.id.namespace)
-    }
-
-    fn child_api(&self, child: Child) -> Api<Bounded<DynamicObject>> {
-        child_api(&self.observer.client, child, &self.id.namespace)
     }
 
     /// Writes one of the cluster's own Secrets. Fails with a conflict if the Secret has changed since it was observed.
