@@ -2,52 +2,40 @@
 
 use std::collections::BTreeSet;
 
-use crate::crd::{Auth, CacheClusterSpec};
-
-/// Returns the users that are locked out, because the spec has ACL rules but none for them.
-fn without_permissions<'a>(auth: &Auth, users: &'a BTreeSet<String>) -> Vec<&'a String> {
-    let has_rules = |user: &&String| auth.permissions.is_empty() || auth.permissions.contains_key(*user);
-    users.iter().filter(|user| !has_rules(user)).collect()
-}
+use crate::crd::CacheClusterSpec;
 
 /// Describes each mismatch with its fix.
 pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Vec<String> {
-    let permissions = spec.auth.iter().flat_map(|auth| auth.permissions.keys());
-    let limits = spec.client_limits.commands_per_second.keys();
-    let named =
-        [("auth.permissions", permissions.collect::<Vec<_>>()), ("clientLimits.commandsPerSecond", limits.collect())];
+    let with_rules: Vec<&str> = spec.auth.iter().flat_map(|auth| auth.permissions.keys()).map(String::as_str).collect();
+    let with_limits = spec.client_limits.commands_per_second.keys().map(String::as_str).collect();
     let mut texts = Vec::new();
-    let stopped = spec.auth.as_ref().map(|auth| without_permissions(auth, users)).unwrap_or_default();
-    if !stopped.is_empty() {
+    // A user is locked out if the spec has ACL rules, but none for that user.
+    let locked_out: Vec<&str> = users.iter().map(String::as_str).filter(|user| !with_rules.contains(user)).collect();
+    if !with_rules.is_empty() && !locked_out.is_empty() {
         texts.push(format!(
             "these users have no permissions, because auth.permissions has no rules for them: {}. Add rules, such as \
              '~* &* +@all' for everything",
-            list(&stopped)
+            locked_out.join(", ")
         ));
     }
-    let known = spec.auth.as_ref().map_or_else(
-        || "without auth there is only the user default".to_owned(),
-        |auth| match &auth.secret_name {
-            Some(name) => format!("the Secret {name} has no such user"),
-            None => "the Secret with the generated password has no such user".to_owned(),
-        },
-    );
-    for (field, names) in named {
-        let unknown: Vec<&String> = names.into_iter().filter(|name| !users.contains(*name)).collect();
-        if !unknown.is_empty() {
-            texts.push(format!("{field} names {}, but {known}: correct or remove it", list(&unknown)));
+    let known = match spec.auth.as_ref().map(|auth| &auth.secret_name) {
+        None => "without auth there is only the user default".to_owned(),
+        Some(Some(name)) => format!("the Secret {name} has no such user"),
+        Some(None) => "the Secret with the generated password has no such user".to_owned(),
+    };
+    for (field, mut names) in [("auth.permissions", with_rules), ("clientLimits.commandsPerSecond", with_limits)] {
+        names.retain(|name| !users.contains(*name));
+        if !names.is_empty() {
+            texts.push(format!("{field} names {}, but {known}: correct or remove it", names.join(", ")));
         }
     }
     texts
 }
 
-fn list(names: &[&String]) -> String {
-    names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::crd::Auth;
 
     #[test]
     fn a_mistyped_user_and_one_without_permissions_are_named() {

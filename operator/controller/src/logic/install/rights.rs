@@ -94,24 +94,11 @@ pub(super) fn of_users(install: &Install) -> Vec<Value> {
         }
         role
     };
-    let write = ["create", "update", "patch", "delete", "deletecollection"];
-    vec![
-        user(
-            "mizuya-view",
-            &["view", "edit", "admin"],
-            &[rule(
-                &[GROUP],
-                &["cacheclusters", "cacheclusters/status", "cacheclusters/scale"],
-                &["get", "list", "watch"],
-            )],
-        ),
-        user(
-            "mizuya-edit",
-            &["edit", "admin"],
-            &[
-                rule(&[GROUP], &["cacheclusters"], &write),
-                rule(&[GROUP], &["cacheclusters/scale"], &["update", "patch"]),
-            ],
-        ),
-    ]
+    let view =
+        [rule(&[GROUP], &["cacheclusters", "cacheclusters/status", "cacheclusters/scale"], &["get", "list", "watch"])];
+    let edit = [
+        rule(&[GROUP], &["cacheclusters"], &["create", "update", "patch", "delete", "deletecollection"]),
+        rule(&[GROUP], &["cacheclusters/scale"], &["update", "patch"]),
+    ];
+    vec![user("mizuya-view", &["view", "edit", "admin"], &view), user("mizuya-edit", &["edit", "admin"], &edit)]
 }

@@ -31,14 +31,10 @@ pub fn child_write(
     child: Child,
 ) -> Result<Option<KubernetesWrite>, RenderError> {
     let live = kubernetes.children.get(&child);
+    let is_recreated = child == Child::StatefulSet && claim_templates_differ(kubernetes, &desired.cluster.spec);
     Ok(match (desired.render(child)?, live) {
         (Some(manifest), None) => Some(KubernetesWrite::ApplyChild { child, manifest, changed_field: None }),
-        (Some(_), Some(live))
-            if child == Child::StatefulSet && claim_templates_differ(kubernetes, &desired.cluster.spec) =>
-        {
-            Some(KubernetesWrite::DeleteChild { child, uid: text(live, "/metadata/uid") })
-        }
-        (Some(manifest), Some(live)) => {
+        (Some(manifest), Some(live)) if !is_recreated => {
             let stored = kubernetes.stored.get(&child);
             let is_as_stored = || stored.is_some_and(|stored| drift::is_as_stored(&manifest, stored, live));
             drift::first_difference(&manifest, live).filter(|_| !is_as_stored()).map(|path| {
@@ -46,7 +42,7 @@ pub fn child_write(
                 KubernetesWrite::ApplyChild { child, manifest, changed_field: Some(path) }
             })
         }
-        (None, Some(live)) => Some(KubernetesWrite::DeleteChild { child, uid: text(live, "/metadata/uid") }),
+        (_, Some(live)) => Some(KubernetesWrite::DeleteChild { child, uid: text(live, "/metadata/uid") }),
         (None, None) => None,
     })
 }

@@ -222,11 +222,6 @@ fn next_operation(observed: &Observed) -> PlannedOperation {
 }
 
 impl Plan {
-    /// Whether the cluster matches its spec, and there is nothing to do.
-    pub fn is_steady(&self) -> bool {
-        self.progress == ClusterProgress::Complete && self.steps.is_empty()
-    }
-
     /// Whether the spec asks for no pods, and all of them have ended.
     pub fn is_stopped(&self) -> bool {
         self.replicas == 0 && self.progress == ClusterProgress::Complete
@@ -238,7 +233,7 @@ impl Plan {
             && pod_problem(observed).as_ref() == Some(&self.progress);
         if is_stalled_by_pods && self.steps.is_empty() && observed.kubernetes.running_nodes().is_empty() {
             RequeuePolicy::StalledWithoutNodes
-        } else if self.is_steady() {
+        } else if self.progress == ClusterProgress::Complete && self.steps.is_empty() {
             RequeuePolicy::Steady
         } else {
             RequeuePolicy::Converging

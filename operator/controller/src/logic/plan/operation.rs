@@ -120,8 +120,22 @@ impl Operation {
     /// [`Self::lowers_replicas_to`].
     pub(super) fn steps(&self) -> Vec<Step> {
         match self {
-            Self::Remove { ordinal, stage } => stage.node_call(*ordinal).map(Step::from).into_iter().collect(),
-            Self::Restart { ordinal, stage } => stage.step(*ordinal).into_iter().collect(),
+            Self::Remove { ordinal, stage } => match stage {
+                RemovalStage::CancelRestart => vec![NodeCall::Uncordon { member: *ordinal }.into()],
+                RemovalStage::Cordon => vec![NodeCall::Cordon { member: *ordinal }.into()],
+                RemovalStage::StartDrain(_) => {
+                    vec![NodeCall::Drain { member: *ordinal, intent: Intent::Depart }.into()]
+                }
+                _ => Vec::new(),
+            },
+            Self::Restart { ordinal, stage } => match stage {
+                RestartStage::CancelRemoval => vec![NodeCall::Uncordon { member: *ordinal }.into()],
+                RestartStage::StartDrain => vec![NodeCall::Drain { member: *ordinal, intent: Intent::Restart }.into()],
+                RestartStage::EvictDrained(_, eviction)
+                | RestartStage::EvictWithoutDrain(eviction)
+                | RestartStage::EvictUnclustered(Some(eviction)) => vec![eviction.clone().into()],
+                _ => Vec::new(),
+            },
             Self::EvictPodsWithoutData(evictions) => evictions.iter().cloned().map(Step::from).collect(),
             Self::Resize { write, .. } => write.iter().cloned().map(Step::from).collect(),
             Self::StopAll { closes: true } => vec![NodeCall::Close.into()],
@@ -173,34 +187,6 @@ impl Operation {
     /// Returns the lower memory limit to write into the nodes' settings.
     pub(super) fn memory_limit(&self) -> Option<u64> {
         if let Self::ReduceMemory { limit, .. } = self { Some(*limit) } else { None }
-    }
-}
-
-impl RemovalStage {
-    fn node_call(&self, member: u32) -> Option<NodeCall> {
-        match self {
-            Self::CancelRestart => Some(NodeCall::Uncordon { member }),
-            Self::Cordon => Some(NodeCall::Cordon { member }),
-            Self::StartDrain(_) => Some(NodeCall::Drain { member, intent: Intent::Depart }),
-            Self::AwaitHealthyCluster
-            | Self::Wait
-            | Self::AwaitDrain(_)
-            | Self::RemoveDrained(_)
-            | Self::RemoveNonMember
-            | Self::RemoveDownNode => None,
-        }
-    }
-}
-
-impl RestartStage {
-    fn step(&self, member: u32) -> Option<Step> {
-        match self {
-            Self::CancelRemoval => Some(NodeCall::Uncordon { member }.into()),
-            Self::StartDrain => Some(NodeCall::Drain { member, intent: Intent::Restart }.into()),
-            Self::EvictDrained(_, eviction) | Self::EvictWithoutDrain(eviction) => Some(eviction.clone().into()),
-            Self::EvictUnclustered(eviction) => eviction.clone().map(Step::from),
-            Self::Wait | Self::AwaitActiveMember | Self::AwaitDrain(_) => None,
-        }
     }
 }
 

@@ -11,13 +11,10 @@ use crate::logic::{
     observed::Observed,
 };
 
-/// Reason of the conditions while `spec.paused` holds back a change.
-pub const REASON: Reason = Reason::Paused;
-
 /// Returns the progress of a paused cluster that differs from its spec.
 pub fn waiting() -> ClusterProgress {
     ClusterProgress::in_progress(
-        REASON,
+        Reason::Paused,
         "the cluster differs from its spec; set spec.paused to false to apply the changes",
     )
 }

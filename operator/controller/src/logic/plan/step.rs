@@ -37,29 +37,18 @@ impl Step {
     /// may be stale (rule O7, leader and live reads).
     pub fn needs_live_reads(&self) -> bool {
         match self {
-            Self::Kubernetes(write) => match write {
+            Self::Kubernetes(write) => !matches!(
+                write,
                 KubernetesWrite::WriteSecret { .. }
-                | KubernetesWrite::WriteClientSecret(_)
-                | KubernetesWrite::PatchClaim { .. }
-                | KubernetesWrite::ApplyChild { changed_field: None, .. }
-                | KubernetesWrite::AnnotateZone { .. }
-                | KubernetesWrite::LabelSurgePod { .. }
-                | KubernetesWrite::RefreshFiles { .. } => false,
-                KubernetesWrite::ApplyChild { .. }
-                | KubernetesWrite::AdoptChild { .. }
-                | KubernetesWrite::DeleteChild { .. }
-                | KubernetesWrite::DeleteClaim { .. }
-                | KubernetesWrite::LowerReplicas { .. }
-                | KubernetesWrite::CorrectScale { .. }
-                | KubernetesWrite::EvictPod { .. }
-                | KubernetesWrite::ResizePod { .. }
-                | KubernetesWrite::FinishResize { .. }
-                | KubernetesWrite::OutdateForZone { .. }
-                | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
-            },
+                    | KubernetesWrite::WriteClientSecret(_)
+                    | KubernetesWrite::PatchClaim { .. }
+                    | KubernetesWrite::ApplyChild { changed_field: None, .. }
+                    | KubernetesWrite::AnnotateZone { .. }
+                    | KubernetesWrite::LabelSurgePod { .. }
+                    | KubernetesWrite::RefreshFiles { .. }
+            ),
             // The report is already based on a live read (rule O28, ended processes).
-            Self::Node(NodeCall::ReportEnded(_)) => false,
-            Self::Node(_) => true,
+            Self::Node(call) => !matches!(call, NodeCall::ReportEnded(_)),
         }
     }
 

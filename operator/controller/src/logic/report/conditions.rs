@@ -34,7 +34,7 @@ use crate::{
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
-        plan::{paused, pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
+        plan::{pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
         validation,
     },
 };
@@ -268,7 +268,7 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [ConditionValue; 3]
     } else {
         "nothing is left to do"
     };
-    let not_stalled = if reason == paused::REASON {
+    let not_stalled = if reason == Reason::Paused {
         "nothing is wrong: changes wait until spec.paused is false"
     } else {
         "no user action is needed"

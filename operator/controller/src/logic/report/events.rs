@@ -139,11 +139,7 @@ fn of_call(id: &Identity, call: &NodeCall) -> Option<Event> {
             );
             Some(Event::normal("SettingsApplied", text))
         }
-        NodeCall::Cordon { .. }
-        | NodeCall::Drain { .. }
-        | NodeCall::Forget { .. }
-        | NodeCall::Close
-        | NodeCall::ReportEnded(_) => None,
+        _ => None,
     }
 }
 

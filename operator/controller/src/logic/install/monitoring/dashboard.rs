@@ -55,10 +55,9 @@ fn lay_out(sections: impl IntoIterator<Item = Section>) -> Vec<Value> {
         );
         top += 1;
         for line in section.lines {
-            let line: Vec<Value> = line.into_iter().map(Panel::into_json).collect();
             let width = COLUMNS / line.len();
-            let height = if line.iter().all(|panel| panel["type"] == "stat") { STAT_HEIGHT } else { GRAPH_HEIGHT };
-            for (index, mut panel) in line.into_iter().enumerate() {
+            let height = if line.iter().all(|panel| panel.0["type"] == "stat") { STAT_HEIGHT } else { GRAPH_HEIGHT };
+            for (index, Panel(mut panel)) in line.into_iter().enumerate() {
                 panel["gridPos"] = json!({ "x": index * width, "y": top, "w": width, "h": height });
                 panels.push(panel);
             }

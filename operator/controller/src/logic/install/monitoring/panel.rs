@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 const SELECTOR: &str = r#"namespace="$namespace",cache="$cache""#;
 
 /// A panel without its id and position.
-pub(super) struct Panel(Value);
+pub(super) struct Panel(pub(super) Value);
 
 /// The data source that the user has chosen in the dashboard's variable.
 pub(super) fn data_source() -> Value {
@@ -141,10 +141,6 @@ impl Panel {
         let words = json!({ "0": { "text": "No", "color": "red" }, "1": { "text": "Yes", "color": "green" } });
         self.defaults()["mappings"] = json!([no_data(), { "type": "value", "options": words }]);
         self
-    }
-
-    pub(super) fn into_json(self) -> Value {
-        self.0
     }
 
     fn defaults(&mut self) -> &mut Value {
