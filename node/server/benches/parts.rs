@@ -98,7 +98,7 @@ fn store(criterion: &mut Criterion) {
         bencher.iter(|| {
             store
                 .get(b"default", &any.next().unwrap()[..], Millis(0))
-                .and_then(|entry| entry.to_bytes())
+                .and_then(|entry| entry.plain_string().map(Bytes::copy_from_slice))
                 .map(|value| value.len())
         });
     });

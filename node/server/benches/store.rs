@@ -82,7 +82,9 @@ impl Bench {
     fn get(&mut self, number: u64) -> bool {
         let (partition, key) = name(number);
         let entry = self.stores[partition].get(&self.map, &key, Millis(0));
-        entry.and_then(|entry| entry.to_bytes()).is_some_and(|value| std::hint::black_box(value).len() == VALUE)
+        entry
+            .and_then(|entry| entry.plain_string().map(bytes::Bytes::copy_from_slice))
+            .is_some_and(|value| std::hint::black_box(value).len() == VALUE)
     }
 
     /// Writes as a node does at its memory limit: evicts entries from the partition that is written to.

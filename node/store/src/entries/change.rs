@@ -31,7 +31,7 @@ pub enum Cause {
     Evicted,
 }
 
-/// What changes in a collection.
+/// A change of the elements of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionEdit {
     pub kind: Kind,
@@ -74,16 +74,22 @@ impl CollectionEdit {
 }
 
 /// A change that owns its data.
+pub type Op = ChangeOf<Bytes, Bytes, Bytes>;
+
+/// A change that borrows its data.
+pub type Change<'a> = ChangeOf<&'a [u8], Key<'a>, NewValue<'a>>;
+
+/// A change, with the types of its map's name, its key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Op {
+pub enum ChangeOf<M, K, V> {
     /// Creates or replaces an entry.
     Put {
         /// Name of its map.
-        map: Bytes,
+        map: M,
         /// Unique in the map.
-        key: Bytes,
+        key: K,
         /// Replaces the old value.
-        value: Bytes,
+        value: V,
         /// If set, `value` is a frame that was compressed with this dictionary.
         dictionary: Option<Arc<Dictionary>>,
         /// Deadline by this node's monotonic clock. None: the entry never expires.
@@ -94,9 +100,9 @@ pub enum Op {
     /// Changes elements of a collection (rule W10, changes of elements).
     Edit {
         /// Name of its map.
-        map: Bytes,
+        map: M,
         /// Unique in the map.
-        key: Bytes,
+        key: K,
         edit: CollectionEdit,
         /// Deadline of the whole collection, by this node's monotonic clock.
         expires: Option<Millis>,
@@ -104,9 +110,9 @@ pub enum Op {
     /// Changes a part of a long string, or only the deadline of a string (rule W10, changes of elements).
     Patch {
         /// Name of its map.
-        map: Bytes,
+        map: M,
         /// Unique in the map.
-        key: Bytes,
+        key: K,
         patch: StringPatch,
         /// Deadline by this node's monotonic clock.
         expires: Option<Millis>,
@@ -114,16 +120,16 @@ pub enum Op {
     /// Removes an entry, if it exists.
     Remove {
         /// Name of its map.
-        map: Bytes,
+        map: M,
         /// Unique in the map.
-        key: Bytes,
+        key: K,
         /// The reason, which replicas need too.
         cause: Cause,
     },
     /// Removes all entries of a map, or of all maps.
     Clear {
         /// None stands for all maps.
-        map: Option<Bytes>,
+        map: Option<M>,
     },
 }
 
@@ -145,60 +151,6 @@ pub(crate) fn overwritten(mut value: Vec<u8>, offset: usize, bytes: &[u8]) -> By
     value.resize(value.len().max(end), 0);
     value[offset..end].copy_from_slice(bytes);
     value.into()
-}
-
-/// A change that borrows its data.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change<'a> {
-    /// Creates or replaces an entry.
-    Put {
-        /// Name of its map.
-        map: &'a [u8],
-        /// Unique in the map.
-        key: Key<'a>,
-        /// Replaces the old value.
-        value: NewValue<'a>,
-        /// If set, `value` is a frame that was compressed with this dictionary.
-        dictionary: Option<Arc<Dictionary>>,
-        /// Deadline by this node's monotonic clock. None: the entry never expires.
-        expires: Option<Millis>,
-        /// Labels for invalidation by tag.
-        tags: Tags,
-    },
-    /// Changes elements of a collection (rule W10, changes of elements).
-    Edit {
-        /// Name of its map.
-        map: &'a [u8],
-        /// Unique in the map.
-        key: Key<'a>,
-        edit: CollectionEdit,
-        /// Deadline of the whole collection, by this node's monotonic clock.
-        expires: Option<Millis>,
-    },
-    /// Changes a part of a long string, or only the deadline of a string (rule W10, changes of elements).
-    Patch {
-        /// Name of its map.
-        map: &'a [u8],
-        /// Unique in the map.
-        key: Key<'a>,
-        patch: StringPatch,
-        /// Deadline by this node's monotonic clock.
-        expires: Option<Millis>,
-    },
-    /// Removes an entry, if it exists.
-    Remove {
-        /// Name of its map.
-        map: &'a [u8],
-        /// Unique in the map.
-        key: Key<'a>,
-        /// The reason, which replicas need too.
-        cause: Cause,
-    },
-    /// Removes all entries of a map, or of all maps.
-    Clear {
-        /// None stands for all maps.
-        map: Option<&'a [u8]>,
-    },
 }
 
 impl<'a> Change<'a> {

@@ -230,13 +230,6 @@ impl<T: Tagged> HashTable<T> {
         })
     }
 
-    /// Bytes that the table has allocated.
-    #[cfg(test)]
-    pub(super) fn memory(&self) -> usize {
-        let items: usize = self.buckets.iter().map(Vec::capacity).sum();
-        items * size_of::<T>() + self.buckets.capacity() * size_of::<Vec<T>>()
-    }
-
     /// Splits the next bucket by one more bit.
     fn split(&mut self, hash_of: impl Fn(&T) -> u64) {
         let bit = 1 << (HASH_BITS - 1 - self.bits);
@@ -300,6 +293,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    impl<T> HashTable<T> {
+        /// Bytes that the table has allocated.
+        pub(in crate::entries) fn memory(&self) -> usize {
+            let items: usize = self.buckets.iter().map(Vec::capacity).sum();
+            items * size_of::<T>() + self.buckets.capacity() * size_of::<Vec<T>>()
+        }
+    }
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     struct Item {
@@ -390,7 +391,7 @@ mod tests {
         for i in 0..20_000 {
             table.insert(hash(i), Item { hash: hash(i), name: 0 }, hash_of);
             let allowed = table.len() * super::super::entry::SLOT_BYTES as usize;
-            let beside = table.buckets() * super::super::eviction::BUCKET_BYTES;
+            let beside = table.buckets() * super::super::eviction::Evictions::BUCKET_BYTES;
             assert!(i < 1000 || table.bytes() + beside <= allowed, "{} + {beside} for {i}", table.bytes());
         }
         table.check();

@@ -88,7 +88,7 @@ impl Database {
 
     /// Whether this is the map of one of the databases 1 to 15. Named maps can't have these names.
     pub(crate) fn reserves(map: &[u8]) -> bool {
-        Self::all().skip(1).any(|database| database.map(b"") == map)
+        NUMBERED.iter().any(|name| name.as_bytes() == map)
     }
 
     /// Returns the hidden map with this database's fill leases.
@@ -105,11 +105,6 @@ pub fn is_hidden(map: &[u8]) -> bool {
 
 pub fn is_refills(map: &[u8]) -> bool {
     map.starts_with(REFILLS[0].as_bytes())
-}
-
-/// Whether this is the map of one of the databases 1 to 15.
-pub(super) fn is_numbered(map: &[u8]) -> bool {
-    NUMBERED.iter().any(|name| name.as_bytes() == map)
 }
 
 /// Whether this is the hidden map of prefix invalidations or of tag invalidations.

@@ -39,7 +39,7 @@ use mizuya_wire::admin::DatabaseSize;
 
 pub use self::{
     allocation::page_usage::PageUsage,
-    change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
+    change::{Cause, Change, ChangeOf, CollectionEdit, NewValue, Op, Record, StringPatch},
     defrag::DefragCursor,
     digest::RangeDigest,
     entry::{CompressedView, DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
@@ -667,11 +667,6 @@ impl Store {
     pub fn has_deletions(&self) -> bool {
         let has_invalidations = !self.invalidated.is_empty();
         has_invalidations || self.map_len(DELETIONS) > 0 || self.map_len(FLUSHES) > 0
-    }
-
-    /// The number of entries with a deadline.
-    pub fn expiring(&self) -> usize {
-        self.deadlines.len()
     }
 
     /// The keys and TTLs of each numbered database that has entries, including expired ones that weren't removed yet.

@@ -683,3 +683,23 @@ fn with_volatile_lru_keys_without_a_deadline_go_last() {
     store.evict(u64::MAX, Victims::Unprotected, Policy::Lru, 7, |_, _| ());
     assert_eq!([store.len(), store.expiring()], [400, 0]);
 }
+
+impl Store {
+    /// The number of entries with a deadline.
+    fn expiring(&self) -> usize {
+        self.deadlines.len()
+    }
+}
+
+impl Entry<'_> {
+    /// Returns an owned value, or `None` for a collection. A short string is copied, a long one is shared, and a
+    /// compressed one is expanded.
+    pub(crate) fn to_bytes(self) -> Option<Bytes> {
+        match self.value() {
+            Value::Embedded(value) => Some(Bytes::copy_from_slice(value)),
+            Value::Shared(value) => Some(value.clone()),
+            Value::Compressed(value) => value.expand().map(Bytes::from),
+            Value::Collection(_) => None,
+        }
+    }
+}

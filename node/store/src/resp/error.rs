@@ -23,7 +23,9 @@ pub enum Error {
 }
 
 /// Why a request was not executed. Clients tell the obstacles apart by [their prefixes](Obstacle::prefix).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
+#[cfg_attr(test, derive(strum::EnumIter))]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum Obstacle {
     /// The node is not a member yet.
     Loading,
@@ -42,7 +44,7 @@ pub enum Obstacle {
 }
 
 /// Why a primary has declined a request. The numbers are sent between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
 pub enum Declined {
     /// A script has used a key of another partition, and was rolled back.
     NeedsOtherPartitions = 1,
@@ -65,12 +67,6 @@ const LIMIT: &str = "LIMIT";
 const DECLINED: &str = "DECLINED";
 
 impl Declined {
-    fn from_number(number: u8) -> Option<Self> {
-        use Declined::{Aborted, Conflict, LeaseExpired, NeedsLoad, NeedsOtherPartitions, NotNow, TooLarge};
-        let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted, NeedsLoad];
-        all.into_iter().find(|reason| *reason as u8 == number)
-    }
-
     /// Returns the error that a client gets if its node can't retry the request.
     pub(super) fn for_client(self) -> Error {
         match self {
@@ -92,27 +88,9 @@ impl Declined {
 }
 
 impl Obstacle {
-    const ALL: [Self; 7] = [
-        Self::Loading,
-        Self::ClusterQuorum,
-        Self::Unavailable,
-        Self::WriteQuorum,
-        Self::ReadQuorum,
-        Self::Overloaded,
-        Self::CrossSlot,
-    ];
-
     /// Returns the first word of the error's text.
     pub fn prefix(self) -> &'static str {
-        match self {
-            Self::Loading => "LOADING",
-            Self::ClusterQuorum => "CLUSTERQUORUM",
-            Self::Unavailable => "UNAVAILABLE",
-            Self::WriteQuorum => "WRITEQUORUM",
-            Self::ReadQuorum => "READQUORUM",
-            Self::Overloaded => "OVERLOADED",
-            Self::CrossSlot => "CROSSSLOT",
-        }
+        self.into()
     }
 }
 
@@ -153,12 +131,9 @@ impl Error {
         let (tag, reason) = line.split_once(' ')?;
         match tag {
             LIMIT => Some(Self::Limit(reason.to_owned())),
-            DECLINED => Declined::from_number(reason.parse().ok()?).map(Self::Declined),
+            DECLINED => Declined::from_repr(reason.parse().ok()?).map(Self::Declined),
             OUTCOME_UNKNOWN => Some(Self::OutcomeUnknown(reason.to_owned().into())),
-            _ => {
-                let obstacle = Obstacle::ALL.into_iter().find(|obstacle| obstacle.prefix() == tag)?;
-                Some(Self::NotExecuted(obstacle, reason.to_owned().into()))
-            }
+            _ => Some(Self::NotExecuted(tag.parse().ok()?, reason.to_owned().into())),
         }
     }
 }
@@ -177,12 +152,14 @@ impl fmt::Debug for Error {
 
 #[cfg(test)]
 mod tests {
+    use strum::IntoEnumIterator;
+
     use super::{super::Reply, *};
 
     #[test]
     fn an_outcome_survives_the_way_through_another_node_and_no_text_imitates_one() {
-        let refusals = Obstacle::ALL.map(|obstacle| Reply::not_executed(obstacle, "try again"));
-        for typed in refusals.into_iter().chain([Reply::outcome_unknown("read first")]) {
+        let refusals = Obstacle::iter().map(|obstacle| Reply::not_executed(obstacle, "try again"));
+        for typed in refusals.chain([Reply::outcome_unknown("read first")]) {
             let imitation = Reply::error(typed.error_text().unwrap());
             let [typed, imitation] = [typed, imitation].map(|reply| Reply::from_resp3(&reply.to_resp3()).unwrap());
             assert_eq!(typed.error_text(), imitation.error_text());

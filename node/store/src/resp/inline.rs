@@ -26,8 +26,7 @@ fn argument(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), Unbalanced> {
     let mut arg = Vec::new();
     while let [byte, after @ ..] = rest {
         match byte {
-            b'"' => return check_end(double_quoted(after, &mut arg)?).map(|after| (arg, after)),
-            b'\'' => return check_end(single_quoted(after, &mut arg)?).map(|after| (arg, after)),
+            b'"' | b'\'' => return quoted(*byte, after, &mut arg).map(|after| (arg, after)),
             b' ' | b'\t' | b'\r' | b'\n' | 0 => break,
             other => arg.push(*other),
         }
@@ -36,23 +35,21 @@ fn argument(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), Unbalanced> {
     Ok((arg, rest.strip_prefix(b"\0").unwrap_or(rest)))
 }
 
-/// Checks that an argument ends with its closing quote.
-fn check_end(after: &[u8]) -> Result<&[u8], Unbalanced> {
-    match after.first() {
-        Some(byte) if !byte.is_ascii_whitespace() => Err(Unbalanced),
-        _ => Ok(after),
-    }
-}
-
-fn double_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+/// Reads up to the closing `quote`, with which the argument must end. Returns the rest of the line.
+fn quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+    let is_double = quote == b'"';
     loop {
         rest = match rest {
-            [b'"', after @ ..] => return Ok(after),
-            [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+            [byte, after @ ..] if *byte == quote => {
+                return after.first().is_none_or(u8::is_ascii_whitespace).then_some(after).ok_or(Unbalanced);
+            }
+            [b'\\', b'x', high, low, after @ ..]
+                if is_double && high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
                 arg.push(hex(*high) << 4 | hex(*low));
                 after
             }
-            [b'\\', escaped, after @ ..] => {
+            [b'\\', escaped, after @ ..] if is_double || *escaped == quote => {
                 arg.push(match escaped {
                     b'n' => b'\n',
                     b'r' => b'\r',
@@ -61,23 +58,6 @@ fn double_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u8], 
                     b'a' => 7,
                     other => *other,
                 });
-                after
-            }
-            [byte, after @ ..] => {
-                arg.push(*byte);
-                after
-            }
-            [] => return Err(Unbalanced),
-        }
-    }
-}
-
-fn single_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
-    loop {
-        rest = match rest {
-            [b'\'', after @ ..] => return Ok(after),
-            [b'\\', b'\'', after @ ..] => {
-                arg.push(b'\'');
                 after
             }
             [byte, after @ ..] => {

@@ -15,7 +15,7 @@ use super::{
     call::Handler,
     errors, fill,
     merge::ResponsePolicy::{self, AllOk, InOrder, Lowest, Sum, SumOfChanges},
-    olric,
+    olric::{self, TimeUnit},
     redis::{
         bit_fields, bits, combined_scores, dump, elements, expiry, field_expiry, hashes, hyperloglog, keys,
         lists::{self, ListEnd},
@@ -34,7 +34,7 @@ use crate::{
         Kind,
         Order::{Ascending, Descending},
     },
-    resp::{Reply, integer},
+    resp::{Reply, Shape, integer},
 };
 
 /// A row of the command table.
@@ -779,29 +779,35 @@ commands![
         .costly()
         .uses_each(READS, WRITES),
     Dbsize = key("dbsize", 1, READ_FAST, NO_KEYS, AllPartitions(keys::dbsize, Sum)),
-    Decr = of_key("decr", 2, WRITE_MEMORY_FAST, "string", numbers::decr),
+    Decr = of_key("decr", 2, WRITE_MEMORY_FAST, "string", |call| numbers::add(call, -1)),
     Decrby = of_key("decrby", 3, WRITE_MEMORY_FAST, "string", numbers::decrby),
     Del = key("del", -2, WRITE, ALL_KEYS, EachKey(keys::del, SumOfChanges)).uses(WRITES),
     Delex = of_key("delex", -2, WRITE_FAST, "string", strings::delex),
     Discard = connection("discard", 1, TRANSACTION, "transaction"),
     DmCas = olric_key("dm.cas", -5, WRITE_MEMORY, "string", olric::entries::compare_and_swap),
-    DmDecr = olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", olric::counters::decr),
+    DmDecr = olric_key("dm.decr", 4, WRITE_MEMORY_FAST, "string", |call| olric::counters::add(call, -1)),
     DmDel = string("dm.del", -3, WRITE, KEYS_FROM_SECOND, EachKey(olric::entries::del, SumOfChanges))
         .uses(WRITES)
         .of_olric(),
     DmDestroy = key("dm.destroy", 2, WRITE, NO_KEYS, AllPartitions(olric::maps::destroy, AllOk)).of_olric().dangerous(),
-    DmExpire = olric_key("dm.expire", 4, WRITE_FAST, "keyspace", olric::entries::expire).uses(WRITES),
+    DmExpire =
+        olric_key("dm.expire", 4, WRITE_FAST, "keyspace", |call| olric::entries::expire(call, TimeUnit::Seconds))
+            .uses(WRITES),
     DmGet = olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
     DmGetput = olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
-    DmIncr = olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr),
+    DmIncr = olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", |call| olric::counters::add(call, 1)),
     DmIncrbyfloat = olric_key("dm.incrbyfloat", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr_by_float),
     // Not `SingleKey`, because the client's node retries this command while the lock is busy.
     DmLock = of_keys("dm.lock", -4, WRITE_MEMORY, "string", SECOND_IS_KEY, olric::locks::lock, CrossSlot::Combine)
         .of_olric()
         .in_steps(),
-    DmLocklease = olric_key("dm.locklease", 5, WRITE_FAST, "string", olric::locks::lease_in_seconds),
-    DmPexpire = olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", olric::entries::pexpire).uses(WRITES),
-    DmPlocklease = olric_key("dm.plocklease", 5, WRITE_FAST, "string", olric::locks::lease_in_milliseconds),
+    DmLocklease =
+        olric_key("dm.locklease", 5, WRITE_FAST, "string", |call| olric::locks::lease(call, TimeUnit::Seconds)),
+    DmPexpire =
+        olric_key("dm.pexpire", 4, WRITE_FAST, "keyspace", |call| olric::entries::expire(call, TimeUnit::Milliseconds))
+            .uses(WRITES),
+    DmPlocklease =
+        olric_key("dm.plocklease", 5, WRITE_FAST, "string", |call| olric::locks::lease(call, TimeUnit::Milliseconds)),
     DmPut = olric_key("dm.put", -4, WRITE_MEMORY, "string", olric::entries::put).uses(WRITES),
     DmScan = key("dm.scan", -4, READ, NO_KEYS, Scan(olric::maps::scan)).of_olric(),
     DmUnlock = olric_key("dm.unlock", 4, WRITE_FAST, "string", olric::locks::unlock),
@@ -837,12 +843,12 @@ commands![
         of_key("hexpireat", -6, WRITE_FAST, "hash", |call| field_expiry::expire(call, UnixSeconds)).uses(WRITES),
     Hexpiretime = of_key("hexpiretime", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, UnixSeconds)),
     Hget = of_key("hget", 3, READ_FAST, "hash", hashes::hget),
-    Hgetall = of_key("hgetall", 2, READ, "hash", hashes::hgetall),
+    Hgetall = of_key("hgetall", 2, READ, "hash", |call| call.reply_all_elements(Kind::Hash, Shape::Fields)),
     Hgetdel = of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
     Hgetex = of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex),
     Hincrby = of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
     Hincrbyfloat = of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
-    Hkeys = of_key("hkeys", 2, READ, "hash", hashes::hkeys),
+    Hkeys = of_key("hkeys", 2, READ, "hash", |call| call.reply_all_elements(Kind::Hash, Shape::Names)),
     Hlen = of_key("hlen", 2, READ_FAST, "hash", |call| elements::length(call, Kind::Hash)).uses(METADATA),
     Hmget = of_key("hmget", -3, READ_FAST, "hash", hashes::hmget),
     Hmset = of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::hmset).uses(WRITES),
@@ -860,8 +866,8 @@ commands![
     Hsetnx = of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::hsetnx).uses(WRITES),
     Hstrlen = of_key("hstrlen", 3, READ_FAST, "hash", hashes::hstrlen).uses(METADATA),
     Httl = of_key("httl", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, Seconds)),
-    Hvals = of_key("hvals", 2, READ, "hash", hashes::hvals),
-    Incr = of_key("incr", 2, WRITE_MEMORY_FAST, "string", numbers::incr),
+    Hvals = of_key("hvals", 2, READ, "hash", |call| call.reply_all_elements(Kind::Hash, Shape::Values)),
+    Incr = of_key("incr", 2, WRITE_MEMORY_FAST, "string", |call| numbers::add(call, 1)),
     Incrby = of_key("incrby", 3, WRITE_MEMORY_FAST, "string", numbers::incrby),
     Incrbyfloat = of_key("incrbyfloat", 3, WRITE_MEMORY_FAST, "string", numbers::incrbyfloat),
     Info = connection("info", -1, INFORMATION, "dangerous"),
@@ -961,7 +967,7 @@ commands![
     Sinterstore = combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, |call| sets::store(call, Intersection)),
     Sismember = of_key("sismember", 3, READ_FAST, "set", |call| elements::contains(call, Kind::Set)).uses(METADATA),
     Slowlog = parent("slowlog", -2, "admin", SLOWLOG),
-    Smembers = of_key("smembers", 2, READ, "set", sets::smembers),
+    Smembers = of_key("smembers", 2, READ, "set", |call| call.reply_all_elements(Kind::Set, Shape::Members)),
     Smismember = of_key("smismember", -3, READ_FAST, "set", sets::smismember),
     Smove = of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::smove, CrossSlot::MoveMember)
         .uses_each(READS_AND_WRITES, WRITES)

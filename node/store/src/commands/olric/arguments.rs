@@ -62,7 +62,7 @@ pub(super) fn parse_float(text: &[u8]) -> Result<f64, Reply> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum TimeUnit {
+pub(in crate::commands) enum TimeUnit {
     /// May have decimals.
     Seconds,
     Milliseconds,

@@ -8,19 +8,9 @@ use crate::{
     resp::Reply,
 };
 
-/// `DM.INCR map key delta`
-pub(in crate::commands) fn incr(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let delta = call.integer(3)?;
-    add(call, delta)
-}
-
-/// `DM.DECR map key delta`
-pub(in crate::commands) fn decr(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let delta = call.integer(3)?;
-    add(call, delta.wrapping_neg())
-}
-
-fn add(call: &mut CommandCall<'_, '_>, delta: i64) -> CommandResult {
+/// `DM.INCR map key delta`, and `DM.DECR map key delta` with a `sign` of -1
+pub(in crate::commands) fn add(call: &mut CommandCall<'_, '_>, sign: i64) -> CommandResult {
+    let delta = call.integer(3)?.wrapping_mul(sign);
     let key = select_key(call)?;
     let old = call.lookup_write(key);
     let text = old.as_ref().map(StoredValue::string).transpose()?;

@@ -169,17 +169,8 @@ pub(in crate::commands) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult 
     Ok(Reply::Integer(keys.len() as i64))
 }
 
-/// `DM.EXPIRE map key seconds`
-pub(in crate::commands) fn expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_in(call, TimeUnit::Seconds)
-}
-
-/// `DM.PEXPIRE map key milliseconds`
-pub(in crate::commands) fn pexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_in(call, TimeUnit::Milliseconds)
-}
-
-fn expire_in(call: &mut CommandCall<'_, '_>, unit: TimeUnit) -> CommandResult {
+/// `DM.EXPIRE map key seconds` and `DM.PEXPIRE map key milliseconds`
+pub(in crate::commands) fn expire(call: &mut CommandCall<'_, '_>, unit: TimeUnit) -> CommandResult {
     let key = select_key(call)?;
     let ttl = unit.parse(call.arg(3))?;
     let found = call.lookup_write(key).ok_or_else(key_not_found)?;

@@ -73,17 +73,8 @@ pub(in crate::commands) fn unlock(call: &mut CommandCall<'_, '_>) -> CommandResu
     Ok(Reply::OK)
 }
 
-/// `DM.LOCKLEASE map key token seconds`
-pub(in crate::commands) fn lease_in_seconds(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    lease_in(call, TimeUnit::Seconds)
-}
-
-/// `DM.PLOCKLEASE map key token milliseconds`
-pub(in crate::commands) fn lease_in_milliseconds(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    lease_in(call, TimeUnit::Milliseconds)
-}
-
-fn lease_in(call: &mut CommandCall<'_, '_>, unit: TimeUnit) -> CommandResult {
+/// `DM.LOCKLEASE map key token seconds` and `DM.PLOCKLEASE map key token milliseconds`
+pub(in crate::commands) fn lease(call: &mut CommandCall<'_, '_>, unit: TimeUnit) -> CommandResult {
     let key = select_key(call)?;
     let ttl = unit.parse(call.arg(4))?;
     let lock = find_own_lock(call, key)?;

@@ -10,7 +10,7 @@ pub(super) mod entries;
 pub(super) mod locks;
 pub(super) mod maps;
 
-pub(super) use self::arguments::wrong_arity;
+pub(super) use self::arguments::{TimeUnit, wrong_arity};
 pub use self::{
     locks::{is_lock_busy, lock_timeout},
     maps::KeyExpression,

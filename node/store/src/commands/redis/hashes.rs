@@ -10,7 +10,7 @@ use crate::{
         errors,
     },
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
-    resp::{Reply, Shape, integer},
+    resp::{Reply, integer},
 };
 
 fn field<'a>(name: &'a [u8], data: &'a [u8]) -> Element<'a> {
@@ -89,21 +89,6 @@ pub(super) fn values_of(call: &mut CommandCall<'_, '_>, names: &[&[u8]]) -> Resu
         values.push(value);
     }
     Ok(values)
-}
-
-/// `HGETALL key`
-pub(crate) fn hgetall(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.reply_all_elements(Kind::Hash, Shape::Fields)
-}
-
-/// `HKEYS key`
-pub(crate) fn hkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.reply_all_elements(Kind::Hash, Shape::Names)
-}
-
-/// `HVALS key`
-pub(crate) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.reply_all_elements(Kind::Hash, Shape::Values)
 }
 
 /// `HSTRLEN key field`

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use num_bigint::BigUint;
+
 /// Redis refuses longer numbers.
 const MAX_TEXT: usize = 5 * 1024;
 /// Decimals that are printed, and ten to that power.
@@ -43,7 +45,7 @@ impl LongDouble {
         let hexadecimal = text.len() > 2 && text[..2].eq_ignore_ascii_case(b"0x");
         let (radix, text) = if hexadecimal { (16, &text[2..]) } else { (10, text) };
         let parsed = Parsed::parse(text, radix)?;
-        let zero = parsed.digits.is_zero();
+        let zero = parsed.digits == BigUint::ZERO;
         let number = if radix == 16 {
             round(parsed.digits, 4 * parsed.point + parsed.exponent, false, negative)
         } else {
@@ -74,7 +76,7 @@ impl LongDouble {
         let low = exact.checked_shr(shift).unwrap_or(0);
         let lost = low.checked_shl(shift).is_none_or(|back| back != exact);
         let sum = if negative == small_negative { high + low } else { high - low - u128::from(lost) };
-        match round(Digits::from(sum), exponent - 63, lost, negative) {
+        match round(sum.into(), exponent - 63, lost, negative) {
             Self::Infinite { .. } => None,
             number @ Self::Finite { .. } => Some(number),
         }
@@ -96,7 +98,7 @@ impl fmt::Display for LongDouble {
             Self::Finite { negative, mantissa, exponent } => (negative, mantissa, exponent),
         };
         let text = if exponent >= 0 {
-            Digits::from(u128::from(mantissa)).shifted(exponent as usize).to_decimal()
+            (BigUint::from(mantissa) << exponent).to_string()
         } else {
             fraction(mantissa, -exponent)
         };
@@ -122,15 +124,16 @@ fn fraction(mantissa: u64, shift: i64) -> String {
 }
 
 /// Rounds `digits` × 2^`exponent` to the format. `more` says that the exact number is slightly larger.
-fn round(mut digits: Digits, mut exponent: i64, more: bool, negative: bool) -> LongDouble {
+fn round(mut digits: BigUint, mut exponent: i64, more: bool, negative: bool) -> LongDouble {
     let mut sticky = more;
     let surplus = digits.bits() as i64 - 66;
     if surplus > 0 {
-        sticky |= digits.shift_right(surplus as usize);
+        sticky |= digits.trailing_zeros() < Some(surplus as u64);
+        digits >>= surplus;
         exponent += surplus;
     }
     // Now there are at most 66 bits: two more than the format has, and `sticky` for all that were below.
-    let mut value = digits.low_128();
+    let mut value = u128::try_from(digits).unwrap_or_default();
     if value == 0 {
         return LongDouble::Finite { negative, mantissa: 0, exponent: 0 };
     }
@@ -158,7 +161,7 @@ fn round(mut digits: Digits, mut exponent: i64, more: bool, negative: bool) -> L
 /// A parsed number before it is rounded: `digits` × 10^(`point` + `exponent`), or powers of two in hexadecimal
 /// notation.
 struct Parsed {
-    digits: Digits,
+    digits: BigUint,
     /// Minus the number of digits behind the point.
     point: i64,
     exponent: i64,
@@ -166,7 +169,7 @@ struct Parsed {
 
 impl Parsed {
     fn parse(text: &[u8], radix: u32) -> Option<Self> {
-        let mut digits = Digits::from(0);
+        let mut digits = BigUint::ZERO;
         let mut point = 0;
         let mut seen = false;
         let mut after_point = false;
@@ -174,7 +177,7 @@ impl Parsed {
         while let [byte, after @ ..] = rest {
             match char::from(*byte).to_digit(radix) {
                 Some(digit) => {
-                    digits.multiply_add(radix, digit);
+                    digits = digits * radix + digit;
                     seen = true;
                     point -= i64::from(after_point);
                 }
@@ -193,31 +196,24 @@ impl Parsed {
         Some(Self { digits, point, exponent })
     }
 
-    fn decimal(mut self, negative: bool) -> LongDouble {
+    fn decimal(self, negative: bool) -> LongDouble {
         let power = self.point + self.exponent;
         let below_ten_to = self.digits.bits() as i64 / 3 + 1 + power;
-        if self.digits.is_zero() || below_ten_to < -4_960 {
+        if self.digits == BigUint::ZERO || below_ten_to < -4_960 {
             return LongDouble::Finite { negative, mantissa: 0, exponent: 0 };
         }
         if power > 5_000 {
             return LongDouble::Infinite { negative };
         }
+        let scale = BigUint::from(10_u8).pow(power.unsigned_abs() as u32);
         if power >= 0 {
-            powers_of_ten(power).for_each(|ten| self.digits.multiply_add(ten, 0));
-            return round(self.digits, 0, false, negative);
+            return round(self.digits * scale, 0, false, negative);
         }
         // Shifted far enough that the quotient has more bits than the format.
-        let shift = 70 + 4 * power.unsigned_abs() as usize;
-        let mut quotient = self.digits.shifted(shift);
-        let lost = powers_of_ten(-power).filter(|ten| quotient.divide(*ten) != 0).count() > 0;
-        round(quotient, -(shift as i64), lost, negative)
+        let shift = 70 - 4 * power;
+        let shifted = self.digits << shift;
+        round(&shifted / &scale, -shift, shifted % scale != BigUint::ZERO, negative)
     }
-}
-
-/// Factors whose product is ten to the `power`.
-fn powers_of_ten(power: i64) -> impl Iterator<Item = u32> {
-    let large = std::iter::repeat_n(1_000_000_000, power as usize / 9);
-    large.chain(std::iter::repeat_n(10, power as usize % 9))
 }
 
 fn exponent(text: &[u8]) -> Option<i64> {
@@ -231,102 +227,6 @@ fn exponent(text: &[u8]) -> Option<i64> {
     }
     // Beyond the format's range the exact exponent doesn't matter.
     Some(sign * digits.iter().fold(0, |n: i64, digit| (n * 10 + i64::from(digit - b'0')).min(1_000_000)))
-}
-
-/// An unsigned integer of any size: the lowest 32 bits first, without trailing zeros.
-#[derive(Clone, Debug)]
-struct Digits(Vec<u32>);
-
-impl From<u128> for Digits {
-    fn from(n: u128) -> Self {
-        let mut digits = Self((0..4).map(|i| (n >> (32 * i)) as u32).collect());
-        digits.trim();
-        digits
-    }
-}
-
-impl Digits {
-    fn trim(&mut self) {
-        while self.0.last() == Some(&0) {
-            self.0.pop();
-        }
-    }
-
-    fn is_zero(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn bits(&self) -> usize {
-        self.0.last().map_or(0, |last| self.0.len() * 32 - last.leading_zeros() as usize)
-    }
-
-    fn low_128(&self) -> u128 {
-        self.0.iter().take(4).rev().fold(0, |n, word| n << 32 | u128::from(*word))
-    }
-
-    fn multiply_add(&mut self, by: u32, add: u32) {
-        let mut carry = u64::from(add);
-        for word in &mut self.0 {
-            let product = u64::from(*word) * u64::from(by) + carry;
-            *word = product as u32;
-            carry = product >> 32;
-        }
-        if carry > 0 {
-            self.0.push(carry as u32);
-        }
-    }
-
-    /// Divides and returns the remainder.
-    fn divide(&mut self, by: u32) -> u32 {
-        let mut rest = 0;
-        for word in self.0.iter_mut().rev() {
-            let part = rest << 32 | u64::from(*word);
-            *word = (part / u64::from(by)) as u32;
-            rest = part % u64::from(by);
-        }
-        self.trim();
-        rest as u32
-    }
-
-    fn shifted(&self, bits: usize) -> Self {
-        let mut shifted = vec![0; bits / 32];
-        let mut carry = 0;
-        for word in &self.0 {
-            let wide = u64::from(*word) << (bits % 32) | carry;
-            shifted.push(wide as u32);
-            carry = wide >> 32;
-        }
-        shifted.push(carry as u32);
-        let mut shifted = Self(shifted);
-        shifted.trim();
-        shifted
-    }
-
-    /// Drops low bits and returns whether any of them was set.
-    fn shift_right(&mut self, bits: usize) -> bool {
-        let words = (bits / 32).min(self.0.len());
-        let mut lost = self.0.drain(..words).any(|word| word != 0);
-        let bits = bits % 32;
-        if let Some(first) = self.0.first() {
-            lost |= first & ((1_u32 << bits) - 1) != 0;
-        }
-        for i in 0..self.0.len() {
-            let above = u64::from(self.0.get(i + 1).copied().unwrap_or(0)) << 32;
-            self.0[i] = ((above | u64::from(self.0[i])) >> bits) as u32;
-        }
-        self.trim();
-        lost
-    }
-
-    fn to_decimal(&self) -> String {
-        let mut rest = self.clone();
-        let mut groups = Vec::new();
-        while !rest.is_zero() {
-            groups.push(rest.divide(1_000_000_000));
-        }
-        let first = groups.pop().unwrap_or(0).to_string();
-        std::iter::once(first).chain(groups.iter().rev().map(|group| format!("{group:09}"))).collect()
-    }
 }
 
 #[cfg(test)]

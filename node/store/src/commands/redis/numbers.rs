@@ -11,16 +11,6 @@ use crate::{
     resp::{Reply, integer},
 };
 
-/// `INCR key`
-pub(crate) fn incr(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    add(call, 1)
-}
-
-/// `DECR key`
-pub(crate) fn decr(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    add(call, -1)
-}
-
 /// `INCRBY key increment`
 pub(crate) fn incrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = call.integer(2)?;
@@ -33,7 +23,8 @@ pub(crate) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     add(call, by)
 }
 
-fn add(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
+/// `INCR key` and `DECR key`
+pub(crate) fn add(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
     let key = call.arg(1);
     let old = call.lookup_write(key);
     let text = old.as_ref().map(StoredValue::string).transpose()?;

@@ -11,7 +11,7 @@ use crate::{
         errors,
     },
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
-    resp::{Reply, Shape, integer},
+    resp::{Reply, integer},
 };
 
 /// Bytes of members that one command hashes or compares, at most.
@@ -34,11 +34,6 @@ pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.edit(key, Kind::Set, state, edits)?;
     }
     Ok(Reply::Integer(added.len() as i64))
-}
-
-/// `SMEMBERS key`
-pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.reply_all_elements(Kind::Set, Shape::Members)
 }
 
 /// `SMISMEMBER key member [member ...]`

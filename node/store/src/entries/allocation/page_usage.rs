@@ -149,17 +149,18 @@ impl PageUsage {
             Arc::as_ptr(shared).addr()
         });
     }
-
-    /// Returns a second pass that moves the blocks of all counted pages.
-    #[cfg(test)]
-    pub(crate) fn select_all(self) -> Self {
-        Self { pass: Pass::Move, ..self }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl PageUsage {
+        /// Returns a second pass that moves the blocks of all counted pages.
+        pub(crate) fn select_all(self) -> Self {
+            Self { pass: Pass::Move, ..self }
+        }
+    }
 
     const PAGE: usize = 64 << 10;
     const BLOCK: usize = 1 << 10;

@@ -53,11 +53,13 @@ const MIN_REBUILT: usize = 100;
 const FIXED_BYTES: usize = 192;
 
 /// The type of a collection. The discriminants are part of the snapshot and wire formats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 #[repr(u8)]
 pub enum Kind {
     Hash = 1,
     Set = 2,
+    #[strum(serialize = "zset")]
     SortedSet = 3,
     List = 4,
 }
@@ -69,12 +71,7 @@ impl Kind {
 
     /// As `TYPE` names it.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Hash => "hash",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::List => "list",
-        }
+        self.into()
     }
 
     /// Whether an element that comes from a client has the parts that the table at the top of this module shows.

@@ -152,17 +152,6 @@ impl<'a> Entry<'a> {
         self.entry.value_at(&self.header)
     }
 
-    /// Returns an owned value, or `None` for a collection. A short string is copied, a long one is shared, and a
-    /// compressed one is expanded.
-    pub fn to_bytes(&self) -> Option<Bytes> {
-        match self.value() {
-            Value::Embedded(value) => Some(Bytes::copy_from_slice(value)),
-            Value::Shared(value) => Some(value.clone()),
-            Value::Compressed(value) => value.expand().map(Bytes::from),
-            Value::Collection(_) => None,
-        }
-    }
-
     /// The value, if it is a string that is not compressed, as those of hidden maps never are.
     pub fn plain_string(&self) -> Option<&'a [u8]> {
         match self.value() {

@@ -63,9 +63,6 @@ const REGRET_MEMORY: u32 = 64;
 /// A partition's eviction weight is at least 1/16 of its weight without regret, so that it keeps evicting and notices
 /// when evicted keys stop returning.
 const LEAST_WEIGHT: u32 = 16;
-/// Bytes that ghosts take for each bucket, with the spare capacity for more buckets.
-#[cfg(test)]
-pub(super) const BUCKET_BYTES: usize = size_of::<Ghosts>() + size_of::<Ghosts>() / 16;
 /// Bits for an index in a bucket.
 const INDEX_BITS: u32 = 32;
 
@@ -191,12 +188,6 @@ impl Evictions {
             self.resize(buckets);
         }
         &mut self.ghosts[bucket]
-    }
-
-    /// Bytes that the ghosts have allocated.
-    #[cfg(test)]
-    pub(super) fn memory(&self) -> usize {
-        self.ghosts.capacity() * size_of::<Ghosts>()
     }
 
     /// Returns the relative share of evictions for a partition of `bytes`. Among partitions of equal size, those whose
@@ -377,6 +368,16 @@ fn next_random(state: &mut u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Evictions {
+        /// Bytes that ghosts take for each bucket, with the spare capacity for more buckets.
+        pub(in crate::entries) const BUCKET_BYTES: usize = size_of::<Ghosts>() + size_of::<Ghosts>() / 16;
+
+        /// Bytes that the ghosts have allocated.
+        pub(in crate::entries) fn memory(&self) -> usize {
+            self.ghosts.capacity() * size_of::<Ghosts>()
+        }
+    }
 
     #[test]
     fn a_ghost_returns_once_with_its_uses_and_at_first_with_one_more() {

@@ -18,7 +18,7 @@ use smallvec::{SmallVec, smallvec};
 use self::retired_tags::RetiredTags;
 use super::{
     Change, Entry, INVALIDATED_TAGS, Tags,
-    map_names::{is_numbered, is_refills},
+    map_names::{Database, is_refills},
     tags,
 };
 use crate::{clock::Millis, version::Version};
@@ -259,7 +259,7 @@ impl Invalidations {
 
     /// Returns the invalidations of a key's prefixes.
     pub(super) fn of(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = &Invalidation> {
-        let is_about = !self.is_empty() && (self.map == map || is_refills(map) || is_numbered(map));
+        let is_about = !self.is_empty() && (self.map == map || is_refills(map) || Database::reserves(map));
         let lengths = if is_about { self.lengths.range(..=key.len()) } else { self.lengths.range(0..0) };
         lengths.filter_map(|(length, _)| self.by_name.get(&key[..*length]))
     }
