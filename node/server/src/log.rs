@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use tracing_subscriber::{EnvFilter, reload};
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
 /// Format of the lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -19,7 +19,7 @@ pub enum Format {
 pub struct LogFilter {
     /// As in the settings file.
     current: String,
-    replace: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>,
+    handle: reload::Handle<EnvFilter, Registry>,
 }
 
 impl LogFilter {
@@ -31,7 +31,7 @@ impl LogFilter {
         filter.clone_into(&mut self.current);
         let replaced = EnvFilter::try_new(filter)
             .map_err(|error| error.to_string())
-            .and_then(|parsed| (self.replace)(parsed).map_err(|error| error.to_string()));
+            .and_then(|parsed| self.handle.reload(parsed).map_err(|error| error.to_string()));
         match replaced {
             Ok(()) => tracing::info!(filter, "changed the log filter"),
             Err(error) => {
@@ -54,23 +54,14 @@ pub fn start(filter: &str, format: Format) -> LogFilter {
         Format::Text => true,
         Format::Json => false,
     };
-    let log = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(std::io::stderr).with_ansi(terminal);
+    let (reloadable, handle) = reload::Layer::new(parsed);
     // The log may be on a full disk. Reporting that error on stderr would fail too, and end the thread.
-    let log = log.log_internal_errors(false);
+    let log = fmt::layer().with_writer(std::io::stderr).with_ansi(terminal).log_internal_errors(false);
+    let log = if text { log.boxed() } else { log.json().flatten_event(true).boxed() };
     // `try_init` fails when a program that embeds the node has started its own log, which stays.
-    let replace: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = if text {
-        let log = log.with_filter_reloading();
-        let handle = log.reload_handle();
-        let _ = log.try_init();
-        Box::new(move |filter| handle.reload(filter))
-    } else {
-        let log = log.json().flatten_event(true).with_filter_reloading();
-        let handle = log.reload_handle();
-        let _ = log.try_init();
-        Box::new(move |filter| handle.reload(filter))
-    };
+    let _ = Registry::default().with(reloadable).with(log).try_init();
     if let Some(error) = invalid {
         tracing::warn!(%error, filter, "the setting 'log' is not a valid filter; using 'info'");
     }
-    LogFilter { current: filter.to_owned(), replace }
+    LogFilter { current: filter.to_owned(), handle }
 }

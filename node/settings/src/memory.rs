@@ -7,7 +7,7 @@ const MIB: usize = 1 << 20;
 /// By default the headroom is [`HEADROOM`], but within these percentages of the limit. So it is 30 % up to 1 GiB, and
 /// 15 % from 2 GiB on.
 const HEADROOM_PERCENT: (u64, u64) = (15, 30);
-/// What a node needs for a few values of the maximum size on their way, whatever its budget.
+/// Memory for a few values of the maximum size on their way, whatever the node's budget.
 const HEADROOM: u64 = (1 << 30) / 100 * HEADROOM_PERCENT.1;
 /// Minimum headroom, unless that leaves entries less than a third of the limit.
 const MIN_HEADROOM: u64 = 96 << 20;

@@ -80,7 +80,7 @@ impl<'de> Deserialize<'de> for MemberQuorum {
     }
 }
 
-/// What reads are guaranteed to return; `docs/guarantees.md` has the details.
+/// The guarantee for reads; `docs/guarantees.md` has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Consistency {

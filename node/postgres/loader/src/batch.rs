@@ -188,7 +188,7 @@ fn resolve_from_cache(shared: &Shared, pending: PendingKey, reply: Result<Loader
         Err(error) => Err(error),
         Ok(_) if pending.is_only_compared() => return None,
         Ok(_) => {
-            shared.counters.waits.add(usize::from(!pending.has_waited()));
+            shared.counters.totals.lock().waits += u64::from(!pending.has_waited());
             return Some(pending.backed_off());
         }
     };

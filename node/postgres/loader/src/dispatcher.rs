@@ -259,7 +259,7 @@ impl Dispatcher {
         }
         table.failure = failure;
         if table.failure.is_some() {
-            self.shared.counters.failed_queries.add(1);
+            self.shared.counters.totals.lock().failed_queries += 1;
             table.statement = None;
             table.next_probe = Some(now + PROBE_INTERVAL);
             table.queue.take_all().into_iter().for_each(|pending| pending.resolve(&Err(errors::query_failed())));
@@ -278,6 +278,6 @@ impl Dispatcher {
         let failure = |table: &TableLoads| {
             Some(Failure { template: table.rows.key.to_string(), message: table.failure.clone()? })
         };
-        *self.shared.counters.failures.lock() = self.tables.iter().filter_map(failure).collect();
+        self.shared.counters.totals.lock().failures = self.tables.iter().filter_map(failure).collect();
     }
 }

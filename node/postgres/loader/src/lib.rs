@@ -157,7 +157,7 @@ impl Loader {
 
     async fn receive(&self, receiver: oneshot::Receiver<LoadOutcome>, deadline: Instant) -> LoadOutcome {
         timeout_at(deadline, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
-            self.shared.counters.timeouts.add(1);
+            self.shared.counters.totals.lock().timeouts += 1;
             Err(errors::timed_out())
         })
     }
@@ -168,7 +168,7 @@ impl Loader {
         match cache.peek(key).await.ok()? {
             LoaderReply::Fresh(row) => Some(cache.charge_row(row).map(Some)),
             LoaderReply::Stale(row) => {
-                self.shared.counters.stale_rows.add(1);
+                self.shared.counters.totals.lock().stale_rows += 1;
                 Some(cache.charge_row(row).map(Some))
             }
             LoaderReply::NoRow => Some(Ok(None)),

@@ -1,9 +1,6 @@
 //! The loader's statistics for the status and metrics.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
 use mizuya_limits::{AdaptiveTimeout, Pool};
 use parking_lot::Mutex;
@@ -48,42 +45,22 @@ pub struct Failure {
 }
 
 #[derive(Default)]
-pub(crate) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(crate) fn add(&self, count: usize) {
-        self.0.fetch_add(count as u64, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-#[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) connections: Pool,
     pub(crate) waiting_keys: Pool,
-    pub(crate) failed_queries: Counter,
-    pub(crate) waits: Counter,
-    pub(crate) timeouts: Counter,
-    pub(crate) stale_rows: Counter,
-    pub(crate) warmed_keys: Counter,
-    pub(crate) failures: Mutex<Vec<Failure>>,
-    queries: Counter,
-    queried_keys: Counter,
-    query_micros: Counter,
+    /// The other statistics. [`Counters::read`] adds the connections and the waiting keys.
+    pub(crate) totals: Mutex<Statistics>,
     slow_query: Mutex<SlowQuery>,
 }
 
 impl Counters {
     /// Counts a query that has succeeded.
     pub(crate) fn count_query(&self, keys: usize, took: Duration) {
-        let micros = took.as_micros() as u64;
-        self.queries.add(1);
-        self.queried_keys.add(keys);
-        self.query_micros.add(micros as usize);
         self.slow_query.lock().0.record(took);
+        let mut totals = self.totals.lock();
+        totals.queries += 1;
+        totals.queried_keys += keys as u64;
+        totals.query_time += took;
     }
 
     pub(crate) fn slow_query_time(&self) -> Duration {
@@ -95,15 +72,7 @@ impl Counters {
             open_connections: self.connections.reserved(),
             max_connections,
             waiting_keys: self.waiting_keys.reserved(),
-            queries: self.queries.get(),
-            queried_keys: self.queried_keys.get(),
-            query_time: Duration::from_micros(self.query_micros.get()),
-            failed_queries: self.failed_queries.get(),
-            waits: self.waits.get(),
-            timeouts: self.timeouts.get(),
-            stale_rows: self.stale_rows.get(),
-            warmed_keys: self.warmed_keys.get(),
-            failures: self.failures.lock().clone(),
+            ..self.totals.lock().clone()
         }
     }
 }

@@ -133,7 +133,7 @@ impl OtherCache {
             if has_failed {
                 sleep(PAUSE_AFTER_ERROR).await;
             } else {
-                shared.counters.warmed_keys.add(keys.len());
+                shared.counters.totals.lock().warmed_keys += keys.len() as u64;
             }
         }
     }

@@ -114,6 +114,7 @@ impl Link {
 }
 
 /// The links to all peers, and when each was last heard over UDP.
+#[derive(Default)]
 pub struct Links {
     by_peer: RwLock<BTreeMap<MemberName, Arc<Link>>>,
     heard_over_udp: RwLock<BTreeMap<MemberName, Millis>>,
@@ -127,13 +128,7 @@ pub struct Links {
 
 impl Links {
     pub(super) fn new(started: Millis) -> Self {
-        Self {
-            by_peer: RwLock::default(),
-            heard_over_udp: RwLock::default(),
-            addresses: RwLock::default(),
-            peers_changed: Notify::new(),
-            started,
-        }
+        Self { started, ..Self::default() }
     }
 
     /// Returns the link to a peer, or `None` if this member keeps no stream to it.

@@ -22,7 +22,7 @@ pub(crate) struct Connections {
     refused: AtomicU64,
 }
 
-/// What to do with a new connection.
+/// The decision about a new connection.
 pub(super) enum ConnectionPermit {
     Serve(OwnedSemaphorePermit),
     Refuse(OwnedSemaphorePermit),

@@ -5,6 +5,7 @@ use std::{
     net::SocketAddr,
     num::NonZeroUsize,
     path::{Path, PathBuf},
+    str::FromStr,
     time::Duration,
 };
 
@@ -66,7 +67,7 @@ pub enum Command {
     },
 }
 
-/// What `forget` needs to reach a running member.
+/// The arguments with which `forget` reaches a running member.
 #[derive(Debug, Args)]
 pub struct Forget {
     /// The member to remove, as in `name` and `peers`
@@ -104,7 +105,7 @@ pub struct Run {
     #[arg(long, env = "MIZUYA_MACHINE", default_value = "")]
     pub machine: String,
     /// single (one node), ha (a replicated cluster) or disabled (stores nothing)
-    #[arg(long, value_parser = mode)]
+    #[arg(long, value_parser = one_of::<Mode>("single, ha or disabled"))]
     pub mode: Option<Mode>,
     /// Name of the cluster
     #[arg(long)]
@@ -126,7 +127,7 @@ pub struct Run {
     #[arg(long = "peer", value_name = "HOST:PORT")]
     pub peers: Vec<String>,
     /// Network distance between members, which selects the failure detector's timeouts: local, lan or wan
-    #[arg(long, value_parser = environment)]
+    #[arg(long, value_parser = one_of::<Environment>("local, lan or wan"))]
     pub environment: Option<Environment>,
     /// Name of the map that Redis commands use
     #[arg(long, value_name = "MAP")]
@@ -138,7 +139,7 @@ pub struct Run {
     #[arg(long, value_name = "N")]
     pub read_quorum: Option<u32>,
     /// Which copies answer reads: primary, or nearest
-    #[arg(long, value_name = "COPY", value_parser = read_from)]
+    #[arg(long, value_name = "COPY", value_parser = one_of::<ReadFrom>("primary or nearest"))]
     pub read_from: Option<ReadFrom>,
     /// Copies that must have a write before it is acknowledged
     #[arg(long, value_name = "N")]
@@ -162,7 +163,7 @@ pub struct Run {
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub max_memory: Option<u64>,
     /// Eviction policy: auto, lru, lfu or volatile-lru
-    #[arg(long, value_name = "HOW", value_parser = eviction)]
+    #[arg(long, value_name = "HOW", value_parser = one_of::<Eviction>("auto, lru, lfu or volatile-lru"))]
     pub eviction: Option<Eviction>,
     /// Folder on a persistent volume, for the topology and snapshots
     #[arg(long, value_name = "DIR")]
@@ -270,20 +271,9 @@ impl Run {
     }
 }
 
-fn mode(text: &str) -> Result<Mode, String> {
-    text.parse().map_err(|_| "expected single, ha or disabled".to_owned())
-}
-
-fn environment(text: &str) -> Result<Environment, String> {
-    text.parse().map_err(|_| "expected local, lan or wan".to_owned())
-}
-
-fn read_from(text: &str) -> Result<ReadFrom, String> {
-    text.parse().map_err(|_| "expected primary or nearest".to_owned())
-}
-
-fn eviction(text: &str) -> Result<Eviction, String> {
-    text.parse().map_err(|_| "expected auto, lru, lfu or volatile-lru".to_owned())
+/// Parses one of the `names` of a setting's values.
+fn one_of<T: FromStr>(names: &'static str) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| text.parse().map_err(|_| format!("expected {names}"))
 }
 
 fn member_quorum(text: &str) -> Result<MemberQuorum, String> {

@@ -1,4 +1,4 @@
-//! What the program does with its arguments, and its exit code.
+//! The program's subcommands and its exit code.
 
 use std::{num::NonZeroUsize, path::Path, process::ExitCode};
 

@@ -46,7 +46,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long tasks may take to end before they are aborted.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node is started with, other than its sockets.
+/// The options of a node's start, other than its sockets.
 #[derive(Default)]
 pub struct StartOptions {
     /// The validated settings, with flags applied.

@@ -24,7 +24,7 @@ const SYNC_AFTER_BYTES: usize = 32 << 20;
 /// Upper bound on a file's header and encryption overhead, in addition to 0.1 % of its sections.
 const BYTES_BESIDE_SECTIONS: u64 = 64 << 10;
 
-/// What [`read`] found in a folder.
+/// The outcome of a [`read`] of a folder.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,

@@ -1,4 +1,4 @@
-//! What a client passes before it has a session: TLS and protected mode.
+//! The checks that a client passes before it has a session: TLS and protected mode.
 //!
 //! Users, passwords and the port's certificate are read from directories, because Kubernetes mounts Secrets that way
 //! and updates them while the node runs. [`reload`] detects changes.
