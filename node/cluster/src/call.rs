@@ -1,8 +1,11 @@
 //! The state that all calls into the node share, and the context of one call.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use mizuya_store::{
@@ -46,6 +49,7 @@ impl Shared {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let partitions = &self.partitions;
         let counters = &self.counters;
+        let usage = *counters.usage.lock();
         let (compared_values, differing_values) = partitions.protection.samples.counts();
         let mut totals = Totals {
             compared_values,
@@ -53,17 +57,17 @@ impl Shared {
             bytes: partitions.bytes(),
             max_bytes: partitions.max_bytes(),
             budget_bytes: partitions.budget(),
-            evictions: partitions.eviction.evictions(),
-            protected_evictions: partitions.eviction.protected_evictions(),
-            evicted_lists: partitions.eviction.evicted_lists(),
+            evictions: load(&partitions.eviction.evictions),
+            protected_evictions: load(&partitions.eviction.protected_evictions),
+            evicted_lists: load(&partitions.eviction.evicted_lists),
             pinned_bytes: partitions.pinned_bytes(),
             expirations: partitions.expirations(),
-            connections: load(&counters.connections),
+            connections: usage.connections,
             lost_partitions: load(&counters.lost_partitions),
             diverged_copies: load(&counters.diverged_copies),
-            rejected_callers: load(&counters.rejected_callers),
-            cpu_ms: load(&counters.cpu_ms),
-            oversized_values: load(&counters.oversized_values),
+            rejected_callers: usage.rejected_callers,
+            cpu_ms: usage.cpu_time.as_millis() as u64,
+            oversized_values: usage.oversized_values,
             replication_lag_ms: load(&counters.replication_lag_ms),
             fills: partitions.protection.fills.begun(),
             hits: load(&counters.near_cache_hits),
@@ -136,10 +140,7 @@ impl Shared {
 /// Node-wide counters and gauges. Counters start with the process. The server sets the first four fields.
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) connections: AtomicU64,
-    pub(crate) rejected_callers: AtomicU64,
-    pub(crate) cpu_ms: AtomicU64,
-    pub(crate) oversized_values: AtomicU64,
+    pub(crate) usage: Mutex<ProcessUsage>,
     /// The longest wait of an unacknowledged write, as of the last tick.
     pub(crate) replication_lag_ms: AtomicU64,
     pub(crate) lost_partitions: AtomicU64,
@@ -221,4 +222,17 @@ impl<'a> CallContext<'a> {
     pub(crate) fn reply_all(&mut self, due: Vec<ReadyReply>) {
         self.shared.outboxes.reply_all(due, self.effects);
     }
+}
+
+/// Counters of the process that runs a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessUsage {
+    /// Open connections of clients.
+    pub connections: u64,
+    /// Connections to the peer port that had no certificate of this cluster.
+    pub rejected_callers: u64,
+    /// CPU time of all threads, in user and kernel mode.
+    pub cpu_time: Duration,
+    /// Commands that were refused because a value was too large.
+    pub oversized_values: u64,
 }

@@ -98,6 +98,7 @@ use crate::{
 };
 pub use crate::{
     budget::headroom::{Headroom, Shedding},
+    call::ProcessUsage,
     config::NearCacheConfig,
     control::{
         departure::{LeaveLimits, LeaveProgress},
@@ -105,7 +106,7 @@ pub use crate::{
     },
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
-    reports::status::{ClientConnections, MemberConnections, ProcessUsage},
+    reports::status::{ClientConnections, MemberConnections},
     requests::{
         BatchContext, LATE_AFTER, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
         execute::{local_reads::ListPart, scripts::LocalScript},

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use mizuya_store::{clock::Clock, compression::Dictionary};
 
-use super::{receiving, sending};
+use super::receiving;
 use crate::{
     Node,
     call::CallContext,
@@ -40,7 +40,7 @@ impl PeersApi<'_> {
     /// Reports that a peer's data stream to this member began, or that its newest one ended. Replies on an earlier
     /// stream will not arrive.
     pub fn replies_lost(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
-        self.node.shared.outboxes.outbox(peer).return_stream_down();
+        self.node.shared.outboxes.outbox(peer).set_return_stream(false);
         self.node.events().incoming_stream_ended(peer, effects);
         if !mutant!("lost_replies_are_not_noticed") {
             self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
@@ -49,17 +49,7 @@ impl PeersApi<'_> {
 
     /// Reports, after [`Self::replies_lost`], that the peer has another data stream, so later replies will arrive.
     pub fn replies_resumed(self, peer: &MemberName) {
-        self.node.shared.outboxes.outbox(peer).return_stream_up();
-    }
-
-    /// Takes about `max_bytes` of messages for a peer. The result is empty if there is nothing to send.
-    pub fn take_messages(self, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
-        sending::take_messages(&self.node.shared, peer, max_bytes, clock)
-    }
-
-    /// Takes the heartbeats, leases and votes for a peer, which have their own stream (rule T13, heartbeats first).
-    pub fn take_control_messages(self, peer: &MemberName) -> Vec<Message> {
-        sending::take_control_messages(&self.node.shared, peer)
+        self.node.shared.outboxes.outbox(peer).set_return_stream(true);
     }
 
     /// Adds to the woken peers those whose streams carry their messages (rule T15, relays).
@@ -203,7 +193,7 @@ impl PeersApi<'_> {
             control => {
                 // Only the data stream brings answers to forwarded commands.
                 if control.lane() == Lane::Data && path == Path::Direct {
-                    self.node.shared.outboxes.outbox(from).return_stream_up();
+                    self.node.shared.outboxes.outbox(from).set_return_stream(true);
                 }
                 self.node.control.lock().receive(sender, control, path, cx);
                 // A request that waited for a topology need not wait for the next tick too.

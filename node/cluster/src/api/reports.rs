@@ -11,10 +11,10 @@ use mizuya_store::{
 use mizuya_wire::admin;
 
 use crate::{
-    Node, Standing,
+    Node, ProcessUsage, Standing,
     reports::{
         problems,
-        status::{self, Backlog, ClientConnections, ProcessUsage},
+        status::{self, Backlog, ClientConnections},
     },
 };
 
@@ -27,11 +27,7 @@ pub struct ReportsApi<'a> {
 impl ReportsApi<'_> {
     /// Records the counters of the process, which heartbeats then carry.
     pub fn set_usage(self, usage: ProcessUsage) {
-        let counters = &self.node.shared.counters;
-        counters.connections.store(usage.connections, Ordering::Relaxed);
-        counters.rejected_callers.store(usage.rejected_callers, Ordering::Relaxed);
-        counters.cpu_ms.store(usage.cpu_time.as_millis() as u64, Ordering::Relaxed);
-        counters.oversized_values.store(usage.oversized_values, Ordering::Relaxed);
+        *self.node.shared.counters.usage.lock() = usage;
     }
 
     /// Returns this member's counters, as its heartbeats carry them.

@@ -19,7 +19,7 @@ use crate::{
         BatchContext, RoutedCommand,
         execute::{
             local_reads::{ListPart, try_local_mget, try_local_read},
-            scripts::LocalScript,
+            scripts::{LocalScript, try_local_script},
         },
         gather::Gather,
     },
@@ -60,7 +60,7 @@ impl RequestsApi<'_> {
         permissions: Option<&[u8]>,
         effects: &mut Effects,
     ) -> LocalScript {
-        self.node.requests.try_local_script(batch, request_id, routed, permissions, &self.node.shared, effects)
+        try_local_script(&self.node.requests.queues, batch, request_id, routed, permissions, &self.node.shared, effects)
     }
 
     /// Writes the values of a `GET` or `MGET` of one partition to `writer`. Returns false, and writes nothing, if the

@@ -3,6 +3,7 @@
 
 use mizuya_store::clock::Clock;
 
+use super::PeersApi;
 use crate::{
     call::Shared,
     membership::member::MemberName,
@@ -11,24 +12,30 @@ use crate::{
     replica::{FrameLimit, Outgoing},
 };
 
-/// Takes the control messages for a peer, and for the peers to which it relays.
-pub(crate) fn take_control_messages(shared: &Shared, peer: &MemberName) -> Vec<Message> {
-    let mut messages = shared.outboxes.outbox(peer).take_control(Path::Direct);
-    for to in shared.outboxes.behind(peer) {
-        messages.extend(wrap(shared, &to, shared.outboxes.outbox(&to).take_control(Path::Relayed)));
+impl PeersApi<'_> {
+    /// Takes the heartbeats, leases and votes for a peer and for the peers to which it relays. They have their own
+    /// stream (rule T13, heartbeats first).
+    pub fn take_control_messages(self, peer: &MemberName) -> Vec<Message> {
+        let shared = &self.node.shared;
+        let mut messages = shared.outboxes.outbox(peer).take_control(Path::Direct);
+        for to in shared.outboxes.behind(peer) {
+            messages.extend(wrap(shared, &to, shared.outboxes.outbox(&to).take_control(Path::Relayed)));
+        }
+        messages
     }
-    messages
-}
 
-/// Takes about `max_bytes` of messages for a peer and for the peers to which it relays, in equal shares.
-pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
-    let behind = shared.outboxes.behind(peer);
-    let share = max_bytes.div_ceil(1 + behind.len());
-    let mut messages = take_for(shared, peer, Path::Direct, share, clock);
-    for to in behind {
-        messages.extend(wrap(shared, &to, take_for(shared, &to, Path::Relayed, share, clock)));
+    /// Takes about `max_bytes` of messages for a peer and for the peers to which it relays, in equal shares.
+    /// The result is empty if there is nothing to send.
+    pub fn take_messages(self, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
+        let shared = &self.node.shared;
+        let behind = shared.outboxes.behind(peer);
+        let share = max_bytes.div_ceil(1 + behind.len());
+        let mut messages = take_for(shared, peer, Path::Direct, share, clock);
+        for to in behind {
+            messages.extend(wrap(shared, &to, take_for(shared, &to, Path::Relayed, share, clock)));
+        }
+        messages
     }
-    messages
 }
 
 fn wrap(shared: &Shared, to: &MemberName, messages: Vec<Message>) -> impl Iterator<Item = Message> {

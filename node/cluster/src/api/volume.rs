@@ -51,7 +51,7 @@ impl<'a> VolumeApi<'a> {
     /// Whether the newest topology that this member has accepted is on the volume.
     pub fn topology_is_stored(self) -> bool {
         let control = self.node.control.lock();
-        control.volume.works() && !control.volume.is_behind()
+        control.volume.works && !control.volume.is_behind()
     }
 
     /// Reports an unusable file that an earlier generation left on the volume.

@@ -117,10 +117,13 @@ pub(crate) struct EvictionState {
     pub(crate) primaries: Lottery,
     /// The node size at which tickets are dealt again. Evictions lower it by the bytes that they free.
     next_deal: AtomicU64,
-    evictions: AtomicU64,
-    protected_evictions: AtomicU64,
-    evicted_lists: AtomicU64,
-    last_protected_eviction: Mutex<Option<Millis>>,
+    /// Entries that were evicted since the start.
+    pub(crate) evictions: AtomicU64,
+    /// Protected entries that were evicted since the start.
+    pub(crate) protected_evictions: AtomicU64,
+    /// Lists without a TTL that were evicted since the start.
+    pub(crate) evicted_lists: AtomicU64,
+    pub(crate) last_protected_eviction: Mutex<Option<Millis>>,
 }
 
 impl EvictionState {
@@ -188,25 +191,6 @@ impl EvictionState {
             self.protected_evictions.fetch_add(evicted.protected as u64, Ordering::Relaxed);
             *self.last_protected_eviction.lock() = Some(now);
         }
-    }
-
-    /// Entries that were evicted since the start.
-    pub(crate) fn evictions(&self) -> u64 {
-        self.evictions.load(Ordering::Relaxed)
-    }
-
-    /// Protected entries that were evicted since the start.
-    pub(crate) fn protected_evictions(&self) -> u64 {
-        self.protected_evictions.load(Ordering::Relaxed)
-    }
-
-    /// Lists without a TTL that were evicted since the start.
-    pub(crate) fn evicted_lists(&self) -> u64 {
-        self.evicted_lists.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn last_protected_eviction(&self) -> Option<Millis> {
-        *self.last_protected_eviction.lock()
     }
 }
 

@@ -8,12 +8,11 @@ use mizuya_store::{clock::Millis, version::Version};
 use mizuya_wire::Reason;
 
 use crate::{
-    config::SILENCE_LIMIT,
+    config::{Config, SILENCE_LIMIT},
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     protocol::message::{Hello, Refusal},
     topology::{
-        Assignment, Ballot, ClusterId, Copy, LiveSettings, Topology,
-        electorate::MaxVoters,
+        Assignment, Ballot, ClusterId, Copy, Topology,
         next_topology::{Joiner, first_topology},
     },
 };
@@ -104,24 +103,16 @@ const UNKNOWN_HOLDER: MemberId = MemberId(0);
 /// The inputs of the decision to start a cluster.
 #[derive(Debug)]
 pub(crate) struct Bootstrap<'a> {
-    pub(crate) own: &'a Hello,
+    pub(crate) own: Hello,
+    pub(crate) config: &'a Config,
     /// Names of the configured peers, excluding this node.
-    pub(crate) peers: &'a [MemberName],
-    /// The first configured names, which every earlier size of the cluster had too. May include this node.
-    pub(crate) elders: &'a [MemberName],
-    /// The members before a scale-up that is in progress. May include this node.
-    pub(crate) former_members: &'a [MemberName],
+    pub(crate) peers: Vec<MemberName>,
     pub(crate) hellos: &'a BTreeMap<MemberName, ReceivedHello>,
     /// When this node started.
     pub(crate) started: Millis,
-    /// How long to wait for silent configured peers.
-    pub(crate) timeout: Duration,
-    /// How long to wait instead, if only they can show that a final snapshot is current.
+    /// Replaces `bootstrap_timeout` if only the silent peers can show that a final snapshot is current.
     pub(crate) restore_timeout: Duration,
     pub(crate) now: Millis,
-    /// The settings of the new cluster.
-    pub(crate) live: LiveSettings,
-    pub(crate) max_voters: MaxVoters,
 }
 
 impl Bootstrap<'_> {
@@ -141,8 +132,8 @@ impl Bootstrap<'_> {
             return None;
         }
         let missing = self.missing();
-        let founders: Vec<&Hello> = std::iter::once(self.own).chain(everyone).collect();
-        let timeout = self.timeout.max(self.wait_for_holders(&founders));
+        let founders: Vec<&Hello> = std::iter::once(&self.own).chain(everyone).collect();
+        let timeout = self.config.bootstrap_timeout.max(self.wait_for_holders(&founders));
         let is_silent = |name: &&MemberName| {
             let last = self.hellos.get(*name).map_or(self.started, |received| received.at.max(self.started));
             last + timeout <= self.now
@@ -155,7 +146,7 @@ impl Bootstrap<'_> {
     fn wait_for_holders(&self, founders: &[&Hello]) -> Duration {
         let remembers = self.own.saved.topology.as_ref().is_some_and(|topology| topology.members.len() > 1);
         // Before a scale-up, the first node may have been the whole cluster.
-        let lacks_first = self.elders.first().is_some_and(|first| self.missing().contains(&first))
+        let lacks_first = self.config.elders.first().is_some_and(|first| self.missing().contains(&first))
             && !mutant!("added_nodes_do_not_wait_for_the_first");
         let silent = if remembers || lacks_first { SILENCE_LIMIT } else { Duration::ZERO };
         let is_in_doubt = self.remembered(founders).is_some_and(|former| may_be_outdated(&former, founders));
@@ -164,8 +155,8 @@ impl Bootstrap<'_> {
 
     /// Whether the missing nodes may still be serving, as the cluster from before a scale-up.
     pub(crate) fn lacks_former_members(&self) -> bool {
-        let missing = self.missing().into_iter().filter(|name| self.former_members.contains(name)).count();
-        missing > 0 && missing * 2 >= self.former_members.len()
+        let missing = self.missing().into_iter().filter(|name| self.config.former_members.contains(name)).count();
+        missing > 0 && missing * 2 >= self.config.former_members.len()
     }
 
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
@@ -178,9 +169,9 @@ impl Bootstrap<'_> {
         let missing = self.missing();
         let configured = self.peers.len() + 1;
         let present = configured - missing.len();
-        let quorum = self.live.member_quorum.resolve(configured as u32) as usize;
-        let has_elder = self.elders.is_empty()
-            || self.elders.iter().any(|name| !missing.contains(&name))
+        let quorum = self.config.live.member_quorum.resolve(configured as u32) as usize;
+        let has_elder = self.config.elders.is_empty()
+            || self.config.elders.iter().any(|name| !missing.contains(&name))
             || mutant!("added_nodes_start_a_cluster");
         quorum == 1 || (present >= quorum && present * 2 > configured && has_elder)
     }
@@ -205,20 +196,13 @@ impl Bootstrap<'_> {
     /// and V3, how a cluster comes back).
     fn absent(&self, id: MemberId, name: &MemberName) -> Member {
         let unknown =
-            Joiner { generation: Generation(0), zone: String::new(), machine: String::new(), ..joiner(self.own) };
+            Joiner { generation: Generation(0), zone: String::new(), machine: String::new(), ..joiner(&self.own) };
         unknown.member(id, name, MemberState::Down)
     }
 
     /// Builds the first topology. With `former` it continues that cluster: the members are new, and the partitions
     /// still name their last in-sync copies (rule S1, restored snapshots). `wall` is Unix time in seconds.
-    pub(crate) fn topology(
-        &self,
-        founders: &[&Hello],
-        former: Option<&Topology>,
-        cluster: ClusterId,
-        wall: u64,
-        hash_seed: u64,
-    ) -> Topology {
+    pub(crate) fn topology(&self, founders: &[&Hello], former: Option<&Topology>, random: u64, wall: u64) -> Topology {
         let first = former.map_or(1, |former| former.next_member);
         let member = |(number, hello): (usize, &&Hello)| {
             let id = MemberId(number as u32 + first);
@@ -230,10 +214,10 @@ impl Bootstrap<'_> {
         }
         let counter = former.map_or(wall, |former| wall.max(former.ballot.counter + 1));
         let mut topology = Topology {
-            cluster,
+            cluster: ClusterId::new(random, self.own.generation.0),
             ballot: Ballot { counter, proposer: self.own.generation.0 },
-            hash_seed,
-            live: self.live,
+            hash_seed: self.config.hash_seed,
+            live: self.config.live,
             quorum: 1,
             next_member: members.len() as u32 + first,
             members,
@@ -241,7 +225,7 @@ impl Bootstrap<'_> {
             closed: false,
             queued_builds: 0,
         };
-        let Some(former) = former else { return first_topology(topology, self.max_voters) };
+        let Some(former) = former else { return first_topology(topology, self.config.max_voters) };
         topology.cluster = former.cluster.restarted(self.own.generation.0);
         topology.hash_seed = former.hash_seed;
         for member in topology
@@ -254,7 +238,7 @@ impl Bootstrap<'_> {
         if former.live.generation > topology.live.generation {
             topology.live = former.live;
         }
-        topology.elect(self.max_voters);
+        topology.elect(self.config.max_voters);
         let ended = |assignment: &Assignment| Assignment { former_primary: None, ..assignment.clone() };
         topology.partitions = former.partitions.iter().map(ended).collect();
         if may_be_outdated(former, founders) {

@@ -27,18 +27,15 @@ const KEPT_FOR: Duration = Duration::from_secs(2);
 const MAX_KEPT: usize = 65_536;
 
 /// This member's pending requests.
+#[derive(Default)]
 pub(crate) struct OwnRequests {
     changes: Vec<(TopologyChange, Millis)>,
-    /// What this member's primaries report, as of the last tick.
+    /// The reports of this member's primaries, as of the last tick.
     reports: Vec<TopologyChange>,
     next: Millis,
 }
 
 impl OwnRequests {
-    pub(super) fn new(now: Millis) -> Self {
-        Self { changes: Vec::new(), reports: Vec::new(), next: now }
-    }
-
     /// Adds a request, replacing an earlier one with the same subject.
     pub(super) fn add(&mut self, change: TopologyChange, now: Millis) {
         let same_subject = |known: &TopologyChange| match (known, &change) {

@@ -19,18 +19,17 @@ use mizuya_settings::Restore;
 use mizuya_store::{clock::Millis, partition::Partition};
 
 use super::{
-    Sender, bootstrap::Bootstrap, change_requests::ReceivedRequests, handshake::Handshakes, inventory::Inventory,
-    liveness::Liveness, loopback::Loopback, missing::MissingMembers, reachability::Reachability, recovery::Absences,
-    volume::Volume,
+    Sender, change_requests::ReceivedRequests, handshake::Handshakes, inventory::Inventory, liveness::Liveness,
+    loopback::Loopback, missing::MissingMembers, reachability::Reachability, recovery::Absences, volume::Volume,
 };
 use crate::{
     call::CallContext,
     config::Config,
-    effects::{Level, Restart},
+    effects::Restart,
     membership::member::{Member, MemberId, MemberName, MemberState},
-    protocol::message::{Hello, Message},
+    protocol::message::Message,
     topology::{
-        Ballot, ClusterId, Topology,
+        Ballot, Topology,
         difference::Difference,
         memory_map::MemoryMap,
         next_topology::{BaseState, CoordinatorInput, copy_id, next_topology},
@@ -106,12 +105,7 @@ impl LocalState<'_> {
     }
 }
 
-/// A topology that a quorum has accepted. The other members have been told, and this member has yet to apply it.
-pub(super) struct Committed {
-    pub(super) topology: Arc<Topology>,
-    pub(super) handed_over: HandedOver,
-}
-
+#[derive(Default)]
 pub(crate) struct Coordinator {
     proposer: Proposer,
     /// When the current proposal was last sent.
@@ -130,15 +124,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     pub(super) fn new(now: Millis) -> Self {
-        Self {
-            proposer: Proposer::default(),
-            sent: now,
-            highest_seen: 0,
-            left_out_by: None,
-            nothing_to_do: None,
-            last_proposal: None,
-            memory: (Arc::default(), now),
-        }
+        Self { memory: (Arc::default(), now), ..Self::default() }
     }
 
     pub(super) fn proposed_for(&mut self, input: CoordinatorInput, now: Millis) {
@@ -168,12 +154,7 @@ impl Coordinator {
     }
 
     /// Collects everything that the next topology depends on.
-    fn collect_input(
-        &mut self,
-        topology: &Topology,
-        local: &mut LocalState<'_>,
-        cx: &CallContext<'_>,
-    ) -> CoordinatorInput {
+    fn collect_input(&self, topology: &Topology, local: &mut LocalState<'_>, cx: &CallContext<'_>) -> CoordinatorInput {
         let config = &cx.shared.config;
         let now = cx.now();
         local.received_requests.drop_old(now);
@@ -232,14 +213,13 @@ impl Coordinator {
 
     /// Whether another member has become coordinator, or a member that must accept the proposal is down. Always false
     /// while a cluster is starting.
-    fn is_overtaken(&mut self, local: &mut LocalState<'_>, cx: &CallContext<'_>) -> bool {
+    fn is_overtaken(&self, local: &mut LocalState<'_>, cx: &CallContext<'_>) -> bool {
         let Some(committed) = local.voter.committed() else { return false };
         if !local.liveness().is_coordinator(committed, cx) {
             return true;
         }
         let Proposer::Proposing { topology, .. } = &self.proposer else { return false };
-        let topology = topology.clone();
-        let down = self.collect_input(&topology, local, cx).down;
+        let down = self.collect_input(topology, local, cx).down;
         topology.live().any(|member| down.contains(&(member.name.clone(), member.generation)))
     }
 
@@ -276,15 +256,10 @@ impl Coordinator {
             if self.can_wait(&base, &input, cx.now()) {
                 return;
             }
-            let considered = Some((base.ballot, input));
-            if self.nothing_to_do == considered {
-                return;
-            }
-            let nothing_to_do = considered
-                .as_ref()
-                .is_none_or(|(_, input)| next_topology(&base, input, counter, BaseState::Committed).is_none());
-            if nothing_to_do {
-                self.nothing_to_do = considered;
+            let is_known =
+                self.nothing_to_do.as_ref().is_some_and(|(ballot, known)| *ballot == base.ballot && *known == input);
+            if is_known || next_topology(&base, &input, counter, BaseState::Committed).is_none() {
+                self.nothing_to_do = Some((base.ballot, input));
                 return;
             }
         }
@@ -456,7 +431,7 @@ impl Coordinator {
         handed_over: &HandedOver,
         local: &LocalState<'_>,
         cx: &mut CallContext<'_>,
-    ) -> Option<Committed> {
+    ) -> Option<(Arc<Topology>, HandedOver)> {
         self.highest_seen = self.highest_seen.max(promised.counter);
         let Proposer::Proposing { topology, base, .. } = &self.proposer else { return None };
         if topology.ballot != ballot {
@@ -494,43 +469,13 @@ impl Coordinator {
             };
             cx.send(name, message);
         }
-        Some(Committed { topology, handed_over })
+        Some((topology, handed_over))
     }
 
     // ---- the first topology
 
-    /// Starts a cluster if it is this node's turn to do so (rule T4, who may vote). `own` is this node's hello, and
-    /// `started` is when this generation started.
-    pub(super) fn start_cluster(
-        &mut self,
-        own: &Hello,
-        started: Millis,
-        local: &mut LocalState<'_>,
-        cx: &mut CallContext<'_>,
-    ) {
-        let config = &cx.shared.config;
-        let peers = config.other_peers();
-        let bootstrap = Bootstrap {
-            own,
-            peers: &peers,
-            elders: &config.elders,
-            former_members: &config.former_members,
-            restore_timeout: local.missing.policy.restore_timeout,
-            hellos: local.handshakes.hellos(),
-            started,
-            timeout: config.bootstrap_timeout,
-            now: cx.now(),
-            live: config.live,
-            max_voters: config.max_voters,
-        };
-        let Some(founders) = bootstrap.founders() else { return };
-        let cluster = ClusterId::new(cx.random, own.generation.0);
-        let former = bootstrap.remembered(&founders);
-        let topology =
-            bootstrap.topology(&founders, former.as_deref(), cluster, cx.clock.wall / 1000, config.hash_seed);
-        let names: Vec<&str> = topology.members.iter().map(|member| member.name.as_str()).collect();
-        let what = if former.is_some() { "continuing the cluster" } else { "starting a new cluster" };
-        cx.log(Level::Info, format!("{what} with {}", names.join(", ")));
+    /// Proposes the first topology of a cluster.
+    pub(super) fn start_cluster(&mut self, topology: Topology, local: &mut LocalState<'_>, cx: &mut CallContext<'_>) {
         self.proposer = Proposer::propose(None, Arc::new(topology), cx.now());
         self.send_proposal(Attempt::First, local, cx);
     }

@@ -26,7 +26,7 @@ pub(crate) struct Departure {
     down_since: Option<Millis>,
     /// Equals the topology's [`rejoins`](crate::membership::member::Past::rejoins) once this member runs again.
     pub(super) rejoins: u32,
-    /// What changes as long as the handover advances, and when it last changed (rule U5, handover).
+    /// Values that change while the handover advances, and their last change (rule U5, handover).
     last_advance: Option<((u64, u64), Millis)>,
     /// When a member's scripts or transactions last kept the cluster from closing (rule V6, closed clusters).
     pub(super) closing_delayed: Option<Millis>,
@@ -250,7 +250,7 @@ impl Departure {
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
-        let must_wait = volume.works() && topology.is_closing() || is_vote_needed(topology, me);
+        let must_wait = volume.works && topology.is_closing() || is_vote_needed(topology, me);
         // Copies that lack memory are built anyway once the wait for a paused member is over.
         let would_lose_keys = awaits_taker(routing, missing) || has_taker(routing, missing);
         LeaveProgress {

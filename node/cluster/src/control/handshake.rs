@@ -33,6 +33,7 @@ const LATEST_MESSAGE: Duration = Duration::from_secs(10);
 /// Maximum number of nodes in each of the maps below.
 const MAX_NODES: usize = 4096;
 
+#[derive(Default)]
 pub(crate) struct Handshakes {
     hellos: BTreeMap<MemberName, ReceivedHello>,
     refusals: BTreeMap<MemberName, Refused>,
@@ -62,16 +63,6 @@ pub(crate) struct Refused {
 }
 
 impl Handshakes {
-    pub(super) fn new(now: Millis) -> Self {
-        Self {
-            hellos: BTreeMap::new(),
-            refusals: BTreeMap::new(),
-            replaced: BTreeMap::new(),
-            removed: BTreeMap::new(),
-            next_hello: now,
-        }
-    }
-
     /// Returns the newest hello of each node.
     pub(crate) fn hellos(&self) -> &BTreeMap<MemberName, ReceivedHello> {
         &self.hellos

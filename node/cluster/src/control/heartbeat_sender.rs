@@ -16,6 +16,7 @@ use crate::{
 /// Maximum age of the reports that non-voters have of each other.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+#[derive(Default)]
 pub(super) struct HeartbeatSender {
     next_heartbeat: Millis,
     /// When the next heartbeat goes to all members, even in a large cluster, to deliver this member's report.
@@ -23,10 +24,6 @@ pub(super) struct HeartbeatSender {
 }
 
 impl HeartbeatSender {
-    pub(super) fn new(now: Millis) -> Self {
-        Self { next_heartbeat: now, next_report: now }
-    }
-
     /// Makes the next heartbeat due now.
     pub(super) fn hurry(&mut self, now: Millis) {
         self.next_heartbeat = now;
@@ -34,7 +31,7 @@ impl HeartbeatSender {
 
     /// Makes a heartbeat to all members due now.
     pub(super) fn hurry_report(&mut self, now: Millis) {
-        *self = Self::new(now);
+        *self = Self { next_heartbeat: now, next_report: now };
     }
 
     pub(super) fn send_if_due(&mut self, voter: &Voter, reachability: &Reachability, cx: &mut CallContext<'_>) {

@@ -37,7 +37,7 @@ pub(crate) fn sent_at(stamp: u64, generation: Generation) -> Option<Millis> {
 }
 
 /// A peer's state, from its heartbeats and from its acknowledgements of this member's heartbeats.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Contact {
     pub(crate) generation: Generation,
     /// Since when no other generation of the peer has been heard.
@@ -91,18 +91,8 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     /// Returns the contact with this generation, and marks it as heard now. The contact with another generation of the
     /// name moves to `former`.
-    fn of(&mut self, name: &MemberName, generation: Generation, now: Millis) -> &mut Contact {
-        let fresh = Contact {
-            generation,
-            since: now,
-            heard: now,
-            confirmed: None,
-            closed: None,
-            accepted: Ballot::default(),
-            committed: Ballot::default(),
-            report: MemberReport::default(),
-            path: Path::Direct,
-        };
+    fn heard(&mut self, name: &MemberName, generation: Generation, now: Millis) -> &mut Contact {
+        let fresh = Contact { generation, since: now, ..Contact::default() };
         let contact = self.members.entry(name.clone()).or_insert(fresh);
         if contact.generation != generation {
             self.former.insert(name.clone(), std::mem::replace(contact, fresh));
@@ -122,7 +112,7 @@ impl Heartbeats {
     /// Records a heartbeat that was received from a peer.
     pub(crate) fn heartbeat(&mut self, name: &MemberName, generation: Generation, heartbeat: Heartbeat, now: Millis) {
         self.silent.insert(name.clone(), heartbeat.silent);
-        let contact = self.of(name, generation, now);
+        let contact = self.heard(name, generation, now);
         contact.accepted = heartbeat.accepted;
         contact.committed = heartbeat.committed;
         contact.report = heartbeat.report;
@@ -138,7 +128,7 @@ impl Heartbeats {
         sent: Millis,
         confirms: bool,
     ) {
-        let contact = self.of(name, generation, now);
+        let contact = self.heard(name, generation, now);
         if confirms && contact.confirmed.is_none_or(|confirmed| confirmed < sent) {
             contact.confirmed = Some(sent);
         }
@@ -179,8 +169,7 @@ impl Heartbeats {
 
     /// Returns the committed ballot that a member last reported, or zero if this generation has reported none.
     pub(crate) fn committed(&self, member: &Member) -> Ballot {
-        let contact = self.members.get(&member.name).filter(|contact| contact.generation == member.generation);
-        contact.map(|contact| contact.committed).unwrap_or_default()
+        self.of(member).map(|contact| contact.committed).unwrap_or_default()
     }
 
     /// Whether this exact generation of a member exited while in contact with this member.
@@ -195,18 +184,15 @@ impl Heartbeats {
         self.members.get(name)
     }
 
+    /// Returns the contact with this very process, and not with another generation of its name.
+    pub(crate) fn of(&self, member: &Member) -> Option<&Contact> {
+        self.get(&member.name).filter(|contact| contact.generation == member.generation)
+    }
+
     /// Whether this generation was heard within three heartbeats.
-    pub(crate) fn reachable(
-        &self,
-        name: &MemberName,
-        generation: Generation,
-        heartbeat: Duration,
-        now: Millis,
-    ) -> bool {
-        self.members.get(name).is_some_and(|contact| {
-            contact.generation == generation
-                && now.since(contact.heard) <= (heartbeat * MISSED_HEARTBEATS).as_millis() as u64 + 100
-        })
+    pub(crate) fn reachable(&self, member: &Member, heartbeat: Duration, now: Millis) -> bool {
+        self.of(member)
+            .is_some_and(|contact| now.since(contact.heard) <= (heartbeat * MISSED_HEARTBEATS).as_millis() as u64 + 100)
     }
 
     /// Forgets members that are not in the topology.
@@ -228,10 +214,7 @@ impl Heartbeats {
         if topology.quorum <= 1 {
             return Some(Millis(u64::MAX));
         }
-        let sent = |voter: &Member| {
-            let contact = self.members.get(&voter.name)?;
-            contact.confirmed.filter(|_| contact.generation == voter.generation)
-        };
+        let sent = |voter: &Member| self.of(voter)?.confirmed;
         quorum_confirmed(topology, me, sent).map(|sent| sent + lease)
     }
 }

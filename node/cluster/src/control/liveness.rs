@@ -95,8 +95,7 @@ impl Liveness<'_> {
     /// non-voter that joined first takes that role, and makes the voters' new generations voters (rule T11, five
     /// voters).
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
-        let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
-        let first = others.find(|member| self.reachability.reaches(member, cx.now()));
+        let first = stand_ins(topology).find(|member| self.reachability.reaches(member, cx.now()));
         // Only a coordinator learns the higher topologies on the voters' volumes.
         let exited = mutant!(
             "nobody_stands_in_for_voters_that_know_more",
@@ -150,11 +149,15 @@ impl Liveness<'_> {
             return false;
         }
         let exited = self.exited(topology, cx);
-        let mut stand_ins = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
         let has_exited = |member: &Member| {
             exited.contains(&member.id) || self.handshakes.is_in_other_cluster(topology, member, cx.now())
         };
         topology.voters().all(has_exited)
-            && stand_ins.all(|member| has_exited(member) && !mutant!("joiner_waits_for_exited_stand_ins"))
+            && stand_ins(topology).all(|member| has_exited(member) && !mutant!("joiner_waits_for_exited_stand_ins"))
     }
+}
+
+/// Returns the members that could act as coordinator without a vote, in the order of their joining.
+fn stand_ins(topology: &Topology) -> impl Iterator<Item = &Member> {
+    topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining)
 }

@@ -31,6 +31,7 @@ struct Absence {
     has_ended: bool,
 }
 
+#[derive(Default)]
 pub(crate) struct MissingMembers {
     pub(crate) policy: RepairPolicy,
     pub(super) has_volumes: bool,
@@ -44,14 +45,7 @@ pub(crate) struct MissingMembers {
 
 impl MissingMembers {
     pub(super) fn new(config: &Config, now: Millis) -> Self {
-        Self {
-            policy: config.repair.clone(),
-            has_volumes: config.restore.is_some(),
-            absences: BTreeMap::new(),
-            ticked: now,
-            undisturbed: Duration::ZERO,
-            next_member: 0,
-        }
+        Self { policy: config.repair.clone(), has_volumes: config.restore.is_some(), ticked: now, ..Self::default() }
     }
 
     pub(super) fn tick(

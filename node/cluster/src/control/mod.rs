@@ -55,7 +55,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use mizuya_store::clock::{Clock, Millis};
 
 use self::{
-    bootstrap::mismatch,
+    bootstrap::{Bootstrap, mismatch},
     change_requests::{OwnRequests, ReceivedRequests},
     cluster_merge::ClusterMerge,
     coordinator::{Coordinator, LocalState},
@@ -71,7 +71,7 @@ use self::{
     reachability::{Reachability, Verdict},
     read_leases::ReadLeases,
     recovery::Absences,
-    volume::{SavedParts, Volume},
+    volume::Volume,
 };
 use crate::{
     call::{CallContext, Shared},
@@ -127,7 +127,7 @@ impl Control {
     pub(crate) fn new(config: &Config, now: Millis) -> Self {
         Self {
             started: now,
-            handshakes: Handshakes::new(now),
+            handshakes: Handshakes::default(),
             reachability: Reachability::new(config.identity.name.clone(), config.timing, now),
             read_leases: ReadLeases::default(),
             absences: Absences::default(),
@@ -139,12 +139,12 @@ impl Control {
             proposed_lately: None,
             coordinator: Coordinator::new(now),
             handed_over: HandedOver::new(),
-            own_requests: OwnRequests::new(now),
+            own_requests: OwnRequests::default(),
             received_requests: ReceivedRequests::default(),
             departure: Departure::default(),
             volume: Volume::new(config.restore.is_some()),
             loopback: Loopback::default(),
-            heartbeat_sender: HeartbeatSender::new(now),
+            heartbeat_sender: HeartbeatSender::default(),
         }
     }
 
@@ -262,8 +262,9 @@ impl Control {
             }
             Message::Accepted { ballot, promised, handed_over } => {
                 let (coordinator, local) = self.coordinator();
-                if let Some(committed) = coordinator.accepted(from, ballot, promised, &handed_over, &local, cx) {
-                    self.commit(&committed.topology, committed.handed_over, cx);
+                let committed = coordinator.accepted(from, ballot, promised, &handed_over, &local, cx);
+                if let Some((topology, handed_over)) = committed {
+                    self.commit(&topology, handed_over, cx);
                 }
             }
             Message::Committed { topology, handed_over } => self.commit(&topology, handed_over, cx),
@@ -343,7 +344,9 @@ impl Control {
     pub(crate) fn hello(&self, config: &Config, now: Millis) -> Hello {
         let identity = &config.identity;
         let topology = self.voter.committed();
-        let saved_parts = if topology.is_some() { SavedParts::SnapshotOnly } else { SavedParts::SnapshotAndTopology };
+        // A member's committed topology supersedes the saved one.
+        let mut saved = self.volume.saved.clone();
+        saved.topology.take_if(|_| topology.is_some());
         Hello {
             cluster_name: identity.cluster_name.clone(),
             name: identity.name.clone(),
@@ -361,7 +364,7 @@ impl Control {
             rejoins: self.departure.rejoins,
             loading: self.volume.is_loading,
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
-            saved: self.volume.saved_state(saved_parts),
+            saved,
             cluster_age: self.cluster_merge.age(now),
             served_lately: self.cluster_merge.served_lately(now),
         }
@@ -434,15 +437,33 @@ impl Control {
         }
     }
 
-    /// Starts a cluster if this node has none, isn't leaving, and is the node that must start it.
+    /// Starts a cluster if this node has none, isn't leaving, and is the node that must start it (rule T4, who may
+    /// vote).
     fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
         if self.voter.committed().is_some() || self.coordinator.has_proposal() || !self.wants_to_join() {
             return;
         }
-        let own = self.hello(&cx.shared.config, cx.now());
-        let started = self.started;
+        let bootstrap = self.bootstrap(&cx.shared.config, cx.now());
+        let Some(founders) = bootstrap.founders() else { return };
+        let former = bootstrap.remembered(&founders);
+        let topology = bootstrap.topology(&founders, former.as_deref(), cx.random, cx.clock.wall / 1000);
+        let names: Vec<&str> = topology.members.iter().map(|member| member.name.as_str()).collect();
+        let what = if former.is_some() { "continuing the cluster" } else { "starting a new cluster" };
+        cx.log(Level::Info, format!("{what} with {}", names.join(", ")));
         let (coordinator, mut local) = self.coordinator();
-        coordinator.start_cluster(&own, started, &mut local, cx);
+        coordinator.start_cluster(topology, &mut local, cx);
+    }
+
+    pub(crate) fn bootstrap<'a>(&'a self, config: &'a Config, now: Millis) -> Bootstrap<'a> {
+        Bootstrap {
+            own: self.hello(config, now),
+            config,
+            peers: config.other_peers(),
+            hellos: self.handshakes.hellos(),
+            started: self.started,
+            restore_timeout: self.missing.policy.restore_timeout,
+            now,
+        }
     }
 
     // ---- heartbeats and the lease
@@ -548,10 +569,11 @@ impl Control {
         self.missing.tick(topology, &ended, uses_volume, cx);
     }
 
-    /// Returns the silent voters and the remaining wait for them: see [`Absences::awaited`].
+    /// Returns the silent voters and the remaining wait for them: see [`Absences::seconds_left`].
     pub(crate) fn awaited(&self, now: Millis) -> (Vec<&MemberName>, Option<u64>) {
         let Some(topology) = self.voter.committed() else { return (Vec::new(), None) };
-        self.absences.awaited(topology, &self.handshakes, &self.reachability, now)
+        let silent = topology.voters().filter(|member| !self.reachability.is_present(member, &self.handshakes, now));
+        (silent.map(|member| &member.name).collect(), self.absences.seconds_left(now))
     }
 
     /// Handles the failure detector's verdict about a member.

@@ -98,11 +98,7 @@ impl Reachability {
 
     /// Whether a member's heartbeats arrive. This member always reaches itself.
     pub(crate) fn reaches(&self, member: &Member, now: Millis) -> bool {
-        self.reaches_generation(&member.name, member.generation, now)
-    }
-
-    fn reaches_generation(&self, name: &MemberName, generation: Generation, now: Millis) -> bool {
-        *name == self.own_name || self.heartbeats.reachable(name, generation, self.timing.heartbeat, now)
+        member.name == self.own_name || self.heartbeats.reachable(member, self.timing.heartbeat, now)
     }
 
     /// Whether any generation of the member sends heartbeats or hellos.
@@ -202,10 +198,7 @@ impl Reachability {
 
     /// Joining members that have a committed topology.
     pub(super) fn caught_up(&self, topology: &Topology) -> BTreeSet<MemberId> {
-        let has_topology = |member: &&Member| {
-            let contact = self.heartbeats.get(&member.name);
-            contact.is_some_and(|contact| contact.generation == member.generation && contact.committed.counter > 0)
-        };
+        let has_topology = |member: &&Member| self.heartbeats.committed(member).counter > 0;
         topology.in_state(MemberState::Joining).filter(has_topology).map(|member| member.id).collect()
     }
 
@@ -215,8 +208,7 @@ impl Reachability {
             if member.name == self.own_name {
                 return shared.task_resources.stepwise.is_ready_to_close();
             }
-            let contact = self.heartbeats.get(&member.name);
-            contact.is_some_and(|contact| contact.generation == member.generation && contact.report.is_ready_to_close)
+            self.heartbeats.of(member).is_some_and(|contact| contact.report.is_ready_to_close)
         };
         topology.live().filter(is_ready).map(|member| member.id).collect()
     }
@@ -230,9 +222,7 @@ impl Reachability {
     /// arrive through a relay, and say that this member's are missing.
     pub(super) fn has_fallen_silent(&self, topology: &Topology, name: &MemberName, now: Millis) -> bool {
         let Some((own, member)) = topology.named(&self.own_name).zip(topology.named(name)) else { return false };
-        let Some(contact) = self.heartbeats.get(name).filter(|it| it.generation == member.generation) else {
-            return false;
-        };
+        let Some(contact) = self.heartbeats.of(member) else { return false };
         let is_unheard = contact.path == Path::Relayed
             && !self.heartbeats.hears(name, own.id)
             && !mutant!("relayed_heartbeats_hide_a_silent_stream");
@@ -281,9 +271,8 @@ impl Reachability {
             if self.reaches(member, now) {
                 return false;
             }
-            let heartbeat = self.heartbeats.get(&member.name).filter(|known| known.generation == member.generation);
             let hello = handshakes.of(member).map(|received| received.at);
-            let last_heard = heartbeat.map(|contact| contact.heard).max(hello);
+            let last_heard = self.heartbeats.of(member).map(|contact| contact.heard).max(hello);
             let lease_lost = self.lease_lost.get(&(member.name.clone(), member.generation));
             let lease_ended = last_heard.unwrap_or_default() + self.timing.longest_lease;
             if lease_lost.is_some_and(|since| now >= lease_ended.max(*since) + suspicion)

@@ -77,18 +77,9 @@ impl Absences {
         self.waiting_since = if may_go_on { self.waiting_since.or(Some(now)) } else { None };
     }
 
-    /// Returns the silent voters, and the seconds until the others continue without them: `None` if too few are present
-    /// for that.
-    pub(super) fn awaited<'a>(
-        &self,
-        topology: &'a Topology,
-        handshakes: &Handshakes,
-        reachability: &Reachability,
-        now: Millis,
-    ) -> (Vec<&'a MemberName>, Option<u64>) {
-        let silent = topology.voters().filter(|member| !reachability.is_present(member, handshakes, now));
-        let left = self.waiting_since.map(|since| (since + SILENCE_LIMIT).since(now).div_ceil(1000));
-        (silent.map(|member| &member.name).collect(), left)
+    /// Returns the seconds until the silent voters are given up, if the remaining members may continue without them.
+    pub(super) fn seconds_left(&self, now: Millis) -> Option<u64> {
+        self.waiting_since.map(|since| (since + SILENCE_LIMIT).since(now).div_ceil(1000))
     }
 
     /// Returns the members that have certainly exited, or were waited for long enough.

@@ -1,6 +1,6 @@
 //! Applies a committed topology to this member's partitions, which get new roles (rule T2, commits; rule W1, versions).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use mizuya_store::{partition::Partition, version::Version};
 
@@ -97,18 +97,14 @@ impl Transition<'_> {
             }
         }
         if lost > 0 {
-            add(&cx.shared.counters.lost_partitions, lost);
+            cx.shared.counters.lost_partitions.fetch_add(lost, Ordering::Relaxed);
             cx.log(Level::Error, format!("{lost} partitions had no in-sync copy left and start empty"));
         }
-        add(&cx.shared.counters.restored_partitions, restored.partitions);
-        add(&cx.shared.counters.restored_lossy, restored.lossy);
+        cx.shared.counters.restored_partitions.fetch_add(restored.partitions, Ordering::Relaxed);
+        cx.shared.counters.restored_lossy.fetch_add(restored.lossy, Ordering::Relaxed);
         restored.log(cx.effects);
         cx.reply_all(due);
     }
-}
-
-fn add(counter: &std::sync::atomic::AtomicU64, more: u64) {
-    counter.fetch_add(more, std::sync::atomic::Ordering::Relaxed);
 }
 
 fn word(state: MemberState) -> &'static str {

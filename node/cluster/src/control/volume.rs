@@ -27,19 +27,10 @@ use crate::{
 /// Timeout of a write, after which the volume counts as failed. A failover can be delayed by this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
-/// The parts of the saved state that a hello carries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SavedParts {
-    /// For a member, whose committed topology supersedes the saved one.
-    SnapshotOnly,
-    /// For a node that is not a member yet.
-    SnapshotAndTopology,
-}
-
 #[derive(Default)]
 pub(crate) struct Volume {
     /// False if the node has no volume, or if the volume has failed.
-    works: bool,
+    pub(crate) works: bool,
     /// Why topologies can't be written. Cleared when the newest topology is on disk.
     pub(crate) failed: Option<String>,
     /// Why the last snapshot could not be written.
@@ -56,7 +47,8 @@ pub(crate) struct Volume {
     /// The state that the previous generation saved on the volume, or the entries that this one kept when it was
     /// declared down.
     pub(crate) saved: SavedState,
-    retired: bool,
+    /// This generation is writing its last snapshot, and accepts no further topology.
+    pub(super) retired: bool,
 }
 
 impl Volume {
@@ -97,10 +89,6 @@ impl Volume {
         }
         self.writing = None;
         self.failed.take().is_some()
-    }
-
-    pub(crate) fn works(&self) -> bool {
-        self.works
     }
 
     /// Whether an accepted topology is not on disk yet.
@@ -192,11 +180,6 @@ impl Volume {
         }
     }
 
-    /// Whether this generation is writing its last snapshot, and accepts no further topology.
-    pub(crate) fn is_retired(&self) -> bool {
-        self.retired
-    }
-
     /// Returns the header for a snapshot, or `None` if none should be written now. A periodic snapshot waits until all
     /// loaded partitions have a role. A departing member writes one only if it still holds partitions.
     pub(super) fn snapshot_header(
@@ -210,8 +193,7 @@ impl Volume {
         let me = identity.in_topology(topology)?;
         let departs = me.state == MemberState::Leaving(Intent::Depart);
         let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
-        let retired = self.is_retired();
-        if departs && !(retired && holds) || !retired && loading_partitions > 0 {
+        if departs && !(self.retired && holds) || !self.retired && loading_partitions > 0 {
             return None;
         }
         Some(Header {
@@ -230,12 +212,6 @@ impl Volume {
     pub(crate) fn load(&mut self, topology: Option<Topology>, snapshot: SnapshotIndex) {
         self.is_loading = false;
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
-    }
-
-    /// Returns the saved state for a hello.
-    pub(super) fn saved_state(&self, parts: SavedParts) -> SavedState {
-        let topology = self.saved.topology.clone().filter(|_| parts == SavedParts::SnapshotAndTopology);
-        SavedState { topology, snapshot: self.saved.snapshot.clone() }
     }
 
     /// Drops loaded entries if their snapshot belongs to another cluster.

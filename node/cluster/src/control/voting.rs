@@ -163,7 +163,7 @@ impl Control {
             cx.effects.must_restart = Some(Restart::discarding(reason));
             return;
         }
-        if self.volume.is_retired() || !self.voter.commit(topology) {
+        if self.volume.retired || !self.voter.commit(topology) {
             return;
         }
         cx.shared.view.set_read_lease(None);
@@ -253,7 +253,7 @@ impl Control {
         }
         self.confirm_accepted(cx);
         self.handle_own_messages(cx);
-        self.volume.works()
+        self.volume.works
     }
 
     /// Resumes persistence after the volume has become writable again.

@@ -429,9 +429,7 @@ impl Events {
         }
         effects.has_events |= !batch.events.is_empty();
         let promised = state.promised;
-        let peer = state.peer(from, now);
-        peer.note_heard(now);
-        let continuity = peer.receive(batch, path, promised);
+        let continuity = state.peer(from, now).receive(batch, path, promised, now);
         // The sender learns the new position, even if no client needs to know of the gap.
         effects.has_events |= continuity == Continuity::Gap;
         state.note(continuity, effects);

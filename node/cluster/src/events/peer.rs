@@ -22,9 +22,10 @@ const KEEPALIVES_PER_SUSPICION: u32 = 5;
 const STRANGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state of the peer's events for this member.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Source {
     /// The peer has not sent a batch yet.
+    #[default]
     Silent,
     Open,
     /// A gap was reported, and no batch has come since.
@@ -47,6 +48,7 @@ impl Continuity {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Peer {
     pub(super) interests: InterestTable,
     /// The version of `interests`. 0 until the peer has sent any.
@@ -88,29 +90,8 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(name: &MemberName, now: Millis) -> Self {
-        Self {
-            interests: InterestTable::default(),
-            version: 0,
-            settled: 0,
-            serving_from: None,
-            feed: Feed::new(Some(name.clone())),
-            owes_batch: false,
-            confirmed: 0,
-            source: Source::Silent,
-            path: Path::Direct,
-            received: Vec::new(),
-            expected: 0,
-            delivered: 0,
-            reported: 0,
-            member_at: None,
-            is_dormant: false,
-            created: now,
-            last_heard: now,
-            next_keepalive: now,
-            gone_since: None,
-            behind_since: None,
-            uninformed_since: None,
-        }
+        let feed = Feed::new(Some(name.clone()));
+        Self { feed, created: now, last_heard: now, next_keepalive: now, ..Self::default() }
     }
 
     pub(super) fn has_sent_interests(&self) -> bool {
@@ -130,10 +111,6 @@ impl Peer {
     /// keepalives.
     pub(super) fn is_heard(&self, suspicion_time: Duration, now: Millis) -> bool {
         now < self.last_heard + suspicion_time || mutant!("tracking_trusts_a_stalled_stream")
-    }
-
-    pub(super) fn note_heard(&mut self, now: Millis) {
-        self.last_heard = now;
     }
 
     /// Schedules a keepalive, which tells the peer that its invalidations arrive (rule I5, missed changes), or that the
@@ -181,7 +158,8 @@ impl Peer {
         self.serving_from.get_or_insert(version);
     }
 
-    pub(super) fn receive(&mut self, batch: EventBatch, path: Path, promised: u64) -> Continuity {
+    pub(super) fn receive(&mut self, batch: EventBatch, path: Path, promised: u64, now: Millis) -> Continuity {
+        self.last_heard = now;
         self.feed.set_delivered(batch.delivered);
         if batch.position < self.expected {
             // The batch is from a closed stream, whose events were already reported as a gap.

@@ -26,7 +26,7 @@ impl fmt::Display for MemberName {
 
 /// Identifies one incarnation of a node's process. It is random, so it does not depend on clocks (rule T6,
 /// generations).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
 /// Number that a generation gets when it joins or rejoins. Later joiners have higher ones (rules T5 and T6, the
@@ -124,7 +124,7 @@ pub struct Member {
     pub past: Past,
 }
 
-/// What the topology remembers of a member's earlier memberships (rules U2 and U3, late members).
+/// The topology's record of a member's earlier memberships (rules U2 and U3, late members).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
     /// Earlier IDs of this name that some partition still lists as a last holder.

@@ -16,7 +16,9 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use crate::{effects::LongReply, membership::member::MemberId, task_resources::attempts::Commit};
+use crate::{
+    effects::LongReply, membership::member::MemberId, protocol::origin::RequestId, task_resources::attempts::Commit,
+};
 
 /// A reserved part number. A reply to it only wakes the task.
 pub(super) const WAKE_UP: u32 = u32::MAX;
@@ -38,16 +40,18 @@ pub enum Output {
 /// CPU-heavy work that would block a thread's other clients.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Why the future is pending, apart from its requests.
-pub(super) enum Intent {
-    Emit(Output),
-    /// Run a job on another thread. A reply to `part` signals that the job is done.
-    Compute {
-        part: u32,
-        job: Job,
-    },
+/// Why a task has returned control to its driver.
+pub enum TaskProgress {
+    /// The task waits for replies, and at most until this time if there is one.
+    Wait(Option<Millis>),
+    /// The task can continue after the thread's other clients have had their turn.
     Yield,
-    Sleep(Millis),
+    /// The task continues once its connection has handled this output.
+    Emit(Output),
+    /// The caller runs the job on another thread, and then gives the task any reply with this id.
+    Compute(RequestId, Job),
+    /// The task has finished with this reply, or has emitted all of its reply.
+    Done(Option<Reply>),
 }
 
 /// A request for a partition.
@@ -94,7 +98,8 @@ pub(super) struct Mailbox {
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
     /// Pending fetches of remote replies: the ID, and the bytes to fetch. 0 bytes discards the reply.
     pub(super) fetches: Vec<(u64, u64)>,
-    pub(super) intent: Option<Intent>,
+    /// Why the future is pending, apart from its requests.
+    pub(super) intent: Option<TaskProgress>,
     /// Estimated CPU time in nanoseconds, to be added to [`Effects::work`](crate::effects::Effects::work).
     pub(super) work: usize,
     /// The partitions in which the task may hold locks. The locks are released if the task is abandoned.

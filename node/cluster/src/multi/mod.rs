@@ -35,8 +35,8 @@ mod task;
 mod transaction;
 
 pub use self::{
-    mailbox::{Job, Output},
+    mailbox::{Job, Output, TaskProgress},
     router::TaskContext,
-    task::{Task, TaskProgress},
+    task::Task,
     transaction::Watched,
 };

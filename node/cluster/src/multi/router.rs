@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use super::{
     attempt::{Attempt, Failure, Limit, Read},
-    mailbox::{Intent, Mailbox, Outgoing, Output, Slot, WAKE_UP},
+    mailbox::{Mailbox, Outgoing, Output, Slot, TaskProgress, WAKE_UP},
 };
 use crate::{
     partitions::pinned::takes_from_pinned,
@@ -441,7 +441,7 @@ impl Router {
             if mailbox.clock.now >= time {
                 return Poll::Ready(None);
             }
-            mailbox.intent = Some(Intent::Sleep(time));
+            mailbox.intent = Some(TaskProgress::Wait(Some(time)));
             Poll::Pending
         })
         .await
@@ -449,7 +449,7 @@ impl Router {
 
     /// Yields to the thread's other clients.
     pub(super) async fn pause(&self) {
-        self.suspend(Intent::Yield).await;
+        self.suspend(TaskProgress::Yield).await;
     }
 
     /// Runs `job` on a thread that serves no clients.
@@ -460,7 +460,11 @@ impl Router {
         let result = Arc::new(Mutex::new(None));
         let shared = result.clone();
         let part = self.mailbox.lock().begin_round(1);
-        self.suspend(Intent::Compute { part, job: Box::new(move || *shared.lock() = Some(job())) }).await;
+        self.suspend(TaskProgress::Compute(
+            RequestId { part, ..self.id },
+            Box::new(move || *shared.lock() = Some(job())),
+        ))
+        .await;
         poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
         result.lock().take().ok_or_else(|| Reply::error("ERR the command failed"))
     }
@@ -469,7 +473,7 @@ impl Router {
     /// is accounted to the connection.
     pub(super) async fn emit(&mut self, output: Output) {
         self.memory.shrink(0);
-        self.suspend(Intent::Emit(output)).await;
+        self.suspend(TaskProgress::Emit(output)).await;
     }
 
     /// Resets `has_written` and releases the reserved memory, before a command that had no effect runs again.
@@ -478,7 +482,7 @@ impl Router {
         self.memory.shrink(0);
     }
 
-    async fn suspend(&self, intent: Intent) {
+    async fn suspend(&self, intent: TaskProgress) {
         let mut intent = Some(intent);
         poll_fn(|_| match intent.take() {
             None => Poll::Ready(()),

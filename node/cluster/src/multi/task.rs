@@ -8,7 +8,6 @@ use std::{
 
 use mizuya_settings::Isolation;
 use mizuya_store::{
-    clock::Millis,
     commands::{
         Args, Route, borrow_args,
         command_table::{Command, CommandId},
@@ -27,7 +26,7 @@ use parking_lot::Mutex;
 use super::{
     commands,
     keys::{self, Scatter},
-    mailbox::{Intent, Job, Mailbox, Outgoing, Output, WAKE_UP},
+    mailbox::{Mailbox, Outgoing, TaskProgress, WAKE_UP},
     olric_lock,
     router::{Router, TaskContext},
     transaction::{self, Pipeline, Watched},
@@ -43,20 +42,6 @@ use crate::{
 /// Estimated CPU time in nanoseconds per request, and per argument.
 const REQUEST_WORK: usize = 2000;
 const ARG_WORK: usize = 300;
-
-/// Why a task has returned control to its driver.
-pub enum TaskProgress {
-    /// The task waits for replies, and at most until this time if there is one.
-    Wait(Option<Millis>),
-    /// The task can continue after the thread's other clients have had their turn.
-    Yield,
-    /// The task continues once its connection has handled this output.
-    Emit(Output),
-    /// The caller runs the job on another thread, and then gives the task any reply with this id.
-    Compute(RequestId, Job),
-    /// The task has finished with this reply, or has emitted all of its reply.
-    Done(Option<Reply>),
-}
 
 /// A command with several steps. Give it to [`RequestsApi::advance`](crate::api::RequestsApi::advance) until it is
 /// done, or else to [`RequestsApi::abandon`](crate::api::RequestsApi::abandon).
@@ -226,10 +211,7 @@ impl Task {
                     TaskProgress::Done(reply.map(Reply::after_writes))
                 }
                 (Poll::Ready(reply), _) => TaskProgress::Done(reply),
-                (_, Some(Intent::Emit(output))) => TaskProgress::Emit(output),
-                (_, Some(Intent::Compute { part, job })) => TaskProgress::Compute(RequestId { part, ..self.id }, job),
-                (_, Some(Intent::Sleep(until))) => TaskProgress::Wait(Some(until)),
-                (_, Some(Intent::Yield)) => TaskProgress::Yield,
+                (_, Some(progress)) => progress,
                 (_, None) if !mailbox.unsent.is_empty() || is_answered && cx.effects.exceeds_time_slice() => {
                     TaskProgress::Yield
                 }

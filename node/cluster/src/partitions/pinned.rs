@@ -37,8 +37,9 @@ pub(super) struct PinnedMemory {
 }
 
 /// The memory that a command may use for pinned entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Allowance {
+    #[default]
     Normal,
     /// The command is a move from a pinned key, or a step of a script that has removed something from one.
     Reserve,

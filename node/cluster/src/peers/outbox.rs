@@ -155,13 +155,9 @@ impl Outbox {
         self.inner.lock().path
     }
 
-    pub(crate) fn return_stream_up(&self) {
-        self.inner.lock().has_return_stream = true;
-    }
-
-    /// Records that the peer's stream to this member is down, or has not delivered a message yet.
-    pub(crate) fn return_stream_down(&self) {
-        self.inner.lock().has_return_stream = false;
+    /// Records the state of the peer's stream to this member. It counts as down until it has delivered a message.
+    pub(crate) fn set_return_stream(&self, is_up: bool) {
+        self.inner.lock().has_return_stream = is_up;
     }
 
     /// Whether a message can be sent and its answer can come back.

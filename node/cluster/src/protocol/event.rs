@@ -159,18 +159,6 @@ pub struct EventBatch {
     pub serving_from: Option<u64>,
 }
 
-impl InterestUpdate {
-    pub(crate) fn weight(&self) -> usize {
-        self.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum()
-    }
-}
-
-impl EventBatch {
-    pub(crate) fn weight(&self) -> usize {
-        self.events.iter().map(Event::weight).sum()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,7 +32,7 @@ use mizuya_store::{
 use mizuya_wire::admin::Totals;
 
 use super::{
-    event::{EventBatch, InterestUpdate},
+    event::{Event, EventBatch, InterestUpdate},
     forward_batch::{ForwardBatch, ReplyBatch},
     origin::{FencingToken, RequestOptions},
     replication::{Appends, Confirms},
@@ -377,8 +377,9 @@ pub struct Relayed {
 }
 
 /// How messages travel to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Path {
+    #[default]
     Direct,
     /// Through a third member (rule T15, relays).
     Relayed,
@@ -449,8 +450,8 @@ impl Message {
             | Self::Confirms(Confirms(bytes))
             | Self::Dictionary { content: UserData(bytes), .. }
             | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
-            Self::Interests(update) => update.weight(),
-            Self::Events(batch) => batch.weight(),
+            Self::Interests(update) => update.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum(),
+            Self::Events(batch) => batch.events.iter().map(Event::weight).sum(),
             Self::Relayed(relayed) => relayed.message.weight(),
             Self::Propose(topology) | Self::Committed { topology, .. } => topology.partitions.len() * 24,
             Self::ProposeChange(difference) => difference.changed.len() * 24,

@@ -77,19 +77,17 @@ impl PartitionCopy {
         let partition = self.partition;
         let Role::Primary(primary) = &mut self.role else { return };
         let copies = 1 + primary.copies.len();
-        while primary.writes.front().is_some_and(|write| copies < primary.write_quorum || now >= write.deadline) {
-            if let Some(PendingWrite { origin, .. }) = primary.writes.pop_front() {
-                due.push((origin, outcome_unknown(partition)));
-            }
+        while let Some(write) =
+            primary.writes.pop_front_if(|write| copies < primary.write_quorum || now >= write.deadline)
+        {
+            due.push((write.origin, outcome_unknown(partition)));
         }
-        while primary.reads.front().is_some_and(|read| copies < primary.read_quorum || now >= read.deadline) {
-            if let Some(read) = primary.reads.pop_front() {
-                let error = match read.read_barrier {
-                    Some(_) => read_quorum_missed(partition, primary.read_quorum),
-                    None => unconfirmed_value(partition),
-                };
-                due.push((read.origin, error));
-            }
+        while let Some(read) = primary.reads.pop_front_if(|read| copies < primary.read_quorum || now >= read.deadline) {
+            let error = match read.read_barrier {
+                Some(_) => read_quorum_missed(partition, primary.read_quorum),
+                None => unconfirmed_value(partition),
+            };
+            due.push((read.origin, error));
         }
     }
 

@@ -70,6 +70,7 @@ pub(super) struct SyncPosition {
 }
 
 /// Flow control for one replica, in any state.
+#[derive(Default)]
 pub(super) struct Flow {
     /// `None` until the replica's first confirmation, which is requested before any change is sent.
     pub(super) position: Option<Position>,
@@ -97,19 +98,6 @@ pub(super) struct Position {
 }
 
 impl Flow {
-    fn new(now: Millis) -> Self {
-        Self {
-            position: None,
-            newest_confirmation: 0,
-            read_barrier_sent: 0,
-            read_barrier_confirmed: 0,
-            watermark_sent: None,
-            is_probe_due: false,
-            requested_at: None,
-            heard_at: now,
-        }
-    }
-
     pub(super) fn confirmed(&self) -> Option<u64> {
         self.position.map(|position| position.confirmed)
     }
@@ -153,7 +141,7 @@ impl CopyProgress {
             name,
             copy_id,
             state: CopyState::Building(CatchUp::Log),
-            flow: Flow::new(now),
+            flow: Flow { heard_at: now, ..Flow::default() },
             reader: Reader::No,
             target: None,
             has_entries: false,

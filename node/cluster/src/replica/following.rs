@@ -40,7 +40,11 @@ pub(super) struct Following {
     pub(super) primary: MemberName,
     /// Epoch of the topology that added or demoted this replica.
     pub(super) since: u64,
-    pub(super) state: FollowerState,
+    /// This replica's state in the topology (rule W2, acknowledged writes).
+    pub(super) state: SyncState,
+    /// The replica was added or demoted since it was last complete, so the primary may restart its sync. The primary
+    /// never restarts the sync of an in-sync replica, so a message that would restart it is outdated.
+    pub(super) may_start_over: bool,
     /// `None` if the replica is complete.
     pub(super) missing: Option<Missing>,
     /// The replica already has entries. If it must be built, they are compared with the primary's first.
@@ -60,23 +64,6 @@ pub(super) struct Following {
 pub(super) struct IncompleteEntry {
     entry: LargeEntry,
     next_piece: u64,
-}
-
-/// This replica's state in the topology (rule W2, acknowledged writes).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FollowerState {
-    /// The primary never restarts the sync of an in-sync replica, so a message that would restart it is outdated.
-    InSync,
-    /// The replica is no longer in sync, but has every acknowledged write and may be promoted.
-    Eligible {
-        /// The replica was added or demoted since it was last complete, so the primary may restart its sync.
-        may_start_over: bool,
-    },
-    /// Still syncing: it may lack acknowledged writes.
-    Building {
-        /// As in `Eligible`.
-        may_start_over: bool,
-    },
 }
 
 /// Existing entries that this copy lacks.
@@ -103,28 +90,11 @@ impl Missing {
     pub(super) const ALL: Self = Self { from: 0, differs: false };
 }
 
-impl FollowerState {
-    pub(super) fn new(mark: SyncState, may_start_over: bool) -> Self {
-        match mark {
-            SyncState::InSync => Self::InSync,
-            SyncState::Eligible => Self::Eligible { may_start_over },
-            SyncState::Building => Self::Building { may_start_over },
-        }
-    }
-
-    pub(super) fn may_start_over(self) -> bool {
-        match self {
-            Self::InSync => false,
-            Self::Eligible { may_start_over } | Self::Building { may_start_over } => may_start_over,
-        }
-    }
-}
-
 impl Following {
     /// Whether a full sync at version `at` may replace the entries here. A delayed duplicate must not empty a complete
     /// replica.
     fn accepts_start(&self, at: Version, last: Version) -> bool {
-        self.state != FollowerState::InSync && (self.state.may_start_over() || at > last)
+        self.state != SyncState::InSync && (self.may_start_over || at > last)
     }
 
     fn needs_from(&self) -> Option<u64> {
@@ -138,12 +108,7 @@ impl Following {
     fn built(&mut self, missing: Option<Missing>) {
         self.missing = missing;
         self.incomplete = None;
-        if missing.is_none()
-            && let FollowerState::Eligible { may_start_over } | FollowerState::Building { may_start_over } =
-                &mut self.state
-        {
-            *may_start_over = false;
-        }
+        self.may_start_over &= missing.is_some();
     }
 }
 
@@ -312,16 +277,14 @@ impl PartitionCopy {
                 return true;
             }
             // A copy that may be promoted keeps its entries, and receives only what differs.
-            if matches!(following.state, FollowerState::Eligible { .. })
-                && !self.store.is_empty()
-                && !mutant!("eligible_copy_is_emptied")
+            if following.state == SyncState::Eligible && !self.store.is_empty() && !mutant!("eligible_copy_is_emptied")
             {
                 following.has_entries = true;
                 following.confirmation.gap = true;
                 return true;
             }
             debug_assert!(
-                matches!(following.state, FollowerState::Building { .. }) || self.store.is_empty(),
+                following.state == SyncState::Building || self.store.is_empty(),
                 "rule W2: a full sync empties {:?}, which may be promoted",
                 self.partition
             );
@@ -380,7 +343,7 @@ impl PartitionCopy {
             incomplete.entry.apply(record).then_some(incomplete.entry)
         } else {
             // Two versions of a large collection may not fit. A copy that may be promoted has to keep the old one.
-            if let (FollowerState::Building { .. }, Op::Edit { map, key, .. }) = (following.state, &record.op) {
+            if let (SyncState::Building, Op::Edit { map, key, .. }) = (following.state, &record.op) {
                 let removal = Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
                 self.store.apply(&removal, record.version);
             }
@@ -418,16 +381,9 @@ impl PartitionCopy {
 
     /// Removes the local entries in the chunk's range that the primary doesn't have.
     fn drop_others(&mut self, chunk: &Chunk) {
-        let kept: BTreeSet<(&[u8], &[u8])> = chunk
-            .entries
-            .iter()
-            .filter_map(|record| match &record.op {
-                Op::Put { map, key, .. } | Op::Edit { map, key, .. } => Some((&**map, &**key)),
-                _ => None,
-            })
-            .collect();
+        let kept: BTreeSet<_> = chunk.entries.iter().filter_map(|record| record.op.entry()).collect();
         for (map, key) in self.store.keys_between(chunk.from, chunk.next) {
-            if !kept.contains(&(&*map, &*key)) {
+            if !kept.contains(&(&map, &key)) {
                 self.store.apply(&Op::Remove { map, key, cause: Cause::Deleted }, chunk.at);
             }
         }

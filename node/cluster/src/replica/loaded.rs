@@ -6,13 +6,10 @@ use mizuya_store::{
     version::Version,
 };
 
-use super::{
-    PartitionCopy, ReadyReply, Role,
-    following::{FollowerState, Following},
-};
+use super::{PartitionCopy, ReadyReply, Role, following::Following};
 use crate::{
     membership::member::MemberId,
-    topology::{Assignment, memory_map::Size, saved_state::SavedPartition},
+    topology::{Assignment, SyncState, memory_map::Size, saved_state::SavedPartition},
 };
 
 /// Metadata of restored entries that no topology has assigned a role yet.
@@ -93,9 +90,9 @@ impl PartitionCopy {
             Role::None | Role::Primary(_) => (true, true),
             Role::Follower(Following { state, missing, .. }) => {
                 let has_all = match state {
-                    FollowerState::InSync => missing.is_none(),
-                    FollowerState::Eligible { .. } => true,
-                    FollowerState::Building { .. } => missing.is_none() && is_vouched_for,
+                    SyncState::InSync => missing.is_none(),
+                    SyncState::Eligible => true,
+                    SyncState::Building => missing.is_none() && is_vouched_for,
                 };
                 (has_all, missing.is_none())
             }

@@ -119,9 +119,7 @@ impl PartitionCopy {
         effects.work += std::mem::take(work);
         let Role::Primary(primary) = &self.role else { return };
         let is_due = |sequence| primary.can_acknowledge(sequence) || mutant!("event_overtakes_its_change");
-        while queue.front().is_some_and(|(sequence, _)| is_due(*sequence))
-            && let Some((_, event)) = queue.pop_front()
-        {
+        while let Some((_, event)) = queue.pop_front_if(|(sequence, _)| is_due(*sequence)) {
             event.send(Some(self.partition), effects);
         }
         if queue.is_empty() {

@@ -11,6 +11,7 @@ use mizuya_store::{
 use super::{copy_progress::CopyProgress, copy_state::CopyState, locks::Locks};
 use crate::protocol::origin::Origin;
 
+#[derive(Default)]
 pub(super) struct Primary {
     pub(super) epoch: PartitionEpoch,
     pub(super) serve_from: ServeFrom,
@@ -198,9 +199,10 @@ impl Primary {
 }
 
 /// When a new primary may serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServeFrom {
     /// Immediately: the former primary is dead, and its lease has expired (rule W7, leases).
+    #[default]
     Now,
     /// When it has the former primary's last `version`, or at `deadline`. Changes that are still missing then were
     /// never acknowledged (rule T2, commits). `epoch` is the former primary's.

@@ -14,15 +14,11 @@ use std::time::Duration;
 
 use mizuya_store::{clock::Millis, entries::Key};
 
-use super::{
-    PartitionCopy, Role, ServingState,
-    copy_progress::Reader,
-    copy_state::CopyState,
-    following::{FollowerState, Following},
-};
+use super::{PartitionCopy, Role, ServingState, copy_progress::Reader, copy_state::CopyState, following::Following};
 use crate::{
     membership::member::MemberName,
     protocol::{message::Message, replication::ReadGrant},
+    topology::SyncState,
 };
 
 /// How long replicas stay suspended after an isolated write, so that the next one needs no round trip for that.
@@ -67,7 +63,7 @@ impl PartitionCopy {
                 && (self.last.sequence >= grant.from || mutant!("replica_reads_before_it_has_what_was_read"))
         };
         following.read_grant.is_some_and(is_valid)
-            && following.state == FollowerState::InSync
+            && following.state == SyncState::InSync
             && following.missing.is_none()
     }
 
@@ -79,7 +75,7 @@ impl PartitionCopy {
             Role::Primary(primary) if !primary.has_readers => {}
             Role::Primary(primary) => primary.check_read(stored().unwrap_or(self.last_removal).min(self.last.sequence)),
             Role::Follower(Following { state, missing, read_grant, high_watermark, .. }) => {
-                debug_assert!(*state == FollowerState::InSync, "rule H4: {at:?} answers a read as {state:?}");
+                debug_assert!(*state == SyncState::InSync, "rule H4: {at:?} answers a read as {state:?}");
                 debug_assert!(missing.is_none(), "rule H4: {at:?} answers a read without {missing:?}");
                 let is_granted = read_grant.is_some_and(|it| it.topology == self.topology && it.from <= at.1.sequence);
                 debug_assert!(is_granted, "rule H5: {at:?} reads in topology {} with {read_grant:?}", self.topology);

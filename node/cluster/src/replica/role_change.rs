@@ -7,8 +7,6 @@
 //! | nothing | copy | received from the primary |
 //! | any | none | dropped, unless this member may get a copy again |
 
-use std::collections::VecDeque;
-
 use mizuya_store::{
     clock::Millis,
     version::{PartitionEpoch, Version},
@@ -17,9 +15,8 @@ use mizuya_store::{
 use super::{
     FREEZE, MAX_LOG_BYTES, PartitionCopy, ReadyReply, Role, ServingState,
     copy_progress::{CopyProgress, Reader},
-    following::{FollowerState, Following, Missing, NextConfirmation},
+    following::{Following, Missing, NextConfirmation},
     hits::Hits,
-    locks::Locks,
     primary::Primary,
 };
 use crate::{
@@ -27,7 +24,7 @@ use crate::{
     membership::member::{MemberId, MemberName},
     protocol::origin::Origin,
     replica::{errors::outcome_unknown, primary::ServeFrom},
-    topology::{Assignment, Copy, copy_report::CopyId},
+    topology::{Assignment, Copy, SyncState, copy_report::CopyId},
 };
 
 pub struct RoleChange<'a> {
@@ -143,8 +140,8 @@ impl PartitionCopy {
             if is_new && !mine.in_sync() {
                 following.has_entries = !self.store.is_empty();
             }
-            let may_start_over = is_new || following.state.may_start_over();
-            following.state = FollowerState::new(mine.sync_state, may_start_over);
+            following.may_start_over = !mine.in_sync() && (is_new || following.may_start_over);
+            following.state = mine.sync_state;
             following.since = mine.since;
             return;
         }
@@ -170,7 +167,8 @@ impl PartitionCopy {
             epoch,
             primary,
             since: mine.since,
-            state: FollowerState::new(mine.sync_state, true),
+            state: mine.sync_state,
+            may_start_over: !mine.in_sync(),
             missing: (!is_complete).then_some(Missing::ALL),
             has_entries: !self.store.is_empty(),
             incomplete: None,
@@ -189,7 +187,7 @@ impl PartitionCopy {
         let is_exact = self.adopt_loaded();
         let is_rebuilt = |following: &Following| {
             following.missing.is_some()
-                && following.state != FollowerState::InSync
+                && following.state != SyncState::InSync
                 && !mutant!("incomplete_copy_keeps_its_version_when_promoted")
         };
         if !is_exact || matches!(&self.role, Role::Follower(following) if is_rebuilt(following)) {
@@ -209,22 +207,10 @@ impl PartitionCopy {
             self.role = Role::Primary(Box::new(Primary {
                 epoch: assignment.epoch,
                 serve_from: if self.last.epoch == assignment.epoch { ServeFrom::Now } else { change.serve_from },
-                write_quorum: 1,
-                read_quorum: 1,
-                copies: Vec::new(),
-                writes: VecDeque::new(),
-                building_since: None,
-                wants_copy_until: None,
-                reads: VecDeque::new(),
                 // Any change that this copy has may have been acknowledged.
                 acknowledged: self.last.sequence,
-                read_barrier: 0,
-                has_readers: false,
                 suspended_until: now,
-                frozen_since: None,
-                locks: Locks::default(),
-                last_commit: None,
-                inherited_epoch: None,
+                ..Primary::default()
             }));
         }
         let Role::Primary(primary) = &mut self.role else { return };

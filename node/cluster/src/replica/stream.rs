@@ -195,13 +195,8 @@ impl PartitionCopy {
 
     /// Whether a chunk for this replica is still unconfirmed.
     pub fn awaits_chunk(&self, copy: MemberId) -> bool {
-        let Role::Primary(primary) = &self.role else { return false };
-        primary
-            .copies
-            .iter()
-            .find(|progress| progress.is_on(copy))
-            .and_then(|copy| copy.state.build())
-            .is_some_and(Build::awaits_answer)
+        let progress = self.copies().iter().find(|progress| progress.is_on(copy));
+        progress.and_then(|copy| copy.state.build()).is_some_and(Build::awaits_answer)
     }
 
     /// Handles a replica's confirmation. Adds the replies that it releases to `due`, and returns whether the replica

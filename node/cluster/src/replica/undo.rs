@@ -18,7 +18,7 @@ pub(super) struct Undo {
     last: Version,
     /// By map and key.
     entries: BTreeMap<(Bytes, Bytes), Option<SavedEntry>>,
-    /// What the patches of long strings have replaced before their entries were saved, in order.
+    /// The bytes that patches of long strings have replaced before their entries were saved, in order.
     ranges: Vec<((Bytes, Bytes), SavedRange)>,
     /// The changes themselves, if an attempt commits them later.
     private: Option<Vec<Op>>,

@@ -90,7 +90,7 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
 fn of_the_memory(name: &str, shared: &Shared, now: Millis) -> Vec<Problem> {
     let partitions = &shared.partitions;
     let mut problems = Vec::new();
-    if partitions.eviction.last_protected_eviction().is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
+    if partitions.eviction.last_protected_eviction.lock().is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
         let message = "a node has no unprotected entries left, so entries with eviction: last (under volatile-lru: \
                        without a TTL) are evicted; raise the memory limit or add nodes";
         problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message));

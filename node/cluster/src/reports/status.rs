@@ -1,6 +1,6 @@
 //! A node's reports about itself and its cluster: readiness, and the admin service's status and topology.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use mizuya_settings::ReadFrom;
 use mizuya_store::clock::{Clock, Millis};
@@ -9,7 +9,7 @@ use mizuya_wire::admin;
 use super::problems;
 use crate::{
     call::Shared,
-    control::{Control, bootstrap::Bootstrap},
+    control::Control,
     membership::member::{Intent, Member, MemberName, MemberState},
     protocol::message::MemberReport,
     topology::{Assignment, LiveSettings, Topology, next_topology::drained},
@@ -29,19 +29,6 @@ pub struct Backlog {
     pub requests: usize,
     /// Changes that are kept for copies that have not confirmed them.
     pub changes: usize,
-}
-
-/// Counters of the process that runs a member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProcessUsage {
-    /// Open connections of clients.
-    pub connections: u64,
-    /// Connections to the peer port that had no certificate of this cluster.
-    pub rejected_callers: u64,
-    /// CPU time of all threads, in user and kernel mode.
-    pub cpu_time: Duration,
-    /// Commands that were refused because a value was too large.
-    pub oversized_values: u64,
 }
 
 /// Checks whether clients should be sent here. The error says why not (rule O10, readiness).
@@ -91,21 +78,7 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     if let Some(refusal) = control.handshakes.latest_refusal() {
         return format!("the node was refused: {}", refusal.message);
     }
-    let own = control.hello(&shared.config, clock.now);
-    let peers = shared.config.other_peers();
-    let bootstrap = Bootstrap {
-        own: &own,
-        peers: &peers,
-        elders: &shared.config.elders,
-        former_members: &shared.config.former_members,
-        restore_timeout: control.missing.policy.restore_timeout,
-        hellos: control.handshakes.hellos(),
-        started: control.started,
-        timeout: shared.config.bootstrap_timeout,
-        now: clock.now,
-        live: shared.config.live,
-        max_voters: shared.config.max_voters,
-    };
+    let bootstrap = control.bootstrap(&shared.config, clock.now);
     let missing: Vec<&str> = bootstrap.missing().into_iter().map(MemberName::as_str).collect();
     if missing.is_empty() {
         return "the node is waiting to be admitted to the cluster".to_owned();
@@ -165,7 +138,7 @@ pub(crate) fn client_connections(shared: &Shared, control: &Control, now: Millis
         name: identity.name.to_string(),
         zone: identity.zone.clone(),
         machine: identity.machine.clone(),
-        count: shared.counters.connections.load(Ordering::Relaxed),
+        count: shared.counters.usage.lock().connections,
         since: Millis::default(),
     };
     ClientConnections { own, others: reached.filter_map(of_other).collect() }
@@ -194,7 +167,7 @@ pub(crate) fn status(own: &MemberReport, shared: &Shared, control: &Control, clo
     let routing = shared.view.routing();
     if let Some(topology) = &routing.topology {
         ClusterView { shared, control, topology, own, clock }.add_to(&mut reply);
-        let members = with_other_members(own, topology, shared, control).unwrap_or_default();
+        let members = reports_of_all(own, shared, control).unwrap_or_default();
         if members.iter().any(|report| report.totals.keys > 0) {
             let matched: Vec<_> = members.iter().map(|report| report.matched_rules).collect();
             reply.unmatched_prefixes = shared.partitions.protection.quotas().unmatched_prefixes(&matched);
@@ -206,21 +179,11 @@ pub(crate) fn status(own: &MemberReport, shared: &Shared, control: &Control, clo
 /// Returns the reports of all members, from their last heartbeats. `None` until every member's current generation has
 /// been heard from.
 pub(crate) fn reports_of_all(own: &MemberReport, shared: &Shared, control: &Control) -> Option<Vec<MemberReport>> {
-    with_other_members(own, shared.view.routing().topology.as_ref()?, shared, control)
-}
-
-fn with_other_members(
-    own: &MemberReport,
-    topology: &Topology,
-    shared: &Shared,
-    control: &Control,
-) -> Option<Vec<MemberReport>> {
     let report = |member: &Member| {
-        let contact = control.reachability.heartbeats.get(&member.name);
-        let heard = contact.filter(|contact| contact.generation == member.generation).map(|contact| contact.report);
+        let heard = control.reachability.heartbeats.of(member).map(|contact| contact.report);
         if member.name == shared.config.identity.name { Some(*own) } else { heard }
     };
-    topology.members.iter().map(report).collect()
+    shared.view.routing().topology.as_ref()?.members.iter().map(report).collect()
 }
 
 /// The part of a status that needs a topology.
@@ -284,8 +247,7 @@ impl ClusterView<'_> {
     fn summary(&self, member: &Member) -> admin::MemberSummary {
         let holdings = self.topology.holdings(member.id);
         let is_own = member.name == self.shared.config.identity.name;
-        let contact = self.control.reachability.heartbeats.get(&member.name);
-        let contact = contact.filter(|contact| contact.generation == member.generation);
+        let contact = self.control.reachability.heartbeats.of(member);
         let report = if is_own { Some(*self.own) } else { contact.map(|contact| contact.report) };
         let epoch =
             if is_own { self.topology.ballot.counter } else { contact.map_or(0, |known| known.committed.counter) };

@@ -105,9 +105,9 @@ impl Requests {
     pub(crate) fn receive_outcome(&self, id: u64, outcome: Forwarded, cx: &mut CallContext<'_>) {
         let answered = match outcome {
             Forwarded::Piece(bytes) => return self.forwards.lock().remote.receive_piece(id, bytes, cx.effects),
-            Forwarded::Buffered(bytes) => self.outcomes().receive_buffered(id, bytes, cx),
-            Forwarded::Reply { bytes, near_cache_ms } => self.outcomes().receive_reply(id, &bytes, near_cache_ms, cx),
-            Forwarded::NotExecuted(epoch) => self.outcomes().queue_again(id, epoch, cx),
+            Forwarded::Buffered(bytes) => self.forwarder().receive_buffered(id, bytes, cx),
+            Forwarded::Reply { bytes, near_cache_ms } => self.forwarder().receive_reply(id, &bytes, near_cache_ms, cx),
+            Forwarded::NotExecuted(epoch) => self.forwarder().queue_again(id, epoch, cx),
         };
         // End the forward last, so that no later request overtakes one that was requeued.
         if let Some(partition) = answered {
@@ -122,7 +122,7 @@ impl Requests {
         in_order.sort_unstable_by_key(|(id, _)| *id);
         // Decode the replies after the forward table is unlocked, because every thread needs that lock.
         let mut batched: SmallVec<[Option<CommandEntry>; 64]> = SmallVec::with_capacity(in_order.len());
-        self.outcomes().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
+        self.forwarder().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
         for (&(id, encoded), &batched) in in_order.iter().zip(&batched) {
             if let Some(CommandEntry { request_id, partition, .. }) = batched {
@@ -148,7 +148,7 @@ impl Requests {
 
     /// Handles the loss of the stream to a peer.
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
-        self.outcomes().stream_broke(peer, cx);
+        self.forwarder().stream_broke(peer, cx);
     }
 }
 

@@ -59,15 +59,11 @@ use parking_lot::Mutex;
 
 use self::{
     delayed::{Delayed, FetchDeadline},
-    execute::{
-        execute, known_command, read_from_replica,
-        scripts::{LocalScript, run_local_script},
-    },
+    execute::{execute, known_command, read_from_replica},
     forward::{
         Forwarder,
         batch::{UnsentBatch, UnsentBatches},
         fences::Fences,
-        outcomes::OutcomeHandler,
         table::Forwards,
     },
     near_cache::{NearCache, NearCacheLookup},
@@ -232,7 +228,7 @@ impl<'a> RoutedCommand<'a> {
     }
 }
 
-/// What may answer a read besides the primary, if the settings allow it. See
+/// The source that may answer a read besides the primary, if the settings allow it. See
 /// [`AwaitedPartitions::read_source`](awaited::AwaitedPartitions::read_source).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadSource {
@@ -410,23 +406,6 @@ impl Requests {
         Some(cx.effects.replies.remove(earlier + own).1)
     }
 
-    /// Runs `EVAL` or a variant if this member is the primary of its keys, and the script has never needed another
-    /// partition.
-    pub(crate) fn try_local_script(
-        &self,
-        batch: &mut BatchContext,
-        request_id: RequestId,
-        routed: RoutedCommand<'_>,
-        permissions: Option<&[u8]>,
-        shared: &Shared,
-        effects: &mut Effects,
-    ) -> LocalScript {
-        if shared.task_resources.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
-            return LocalScript::NeedsTask;
-        }
-        run_local_script(&Origin::Client(request_id), batch, routed, permissions, shared, effects)
-    }
-
     /// Sends all collected commands.
     #[inline]
     pub(crate) fn send_forwards(&self, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
@@ -465,7 +444,7 @@ impl Requests {
     }
 
     pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
-        self.outcomes().give_up_forwards_to_down_members(cx);
+        self.forwarder().give_up_forwards_to_down_members(cx);
         for commit in cx.shared.task_resources.attempts.commits() {
             self.send_commit(&commit, cx);
         }
@@ -473,7 +452,7 @@ impl Requests {
         for request in self.delayed.take_due(cx.now()) {
             self.serve_in_order(request.renewed(cx.clock), cx);
         }
-        self.outcomes().give_up_late_forwards(cx);
+        self.forwarder().give_up_late_forwards(cx);
         self.near_cache.tick(cx.now());
     }
 
@@ -487,13 +466,8 @@ impl Requests {
     }
 
     fn forwarder(&self) -> Forwarder<'_> {
-        let Self { forwards, fences, queues, near_cache, .. } = self;
-        Forwarder { forwards, fences, queues, near_cache }
-    }
-
-    fn outcomes(&self) -> OutcomeHandler<'_> {
         let Self { forwards, fences, queues, near_cache, delayed, .. } = self;
-        OutcomeHandler { forwards, fences, queues, near_cache, delayed }
+        Forwarder { forwards, fences, queues, near_cache, delayed }
     }
 }
 

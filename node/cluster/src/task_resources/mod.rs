@@ -51,6 +51,7 @@ pub struct ScriptHost {
     pub read_time: fn() -> u64,
 }
 
+#[derive(Default)]
 pub struct TaskResources {
     pub(crate) partitions: u16,
     max_bytes: AtomicU64,
@@ -85,19 +86,7 @@ impl TaskResources {
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
             isolation: AtomicU8::new(config.isolation as u8),
             is_disabled: config.is_disabled,
-            misses_without_store: AtomicU64::new(0),
-            known_scripts: KnownScripts::default(),
-            stored_scripts: StoredScripts::default(),
-            running_scripts: RunningScripts::default(),
-            stepwise: StepwiseOperations::default(),
-            memory: TaskMemory::default(),
-            attempts: OpenAttempts::default(),
-            report: Report::default(),
-            interrupt: Interrupt::default(),
-            woken: Mutex::default(),
-            host: OnceLock::new(),
-            last_time: AtomicU64::new(0),
-            next_attempt: AtomicU64::new(0),
+            ..Self::default()
         }
     }
 

@@ -25,18 +25,7 @@ impl Difference {
         let (changed, partitions) =
             changed.map(|(number, (_, after))| (Partition(number as u16), after.clone())).unzip();
         let members = if base.members == next.members { Vec::new() } else { next.members.clone() };
-        let next = Topology {
-            cluster: next.cluster,
-            ballot: next.ballot,
-            hash_seed: next.hash_seed,
-            live: next.live,
-            quorum: next.quorum,
-            next_member: next.next_member,
-            members,
-            partitions,
-            closed: next.closed,
-            queued_builds: next.queued_builds,
-        };
+        let next = Topology { members, partitions, ..*next };
         Some(Self { base: base.ballot, next, changed })
     }
 

@@ -15,7 +15,7 @@ use crate::{
 pub struct SavedState {
     /// The highest topology that was accepted.
     pub topology: Option<Arc<Topology>>,
-    /// What the snapshot contains.
+    /// The snapshot's contents.
     pub snapshot: Arc<SnapshotIndex>,
 }
 

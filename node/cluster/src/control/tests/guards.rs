@@ -87,7 +87,7 @@ fn only_a_higher_topology_of_the_same_cluster_is_learned_from_a_volume() {
     for (cluster, counter, millis, is_learned) in
         [(1, 2, 0, true), (1, 1, 0, false), (2, 2, 0, false), (1, 2, 10_000, false)]
     {
-        let mut handshakes = Handshakes::new(START);
+        let mut handshakes = Handshakes::default();
         handshakes.accept(&name(2), hello_with_saved(ClusterId(cluster), counter), START);
         let learned = handshakes.remembered(&topology(), after(millis));
         assert_eq!(learned.is_some(), is_learned, "cluster {cluster}, counter {counter}, after {millis} ms");
@@ -132,26 +132,30 @@ fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
         (5, 3, MemberQuorum::Fixed(2), true),
     ] {
         let now = START + SILENCE_LIMIT;
-        let mut handshakes = Handshakes::new(START);
+        let mut handshakes = Handshakes::default();
         (1..present).map(name).for_each(|name| handshakes.accept(&name, hello(&name, 1), now));
-        let bootstrap = Bootstrap {
-            elders: &[],
-            former_members: &[],
-            restore_timeout: SILENCE_LIMIT,
-            own: &hello(&name(0), 1),
-            peers: &(1..configured).map(name).collect::<Vec<_>>(),
+        let live = LiveSettings { member_quorum, ..LiveSettings::default() };
+        let config = Config {
+            elders: Vec::new(),
+            former_members: Vec::new(),
+            bootstrap_timeout: SILENCE_LIMIT,
+            max_voters: MaxVoters::default(),
+            ..config(&name(0), &[], live, Generation(1))
+        };
+        let bootstrap = || Bootstrap {
+            own: hello(&name(0), 1),
+            config: &config,
+            peers: (1..configured).map(name).collect(),
             hellos: handshakes.hellos(),
             started: START,
-            timeout: SILENCE_LIMIT,
+            restore_timeout: SILENCE_LIMIT,
             now,
-            live: LiveSettings { member_quorum, ..LiveSettings::default() },
-            max_voters: MaxVoters::default(),
         };
-        assert_eq!(bootstrap.founders().is_some(), starts, "{present} of {configured}, {member_quorum:?}");
-        assert!(Bootstrap { started: after(1), ..bootstrap }.founders().is_none(), "before the timeout");
-        let mut leaving = Handshakes::new(START);
+        assert_eq!(bootstrap().founders().is_some(), starts, "{present} of {configured}, {member_quorum:?}");
+        assert!(Bootstrap { started: after(1), ..bootstrap() }.founders().is_none(), "before the timeout");
+        let mut leaving = Handshakes::default();
         leaving.accept(&name(1), Hello { joining: false, ..hello(&name(1), 1) }, now);
-        assert!(Bootstrap { hellos: leaving.hellos(), ..bootstrap }.missing().contains(&&name(1)), "a leaving node");
+        assert!(Bootstrap { hellos: leaving.hellos(), ..bootstrap() }.missing().contains(&&name(1)), "a leaving node");
     }
 }
 
@@ -199,7 +203,7 @@ fn a_request_is_repeated_until_it_is_replaced_committed_or_old() {
     let cordon = |number| TopologyChange::SetState(name(number), MemberState::Cordoned);
     let settings = |generation| TopologyChange::Settings(LiveSettings { generation, ..LiveSettings::default() });
     let uncordon = TopologyChange::SetState(name(1), MemberState::Active);
-    let mut requests = OwnRequests::new(START);
+    let mut requests = OwnRequests::default();
     for change in [cordon(1), cordon(2), settings(8), settings(9), uncordon] {
         requests.add(change, START);
     }

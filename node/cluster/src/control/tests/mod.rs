@@ -120,7 +120,7 @@ fn the_late_hello_of_a_replaced_generation_is_ignored() {
     let name = &before.members[1].name;
     let mut after = before.clone();
     after.members[1].generation = Generation(2);
-    let mut handshakes = Handshakes::new(at);
+    let mut handshakes = Handshakes::default();
     handshakes.admitted(Some(&before), &after, at);
     handshakes.accept(name, hello(name, 1), at);
     assert!(handshakes.joiners(at).is_empty());
@@ -135,7 +135,7 @@ fn a_removed_member_is_missed_by_nobody_until_another_process_of_its_name_says_h
     let name = &before.members[2].name;
     let mut after = before.clone();
     after.members.truncate(2);
-    let mut handshakes = Handshakes::new(at);
+    let mut handshakes = Handshakes::default();
     handshakes.accept(name, hello(name, 1), at);
     handshakes.admitted(Some(&before), &after, at);
     assert!(handshakes.is_removed(name) && !handshakes.is_removed(&before.members[1].name));
@@ -157,7 +157,7 @@ fn a_member_that_never_ran_is_told_from_one_that_just_started() {
     let mut heartbeats = Heartbeats::default();
     let name = topology.members[1].name.clone();
     topology.members[1].generation = Generation(2);
-    let mut handshakes = Handshakes::new(Millis(0));
+    let mut handshakes = Handshakes::default();
     handshakes.accept(&name, hello(&name, 2), Millis(5_000));
     let mut never_ran = |generation, now| {
         heartbeats.answer(&name, Generation(generation), Millis(now), Millis(0), false);
@@ -189,7 +189,7 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
                 path: Path::Direct,
             };
             reachability.heartbeats.heartbeat(&name(1), Generation(1), heartbeat, now);
-            down = reachability.down(&topology, &Handshakes::new(now), now);
+            down = reachability.down(&topology, &Handshakes::default(), now);
         }
         assert_eq!(down.is_empty(), heard, "{down:?}");
     }
@@ -207,7 +207,7 @@ fn a_member_that_dies_while_it_joins_a_single_one_is_down() {
     let lost = topology.members[1].name.clone();
     let mut reachability = Reachability::new(own, Environment::Lan.timing(), Millis(0));
     reachability.detected(&lost, Generation(1), Verdict::Down);
-    let mut down = |at| reachability.down(&topology, &Handshakes::new(at), at);
+    let mut down = |at| reachability.down(&topology, &Handshakes::default(), at);
     assert!(down(Millis(0)).is_empty(), "it has only begun to listen");
     assert!(down(Millis(5000)).contains(&(lost, Generation(1))));
 }

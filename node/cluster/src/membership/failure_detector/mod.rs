@@ -218,11 +218,6 @@ impl FailureDetector {
         self.settle(now, output);
     }
 
-    /// Other members that are alive.
-    pub fn members(&self) -> impl Iterator<Item = (&MemberName, Generation)> {
-        self.reported.iter().map(|(name, generation)| (name, *generation))
-    }
-
     fn search(&mut self, now: Millis, output: &mut Output) {
         let alone = self.foca.num_members() == 0;
         self.search_at = now + if alone { SEARCH_EVERY } else { SEARCH_SLOWLY };

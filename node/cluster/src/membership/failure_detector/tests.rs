@@ -76,7 +76,7 @@ impl World {
     }
 
     fn seen_by(&self, name: &str) -> Vec<(&str, u64)> {
-        self.members[name].members().map(|(name, generation)| (name.as_str(), generation.0)).collect()
+        self.members[name].reported.iter().map(|(name, generation)| (name.as_str(), generation.0)).collect()
     }
 
     fn when(&mut self, name: &'static str, change: &LivenessChange, limit: Duration) -> Duration {

@@ -34,20 +34,15 @@ pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
 }
 
 pub(super) fn batch_in(batch: wire::ForwardBatch) -> Result<ForwardBatch, Malformed> {
-    let wire::ForwardBatch {
-        first_id,
-        epoch,
-        database,
-        reply_credit,
-        connection,
-        no_touch,
-        commands,
-        token_owner,
-        token,
-    } = batch;
-    let options = RequestOptions { database: database_in(database)?, no_touch };
-    let token = FencingToken { owner: Generation(token_owner), number: token };
-    Ok(ForwardBatch { first_id, epoch, options, reply_credit, connection, token, commands })
+    Ok(ForwardBatch {
+        first_id: batch.first_id,
+        epoch: batch.epoch,
+        options: RequestOptions { database: database_in(batch.database)?, no_touch: batch.no_touch },
+        reply_credit: batch.reply_credit,
+        connection: batch.connection,
+        token: FencingToken { owner: Generation(batch.token_owner), number: batch.token },
+        commands: batch.commands,
+    })
 }
 
 pub(super) fn forward_out(forward: Forward) -> wire::Forward {

@@ -105,16 +105,6 @@ struct CountBody {
 /// The dictionaries of a file so far.
 pub(super) type Known = BTreeMap<DictionaryId, Arc<Dictionary>>;
 
-/// A decoded section.
-pub(super) enum Content {
-    Plain(Section),
-    /// The entries that are still usable, and their original number in the file.
-    Entries {
-        records: Vec<Record>,
-        count: u64,
-    },
-}
-
 /// Returns the kind and body of a section.
 pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
     match section {
@@ -180,8 +170,8 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
 }
 
 /// Decodes a section, or returns `None` if it is malformed or of an unknown kind. `taken` is the wall time in the
-/// file's header.
-pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Clock) -> Option<Content> {
+/// file's header. The number is that of the section's entries in the file, including those that are no longer usable.
+pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Clock) -> Option<(Section, u64)> {
     let section = match kind {
         HEADER => {
             let body = HeaderBody::decode(body).ok()?;
@@ -215,7 +205,7 @@ pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Cl
                 let dictionary = entry.dictionary.map(|id| known.get(&DictionaryId(id)).cloned().ok_or(()));
                 records.extend(record(entry, dictionary.transpose().ok()?, taken, clock));
             }
-            return Some(Content::Entries { records, count });
+            return Some((Section::Entries(records), count));
         }
         PARTITION_END => {
             let body = PartitionEndBody::decode(body).ok()?;
@@ -224,7 +214,7 @@ pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Cl
         END => Section::End { partitions: CountBody::decode(body).ok()?.count.try_into().ok()? },
         _ => return None,
     };
-    Some(Content::Plain(section))
+    Some((section, 0))
 }
 
 /// The deadline of an entry that expired before this member's clock began.

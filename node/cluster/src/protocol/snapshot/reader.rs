@@ -9,7 +9,7 @@ use mizuya_store::{
 
 use super::{
     CRC, FORMAT, FRAME_BYTES, MAGIC, MAX_BODY_BYTES, Section,
-    body::{self, Content, Known},
+    body::{self, Known},
 };
 
 /// Why a file can't be used as a snapshot.
@@ -27,17 +27,21 @@ pub enum Unreadable {
     Torn(u64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum At {
+    #[default]
     Start,
     Header,
     BetweenPartitions,
-    InPartition { entries: u64 },
+    InPartition {
+        entries: u64,
+    },
     End,
 }
 
 /// Takes the bytes of a file in order, and returns its sections. They may be used only once [`Reader::finish`] has
 /// found the file to be complete.
+#[derive(Default)]
 pub struct Reader {
     clock: Clock,
     input: BytesMut,
@@ -55,18 +59,7 @@ pub struct Reader {
 impl Reader {
     /// Creates a reader that converts expiry times to `clock`.
     pub fn new(clock: Clock) -> Self {
-        Self {
-            clock,
-            input: BytesMut::new(),
-            consumed: 0,
-            at: At::Start,
-            taken: 0,
-            partitions: 0,
-            last: None,
-            seen: 0,
-            dictionaries: Known::new(),
-            expands_values: false,
-        }
+        Self { clock, ..Self::default() }
     }
 
     /// As [`Reader::new`], for a file that has not been read before: a value that can't be expanded is damage too.
@@ -85,12 +78,11 @@ impl Reader {
         }
         let Some((kind, body)) = self.frame()? else { return Ok(None) };
         let damaged = Unreadable::Damaged(self.consumed);
-        let content = body::decode(kind, body, &self.dictionaries, self.taken, self.clock).ok_or(damaged)?;
-        self.check(&content).ok_or(Unreadable::OutOfOrder(self.consumed))?;
-        match content {
-            Content::Plain(section) => Ok(Some(section)),
-            Content::Entries { records, .. } if self.expands_values && records.iter().any(is_damaged) => Err(damaged),
-            Content::Entries { records, .. } => Ok(Some(Section::Entries(records))),
+        let (section, count) = body::decode(kind, body, &self.dictionaries, self.taken, self.clock).ok_or(damaged)?;
+        self.check(&section, count).ok_or(Unreadable::OutOfOrder(self.consumed))?;
+        match section {
+            Section::Entries(records) if self.expands_values && records.iter().any(is_damaged) => Err(damaged),
+            section => Ok(Some(section)),
         }
     }
 
@@ -141,33 +133,31 @@ impl Reader {
     }
 
     /// Advances the parser's state. Returns `None` if the section is out of order.
-    fn check(&mut self, content: &Content) -> Option<()> {
-        self.at = match (self.at, content) {
-            (At::Header, Content::Plain(Section::Header(header))) => {
+    fn check(&mut self, section: &Section, count: u64) -> Option<()> {
+        self.at = match (self.at, section) {
+            (At::Header, Section::Header(header)) => {
                 self.taken = header.wall;
                 self.partitions = header.partitions;
                 At::BetweenPartitions
             }
-            (At::BetweenPartitions, Content::Plain(Section::Partition { partition, .. }))
+            (At::BetweenPartitions, Section::Partition { partition, .. })
                 if partition.0 < self.partitions && self.last.is_none_or(|last| last < *partition) =>
             {
                 self.last = Some(*partition);
                 self.seen += 1;
                 At::InPartition { entries: 0 }
             }
-            (At::InPartition { .. }, Content::Plain(Section::Dictionary(dictionary))) => {
+            (At::InPartition { .. }, Section::Dictionary(dictionary)) => {
                 self.dictionaries.insert(dictionary.id(), dictionary.clone());
                 self.at
             }
-            (At::InPartition { entries }, Content::Entries { count, .. }) => {
-                At::InPartition { entries: entries.checked_add(*count)? }
+            (At::InPartition { entries }, Section::Entries(_)) => {
+                At::InPartition { entries: entries.checked_add(count)? }
             }
-            (At::InPartition { entries }, Content::Plain(Section::PartitionEnd { entries: wanted, .. }))
-                if entries == *wanted =>
-            {
+            (At::InPartition { entries }, Section::PartitionEnd { entries: wanted, .. }) if entries == *wanted => {
                 At::BetweenPartitions
             }
-            (At::BetweenPartitions, Content::Plain(Section::End { partitions })) if *partitions == self.seen => At::End,
+            (At::BetweenPartitions, Section::End { partitions }) if *partitions == self.seen => At::End,
             _ => return None,
         };
         Some(())

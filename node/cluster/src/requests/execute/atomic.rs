@@ -97,6 +97,7 @@ impl<'a> Scope<'a> {
 
 /// The resources that a transaction or script has used. They are limited, because other clients of the partition wait
 /// (rule M3, short work).
+#[derive(Default)]
 pub(super) struct ExecutionBudget {
     pub(super) reply_bytes: usize,
     pub(super) allowance: Allowance,
@@ -110,14 +111,7 @@ pub(super) struct ExecutionBudget {
 
 impl ExecutionBudget {
     pub(crate) fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
-        Self {
-            reply_bytes: 0,
-            allowance: Allowance::Normal,
-            written_bytes: 0,
-            request_bytes,
-            work_before: cx.effects.work,
-            compression_work: 0,
-        }
+        Self { request_bytes, work_before: cx.effects.work, ..Self::default() }
     }
 
     pub(super) fn is_used_up(&self, cx: &CallContext<'_>) -> bool {

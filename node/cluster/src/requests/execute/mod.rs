@@ -55,7 +55,7 @@ pub(super) struct Executed {
     pub(super) compression_work: usize,
 }
 
-/// What a transaction or script changes about the limits of its commands.
+/// The limits of a command, which differ inside a transaction or script.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
     pub(super) allowance: Allowance,
@@ -105,12 +105,9 @@ pub(super) fn execute(
 pub(super) fn execute_queued(request: &Envelope, near_cache: &NearCache, cx: &mut CallContext<'_>) -> Execution {
     let Envelope { origin, partition, options, command, .. } = request;
     let args = &borrow_args(request.args());
-    let Some(command) = command else {
-        let error = command_table::lookup(args).err();
-        return Execution::Answered {
-            reply: error.unwrap_or_else(|| Reply::error("ERR unknown command")),
-            near_cache_ms: 0,
-        };
+    let command = match command.map_or_else(|| command_table::lookup(args), Ok) {
+        Ok(command) => command,
+        Err(error) => return Execution::of(Some(error)),
     };
     let hint = cx.shared.partitions.hint_for(command, options.database, args);
     let routed = RoutedCommand { hint, ..RoutedCommand::new(command, *partition, *options, args) };

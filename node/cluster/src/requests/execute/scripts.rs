@@ -28,9 +28,9 @@ use crate::{
     call::{CallContext, Shared},
     effects::Effects,
     partitions::pinned::{Allowance, has_found_nothing, takes_from_pinned},
-    protocol::origin::Origin,
+    protocol::origin::{Origin, RequestId},
     replica::{MAX_QUEUE_WAIT, PartitionCopy},
-    requests::{BatchContext, Execution, NOT_NOW, RoutedCommand},
+    requests::{BatchContext, Execution, NOT_NOW, RoutedCommand, queue::Queues},
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
 };
 
@@ -139,16 +139,21 @@ impl Invocation<'_> {
     }
 }
 
-/// Runs `EVAL` or a variant from the client's buffer, unless the script has ever needed another partition.
-pub(in crate::requests) fn run_local_script(
-    origin: &Origin,
+/// Runs `EVAL` or a variant from the client's buffer, if this member is the primary of its keys, and the script has
+/// never needed another partition.
+pub(crate) fn try_local_script(
+    queues: &Queues,
     batch: &mut BatchContext,
+    request_id: RequestId,
     routed: RoutedCommand<'_>,
     permissions: Option<&[u8]>,
     shared: &Shared,
     effects: &mut Effects,
 ) -> LocalScript {
     let RoutedCommand { command, partition, options, args, .. } = routed;
+    if shared.task_resources.is_disabled || !queues.can_execute_locally(&batch.routing, partition) {
+        return LocalScript::NeedsTask;
+    }
     let known = shared.task_resources.known_scripts.called_by(command, args);
     let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
     // The task answers invalid calls.
@@ -160,7 +165,7 @@ pub(in crate::requests) fn run_local_script(
     words.extend_from_slice(arguments.keys);
     words.extend_from_slice(arguments.args);
     let requirements = Requirements { access, may_grow: true, args: &words };
-    let scope = Scope { origin, partition, options };
+    let scope = Scope { origin: &Origin::Client(request_id), partition, options };
     let cx = &mut batch.call(shared, effects);
     let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |copy, cx| {
         copy.begin_undoable();

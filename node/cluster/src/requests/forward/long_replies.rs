@@ -37,6 +37,7 @@ const CREDIT_BYTES: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
 const SHARE: i64 = 1024;
 
 /// Memory that is reserved for replies which other members send without a fetch.
+#[derive(Default)]
 pub(crate) struct ReplyCredits {
     capacity: i64,
     /// Exceeds the capacity under load, because each reply gets a minimum credit.
@@ -155,9 +156,6 @@ impl RemoteReplies {
 
     /// Discards the replies for a closed connection, here and on the members that buffer them.
     pub(crate) fn discard_for(&mut self, connection: u64, shared: &Shared, effects: &mut Effects) {
-        if self.replies.is_empty() {
-            return;
-        }
         let is_closed = |_: &u64, reply: &mut RemoteReply| reply.request_id.connection == connection;
         for (id, reply) in self.replies.extract_if(.., is_closed) {
             shared.outboxes.send(&reply.via, Message::ReadReply { id, bytes: 0 }, effects);

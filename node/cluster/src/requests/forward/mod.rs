@@ -24,7 +24,7 @@ use self::{
     fences::Fences,
     table::{Commands, Forwards, OpenForward},
 };
-use super::{Envelope, NOT_NOW, near_cache::NearCache, overloaded, queue::Queues};
+use super::{Envelope, NOT_NOW, delayed::Delayed, near_cache::NearCache, overloaded, queue::Queues};
 use crate::{
     call::CallContext,
     membership::member::MemberName,
@@ -64,12 +64,14 @@ impl Owner {
     }
 }
 
-/// Sends requests to other members, and tracks them so that later requests stay in order.
+/// Sends requests to other members, and tracks them so that later requests stay in order. When a forward ends, it
+/// answers the request or queues it again.
 pub(super) struct Forwarder<'a> {
     pub(super) forwards: &'a Mutex<Forwards>,
     pub(super) fences: &'a Fences,
     pub(super) queues: &'a Queues,
     pub(super) near_cache: &'a NearCache,
+    pub(super) delayed: &'a Delayed,
 }
 
 impl Forwarder<'_> {

@@ -7,10 +7,9 @@ use mizuya_store::{
     partition::Partition,
     resp::{DecodeError, Reply},
 };
-use parking_lot::Mutex;
 
 use super::{
-    fences::Fences,
+    Forwarder,
     long_replies::RemoteReply,
     table::{CommandEntry, Forwards, OpenForward},
 };
@@ -21,19 +20,10 @@ use crate::{
     membership::member::{MemberName, MemberState},
     protocol::origin::Origin,
     replica::errors::{not_begun, outcome_unknown, stream_broke},
-    requests::{Envelope, delayed::Delayed, near_cache::NearCache, queue::Queues, quorum_error},
+    requests::{Envelope, quorum_error},
 };
 
-/// Removes forwards that have ended, and answers their requests or queues them again.
-pub(crate) struct OutcomeHandler<'a> {
-    pub(crate) forwards: &'a Mutex<Forwards>,
-    pub(crate) fences: &'a Fences,
-    pub(crate) queues: &'a Queues,
-    pub(crate) near_cache: &'a NearCache,
-    pub(crate) delayed: &'a Delayed,
-}
-
-impl OutcomeHandler<'_> {
+impl Forwarder<'_> {
     /// Handles a reply. Like the handlers of the other outcomes, returns the partition if later requests may be waiting
     /// for this forward.
     pub(crate) fn receive_reply(

@@ -34,6 +34,7 @@ use crate::{
     topology::Routing,
 };
 
+#[derive(Default)]
 pub(crate) struct Forwards {
     /// Ids count up from this number, the generation, so that replies to an earlier process match no forward.
     id_base: u64,
@@ -162,16 +163,7 @@ impl Forwards {
     /// Starts the ids at `generation`, because replies to an earlier generation may still be in flight and must match
     /// no id.
     pub(crate) fn new(generation: u64, total_credit: u64) -> Self {
-        Self {
-            id_base: generation,
-            last_id: generation,
-            open: BTreeMap::new(),
-            batches: BTreeMap::new(),
-            batched: 0,
-            remote: RemoteReplies::default(),
-            later_commands: LaterCommands::default(),
-            credits: ReplyCredits::new(total_credit),
-        }
+        Self { id_base: generation, last_id: generation, credits: ReplyCredits::new(total_credit), ..Self::default() }
     }
 
     /// Returns the id for the next forward without reserving it. The caller updates `last_id` once the forward is sent.

@@ -171,17 +171,6 @@ impl<'a> Capacity<'a> {
         topology: &Topology,
         partition: usize,
         others: &[MemberId],
-        limit: Limit,
-    ) -> Option<MemberId> {
-        self.choose_with(topology, partition, others, |_| limit)
-    }
-
-    /// As [`Capacity::choose`], with a limit for each member.
-    pub(super) fn choose_with(
-        &self,
-        topology: &Topology,
-        partition: usize,
-        others: &[MemberId],
         limit: impl Fn(MemberId) -> Limit,
     ) -> Option<MemberId> {
         let staying = || others.iter().filter(|id| topology.stays(**id)).filter_map(|id| topology.member(*id));

@@ -66,7 +66,7 @@ impl Next<'_> {
         let Move { partition, to, .. } = planned;
         let taken: Vec<MemberId> =
             current.copies.iter().map(|copy| copy.member).chain(others.iter().copied()).collect();
-        let choose = |limit| capacity.choose(&self.topology, partition, &taken, limit);
+        let choose = |limit| capacity.choose(&self.topology, partition, &taken, |_| limit);
         let protected = Limit::ProtectedEntries(100);
         choose(Limit::AllEntries(100))
             .or_else(|| choose(protected).filter(|_| !capacity.fits(to, partition, protected)))

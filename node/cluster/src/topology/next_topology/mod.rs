@@ -111,7 +111,7 @@ pub struct CoordinatorInput {
     pub recently_started: BTreeSet<MemberId>,
     /// `None` if the cluster has no volumes.
     pub restore: Option<Restore>,
-    /// What live members have kept of their earlier memberships (rule S1, restored snapshots). Filled only while some
+    /// The data that live members kept from earlier memberships (rule S1, restored snapshots). Filled only while some
     /// partition has no live copy.
     pub returned: BTreeMap<MemberId, Arc<SnapshotIndex>>,
     pub memory: Arc<MemoryMap>,
@@ -218,7 +218,7 @@ pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology
     let seats: Vec<Seat<'_>> = topology.live().map(|m| Seat { id: m.id, zone: &m.zone }).collect();
     let target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
     let counter = topology.ballot.counter;
-    for (assignment, members) in topology.partitions.iter_mut().zip(target.copies) {
+    for (assignment, members) in topology.partitions.iter_mut().zip(target) {
         let copies = members.into_iter().map(|member| Copy::new(member, SyncState::InSync, counter)).collect();
         *assignment =
             Assignment { epoch: PartitionEpoch(counter), empty_since: counter, copies, ..Assignment::default() };

@@ -99,7 +99,7 @@ impl Next<'_> {
             topology.partitions.iter().map(|each| self.present_homes(each, &seats)).collect();
         let mut postponed = BTreeSet::new();
         let fit = |homes: &mut [Vec<MemberId>]| postponed = self.fit(&current, homes);
-        let mut target = place_and_adjust(&seats, &current, topology.live.factor, topology.hash_seed, fit).copies;
+        let mut target = place_and_adjust(&seats, &current, topology.live.factor, topology.hash_seed, fit);
         let pauses = |member: &Member| {
             matches!(member.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
         };
@@ -174,7 +174,7 @@ impl Next<'_> {
             if is_full && !mutant!("missing_copy_waits_for_a_full_member") {
                 let mut holders = assignment.copies.iter().map(|copy| copy.member);
                 let other_holder = holders.find(|id| topology.stays(*id) && !homes.contains(id));
-                let with_room = || capacity.choose_with(topology, partition, homes, limit);
+                let with_room = || capacity.choose(topology, partition, homes, limit);
                 homes[at] = other_holder.or_else(with_room).unwrap_or(home);
             }
         }
@@ -275,11 +275,11 @@ impl Next<'_> {
                 wanted.push(member);
             } else if present >= needed.max(at_home + down) {
                 return;
-            } else if let Some(member) = capacity.choose(&self.topology, partition, wanted, limit) {
+            } else if let Some(member) = capacity.choose(&self.topology, partition, wanted, |_| limit) {
                 self.start_build(partition, member, purpose, capacity);
                 wanted.push(member);
             } else {
-                let has_candidate = capacity.choose(&self.topology, partition, wanted, Limit::None).is_some();
+                let has_candidate = capacity.choose(&self.topology, partition, wanted, |_| Limit::None).is_some();
                 self.topology.partitions[partition].lacks_memory |= has_candidate;
                 return;
             }

@@ -57,7 +57,7 @@ impl Next<'_> {
     fn empty_copies(&self, partition: usize, homes: &[MemberId], capacity: &mut Capacity<'_>) -> Vec<MemberId> {
         let mut members: Vec<MemberId> = homes.iter().copied().filter(|id| self.topology.is_live(*id)).collect();
         while members.len() < homes.len().min(self.topology.live.factor as usize)
-            && let Some(member) = capacity.choose(&self.topology, partition, &members, Limit::None)
+            && let Some(member) = capacity.choose(&self.topology, partition, &members, |_| Limit::None)
         {
             capacity.add_copy(member, partition);
             members.push(member);

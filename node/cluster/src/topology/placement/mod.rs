@@ -26,11 +26,8 @@ use self::flow::{COPIES, Flow, Grade, PRIMARIES, Share};
 use super::Assignment;
 use crate::membership::member::MemberId;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
-    /// The members for each partition, without duplicates and with the primary first. Empty if there is no seat at all.
-    pub copies: Vec<Vec<MemberId>>,
-}
+/// The members for each partition, without duplicates and with the primary first. Empty if there is no seat at all.
+pub type Target = Vec<Vec<MemberId>>;
 
 /// A member that may hold partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +57,7 @@ pub(crate) fn place_and_adjust(
     seats.sort_unstable_by_key(|seat| seat.id);
     seats.dedup_by_key(|seat| seat.id);
     if seats.is_empty() {
-        return Target { copies: vec![Vec::new(); current.len()] };
+        return vec![Vec::new(); current.len()];
     }
     let factor = (factor.max(1) as usize).min(seats.len());
     let weights = weights(&seats, current.len(), hash_seed);
@@ -87,7 +84,7 @@ pub(crate) fn place_and_adjust(
             (primary.iter().all(|&seat| seats[seat].id != id), place_now, id)
         });
     }
-    Target { copies: holders }
+    holders
 }
 
 /// Rendezvous weight of each seat for each partition; the lowest wins (Thaler and Ravishankar 1998).

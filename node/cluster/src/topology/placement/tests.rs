@@ -124,12 +124,12 @@ fn assignment(copies: &[(u32, bool)]) -> Assignment {
 
 fn topology(target: &Target) -> Vec<Assignment> {
     let row = |copies: &Vec<MemberId>| assignment(&copies.iter().map(|id| (id.0, true)).collect::<Vec<_>>());
-    target.copies.iter().map(row).collect()
+    target.iter().map(row).collect()
 }
 
 fn moves(before: &[Assignment], target: &Target) -> usize {
     let new = |(row, copies): (&Assignment, &Vec<MemberId>)| copies.iter().filter(|&&id| !row.holds(id)).count();
-    before.iter().zip(&target.copies).map(new).sum()
+    before.iter().zip(target).map(new).sum()
 }
 
 #[derive(Clone, Debug)]
@@ -311,11 +311,11 @@ proptest! {
         let ids: Vec<MemberId> = cluster.members.iter().map(|member| member.0).collect();
         let all = combinations(&vec![choices(&ids, cluster.copies()); rows.len()]);
         let best = all.iter().map(|holders| score_of_copies(&cluster, holders)).min();
-        prop_assert_eq!(Some(score_of_copies(&cluster, &target.copies)), best);
+        prop_assert_eq!(Some(score_of_copies(&cluster, &target)), best);
         prop_assert_eq!(best.unwrap()[0], 0, "above the cap");
 
-        let primaries: Vec<MemberId> = target.copies.iter().map(|copies| copies[0]).collect();
-        let all = combinations(&target.copies);
+        let primaries: Vec<MemberId> = target.iter().map(|copies| copies[0]).collect();
+        let all = combinations(&target);
         let best = all.iter().map(|primaries| score_of_primaries(&cluster, primaries)).min();
         prop_assert_eq!(Some(score_of_primaries(&cluster, &primaries)), best);
         prop_assert_eq!(best.unwrap()[0], 0, "above the cap of primaries");
@@ -336,7 +336,7 @@ proptest! {
         }
         let target = cluster.target();
         let mut missing = moves(&cluster.topology, &target);
-        for ((row, wanted), (begun, in_sync)) in cluster.topology.iter_mut().zip(&target.copies).zip(done) {
+        for ((row, wanted), (begun, in_sync)) in cluster.topology.iter_mut().zip(&target).zip(done) {
             for &member in wanted.iter().filter(|_| begun) {
                 if !row.holds(member) {
                     let mark = if in_sync { SyncState::InSync } else { SyncState::Building };
@@ -356,7 +356,7 @@ fn copies_of_three_members(topology: Vec<Assignment>) -> Vec<Vec<u32>> {
         cluster.join("");
     }
     cluster.topology = topology;
-    cluster.target().copies.iter().map(|copies| copies.iter().map(|member| member.0).collect()).collect()
+    cluster.target().iter().map(|copies| copies.iter().map(|member| member.0).collect()).collect()
 }
 
 #[test]
@@ -431,8 +431,8 @@ fn copies_leave_room_for_the_cap_of_primaries() {
 #[test]
 fn without_seats_nobody_holds_anything() {
     let current = vec![assignment(&[(1, true)]), assignment(&[])];
-    assert_eq!(place(&[], &current, 2, SEED).copies, [vec![], vec![]]);
-    assert!(place(&[Seat { id: MemberId(1), zone: "" }], &[], 2, SEED).copies.is_empty());
+    assert_eq!(place(&[], &current, 2, SEED), [vec![], vec![]]);
+    assert!(place(&[Seat { id: MemberId(1), zone: "" }], &[], 2, SEED).is_empty());
 }
 
 #[test]
