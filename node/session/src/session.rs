@@ -65,7 +65,7 @@ use crate::{
     long_reply::PartReply,
     memory::SMALL_COMMAND,
     port::Port,
-    pushes::{Mailbox, trackers::invalidate},
+    pushes::{Mailbox, monitors::MonitoredCommand, trackers::invalidate},
 };
 
 /// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
@@ -79,7 +79,7 @@ enum Dispatch {
     MustWait,
 }
 
-/// What becomes of the writes that have not begun (rule C10, late writes).
+/// The treatment of the writes that have not begun (rule C10, late writes).
 #[derive(Clone, Copy)]
 pub(crate) enum Writes {
     Start,
@@ -217,7 +217,7 @@ impl Session {
 
     #[inline]
     fn gets_pushes(&self) -> bool {
-        self.pushes.has_mailbox()
+        self.pushes.mailbox().is_some()
     }
 
     /// Subscribers and monitors have none (rule P6, subscribers in a roll).
@@ -396,7 +396,9 @@ impl Session {
         }
         // Unauthenticated clients must not be able to trip a monitor's rate limit.
         if node.events().has_monitors() && self.login.is_authenticated() {
-            monitor::report(&self.port, &self.client, self.next_database(), batch, command, args);
+            let monitored =
+                MonitoredCommand { command, args, database: self.next_database(), peer: self.client.peer() };
+            monitor::report(&self.port, batch, &monitored);
         }
     }
 

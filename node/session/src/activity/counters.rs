@@ -19,7 +19,7 @@ pub type ByMember = HashMap<String, Counters>;
 pub struct Ledger {
     own_name: String,
     by_member: BTreeMap<String, Counters>,
-    /// What the earlier processes of this name have counted.
+    /// The counts of the earlier processes of this name.
     inherited: HashMap<String, u64>,
 }
 

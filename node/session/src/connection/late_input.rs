@@ -42,7 +42,7 @@ struct Delay {
     has_waited: bool,
 }
 
-/// What a connection has received.
+/// The state of a connection's input.
 #[derive(Clone, Copy)]
 pub(super) struct Received<'a> {
     pub(super) socket: &'a dyn Socket,

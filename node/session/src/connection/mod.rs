@@ -54,7 +54,7 @@ const HOLD: Duration = Duration::from_millis(10);
 /// Late input is read ahead up to this size, which exceeds the largest send buffer that Linux gives a client.
 const MAX_READ_AHEAD: usize = 8 << 20;
 
-/// What the owner of a connection does before it polls again.
+/// The action that the owner of a connection takes before it polls again.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing.

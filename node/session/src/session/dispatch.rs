@@ -116,7 +116,7 @@ impl Session {
         if let Some(tracking) = self.pushes.tracking_mut()
             && is_tracked(command, &self.transaction)
         {
-            tracking.track(&self.port, self.client.id, command, args, &mut self.outbox);
+            tracking.track(&self.port, command, args, &mut self.outbox);
         }
         false
     }
@@ -127,9 +127,9 @@ impl Session {
         self.authorize(batch, database, command, args)?;
         http_keys::check_client_command(command, args, &self.port.backend.node().protection().rules())?;
         loads::check_command(&self.port.backend, database, command, args, &mut self.jobs)?;
-        let subscriptions = self.pushes.subscriptions();
+        let is_subscribed = self.pushes.is_subscribed();
         if let Some(reply) =
-            reply_for_subscriber(subscriptions, self.outbox.queue.protocol, &self.transaction, command, args)
+            reply_for_subscriber(is_subscribed, self.outbox.queue.protocol, &self.transaction, command, args)
         {
             return Err(reply);
         }

@@ -2,15 +2,12 @@
 
 use mizuya_cluster::protocol::event::{Event, Interest, InterestKind};
 use mizuya_store::{
-    commands::{
-        Args, Database,
-        command_table::{Command, CommandId},
-    },
+    commands::{Database, command_table::CommandId},
     resp::Reply,
 };
 
 use super::outbox::{CloseState, Outbox};
-use crate::{access::Login, backend::Batch, clients::Client, port::Port, pushes::monitors::MonitoredCommand};
+use crate::{access::Login, backend::Batch, port::Port, pushes::monitors::MonitoredCommand};
 
 /// Returns the interest that makes all members report their commands to this node.
 pub(super) fn interest() -> [Interest; 1] {
@@ -32,16 +29,8 @@ pub(super) fn write_line(line: &Reply, login: &Login, database: Database, outbox
 
 /// Sends a command to the monitors of all nodes.
 #[cold]
-pub(super) fn report(
-    port: &Port,
-    client: &Client,
-    database: Database,
-    batch: &mut Batch,
-    command: &'static Command,
-    args: &Args<'_>,
-) {
-    let monitored = MonitoredCommand { command, args, database, peer: client.peer() };
-    if let Some(line) = port.pushes.monitors.line(&monitored, &port.backend, batch.context.clock()) {
+pub(super) fn report(port: &Port, batch: &mut Batch, monitored: &MonitoredCommand<'_>) {
+    if let Some(line) = port.pushes.monitors.line(monitored, &port.backend, batch.context.clock()) {
         port.backend.node().subscriptions().emit(Event::Monitored(line), &mut batch.effects);
     }
 }

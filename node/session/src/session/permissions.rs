@@ -34,13 +34,11 @@ impl Session {
             Refusal::Channel(channel) => ("channel", &channel[..]),
             Refusal::KeyNames | Refusal::AllKeys => ("key", &b"*"[..]),
             Refusal::Database(number) => ("database", number.as_bytes()),
-            Refusal::NotAuthenticated => ("", &b""[..]),
+            Refusal::NotAuthenticated => return Err(refusal.reply_to(command.name)),
         };
-        if !reason.is_empty() {
-            let now = batch.context.clock().now;
-            let user = self.login.user_name().as_bytes();
-            self.port.access.denials.add(reason, object, user, self.client.line(now), now);
-        }
+        let now = batch.context.clock().now;
+        let user = self.login.user_name().as_bytes();
+        self.port.access.denials.add(reason, object, user, self.client.line(now), now);
         Err(refusal.reply_to(command.name))
     }
 

@@ -37,15 +37,11 @@ struct Recipient {
 
 impl PushState {
     #[inline]
-    pub(super) fn has_mailbox(&self) -> bool {
-        self.0.is_some()
-    }
-
     pub(super) fn mailbox(&self) -> Option<&Mailbox> {
         self.0.as_ref().map(|recipient| &*recipient.mailbox)
     }
 
-    pub(super) fn subscriptions(&self) -> Option<&Subscriptions> {
+    fn subscriptions(&self) -> Option<&Subscriptions> {
         self.0.as_ref().map(|recipient| &recipient.subscriptions)
     }
 
@@ -136,7 +132,7 @@ impl PushState {
             b"caching" if is(2, "yes") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptIn),
             b"caching" if is(2, "no") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptOut),
             b"tracking" if is(2, "off") => {
-                self.end_tracking(port, client);
+                self.end_tracking(port);
                 Reply::OK
             }
             b"tracking" if is(2, "on") => return self.begin_tracking(port, client, protocol, batch, &args[3..]),
@@ -173,9 +169,9 @@ impl PushState {
         Ok((Reply::OK, Some(ticket)))
     }
 
-    fn end_tracking(&mut self, port: &Port, client: &Client) {
+    fn end_tracking(&mut self, port: &Port) {
         if let Some(tracking) = self.0.as_mut().and_then(|recipient| recipient.tracking.take()) {
-            tracking.disable(port, client.id);
+            tracking.disable(port);
         }
     }
 
@@ -222,7 +218,7 @@ impl PushState {
             client.labels.lock().subscriptions = recipient.subscriptions.counts();
         }
         if let Some(tracking) = recipient.tracking.take() {
-            tracking.disable(port, client.id);
+            tracking.disable(port);
         }
         if recipient.is_monitor {
             port.pushes.monitors.remove(client.id);

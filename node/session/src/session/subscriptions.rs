@@ -180,13 +180,12 @@ pub(super) fn publish_weight(backend: &Backend, command: &Command, args: &Args<'
 /// Returns the reply to `SUBSCRIBE` within `MULTI`, and to the commands that behave differently or are refused for a
 /// RESP2 subscriber. Returns `None` for a command that runs as usual.
 pub(super) fn reply_for_subscriber(
-    subscriptions: Option<&Subscriptions>,
+    is_subscribed: bool,
     protocol: Protocol,
     transaction: &TransactionState,
     command: &Command,
     args: &Args<'_>,
 ) -> Option<Reply> {
-    let is_subscribed = subscriptions.is_some_and(|subscriptions| !subscriptions.is_empty());
     let reply = match (command.id, args) {
         _ if command.changes_subscriptions() && transaction.is_open() => {
             Reply::error("ERR Command not allowed inside a transaction")

@@ -75,7 +75,7 @@ impl Session {
             return self.answer(error);
         }
         if let Some(tracking) = self.pushes.tracking_mut() {
-            tracking.track_transaction(&self.port, self.client.id, &queue, &mut self.outbox);
+            tracking.track_transaction(&self.port, &queue, &mut self.outbox);
         }
         self.start(batch, Task::transaction(self.task_context(), queue, watched));
     }

@@ -33,6 +33,7 @@ const MAX_WAIT: Duration = Duration::from_millis(100);
 
 /// The tracking of a connection between `CLIENT TRACKING ON` and `OFF`.
 pub(super) struct ClientTracking {
+    connection: u64,
     options: TrackingOptions,
     /// The newest invalidation reaches the output when this many requests have.
     behind: u64,
@@ -43,8 +44,9 @@ pub(super) struct ClientTracking {
 impl ClientTracking {
     /// Registers the mailbox for invalidations. `ticket` is the result of adding the options' interests.
     pub(super) fn enable(port: &Port, mailbox: Arc<Mailbox>, options: TrackingOptions, ticket: InterestTicket) -> Self {
+        let connection = mailbox.connection;
         port.pushes.trackers.enable(mailbox, options.listener.clone(), ticket, &port.backend);
-        Self { options, behind: 0, overdue: None }
+        Self { connection, options, behind: 0, overdue: None }
     }
 
     /// Takes over the invalidations that wait from before the options were changed.
@@ -54,8 +56,8 @@ impl ClientTracking {
     }
 
     /// Unregisters the connection, and removes its interests.
-    pub(super) fn disable(self, port: &Port, connection: u64) {
-        port.pushes.trackers.disable(connection);
+    pub(super) fn disable(self, port: &Port) {
+        port.pushes.trackers.disable(self.connection);
         port.backend.call(|node, clock, _, effects| {
             node.subscriptions().remove_interests(&self.options.interests(), clock, effects)
         });
@@ -113,51 +115,31 @@ impl ClientTracking {
 
     /// Tracks a command's reads and invalidates its writes. Call this right before the command is executed or deferred,
     /// so that no push comes between this call and the reply.
-    pub(super) fn track(
-        &mut self,
-        port: &Port,
-        connection: u64,
-        command: &Command,
-        args: &Args<'_>,
-        outbox: &mut Outbox,
-    ) {
-        self.invalidate_writes(port, connection, command, args, outbox);
-        self.track_reads(port, connection, command, args);
+    pub(super) fn track(&mut self, port: &Port, command: &Command, args: &Args<'_>, outbox: &mut Outbox) {
+        self.invalidate_writes(port, command, args, outbox);
+        self.track_reads(port, command, args);
         self.end_exception();
     }
 
     /// Tracks a transaction's keys. Writes come first, or they would untrack a key whose read is not answered yet.
-    pub(super) fn track_transaction(
-        &mut self,
-        port: &Port,
-        connection: u64,
-        queue: &CommandQueue,
-        outbox: &mut Outbox,
-    ) {
-        queue.iter().for_each(|(command, args)| self.invalidate_writes(port, connection, command, &args, outbox));
-        queue.iter().for_each(|(command, args)| self.track_reads(port, connection, command, &args));
+    pub(super) fn track_transaction(&mut self, port: &Port, queue: &CommandQueue, outbox: &mut Outbox) {
+        queue.iter().for_each(|(command, args)| self.invalidate_writes(port, command, &args, outbox));
+        queue.iter().for_each(|(command, args)| self.track_reads(port, command, &args));
     }
 
-    fn invalidate_writes(
-        &mut self,
-        port: &Port,
-        connection: u64,
-        command: &Command,
-        args: &Args<'_>,
-        outbox: &mut Outbox,
-    ) {
+    fn invalidate_writes(&mut self, port: &Port, command: &Command, args: &Args<'_>, outbox: &mut Outbox) {
         if command.access != Access::Write {
             return;
         }
         let written = command.key_accesses(args).filter(|(_, access)| access.writes || command.is_script());
         let keys = written.map(|(key, _)| Some(key)).chain(command.writes_all_keys().then_some(None));
-        if let Some(push) = port.pushes.trackers.own_write(connection, keys, &port.backend) {
+        if let Some(push) = port.pushes.trackers.own_write(self.connection, keys, &port.backend) {
             outbox.queue.write_push(&push);
             self.wait_behind(outbox.queue.next_request());
         }
     }
 
-    fn track_reads(&self, port: &Port, connection: u64, command: &Command, args: &Args<'_>) {
+    fn track_reads(&self, port: &Port, command: &Command, args: &Args<'_>) {
         if !command.flags.contains(&"readonly") || !self.options.tracks_next_read() {
             return;
         }
@@ -165,7 +147,7 @@ impl ClientTracking {
         let mut keys = command.keys_in(args).filter(|key| key.len() <= MAX_KEY_BYTES).peekable();
         while keys.peek().is_some() {
             port.pushes.trackers.update(|tracking, out| {
-                keys.by_ref().take(KEYS_AT_ONCE).for_each(|key| tracking.read(connection, key, node, out));
+                keys.by_ref().take(KEYS_AT_ONCE).for_each(|key| tracking.read(self.connection, key, node, out));
             });
         }
     }
