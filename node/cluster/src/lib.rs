@@ -278,7 +278,7 @@ impl Node {
         let mut control = self.control.lock();
         if control.inventory.record_own(&sizes, partitions.max_bytes()) {
             self.shared.set_primary_sizes(sizes);
-            control.hurry_report(now);
+            control.heartbeat_sender.hurry_report(now);
         }
         control.inventory.pinned_rooms(&topology, &control.reachability.heartbeats, &self.shared)
     }
@@ -363,7 +363,7 @@ impl Node {
         for (partition, attempt) in inquiries {
             self.requests.inquire(partition, attempt, &mut self.call(clock, random, effects));
         }
-        self.control.lock().report_copies(reports);
+        self.control.lock().own_requests.report(reports);
     }
 
     fn tick_sizing(&self, now: Millis) {

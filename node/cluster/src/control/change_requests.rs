@@ -51,7 +51,7 @@ impl OwnRequests {
     }
 
     /// Replaces the reports of the last tick.
-    pub(super) fn report(&mut self, reports: Vec<CopyReports>) {
+    pub(crate) fn report(&mut self, reports: Vec<CopyReports>) {
         let changes = |reports: CopyReports| {
             let in_sync = reports.in_sync.into_iter().map(TopologyChange::CopyInSync);
             let lost = reports.lost.into_iter().map(|(copy_id, lost)| TopologyChange::CopyLost(copy_id, lost));

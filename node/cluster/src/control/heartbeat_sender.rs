@@ -17,7 +17,7 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct HeartbeatSender {
+pub(crate) struct HeartbeatSender {
     next_heartbeat: Millis,
     /// When the next heartbeat goes to all members, even in a large cluster, to deliver this member's report.
     next_report: Millis,
@@ -30,7 +30,7 @@ impl HeartbeatSender {
     }
 
     /// Makes a heartbeat to all members due now.
-    pub(super) fn hurry_report(&mut self, now: Millis) {
+    pub(crate) fn hurry_report(&mut self, now: Millis) {
         *self = Self { next_heartbeat: now, next_report: now };
     }
 

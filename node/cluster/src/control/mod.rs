@@ -83,7 +83,7 @@ use crate::{
         message::{Hello, Message, Path, Refusal, TopologyChange},
         snapshot::Header,
     },
-    replica::{CopyReports, ReadyReply},
+    replica::ReadyReply,
     topology::{Ballot, Topology, proposer::HandedOver, saved_state::SavedState, voter::Voter},
 };
 
@@ -108,12 +108,12 @@ pub(crate) struct Control {
     coordinator: Coordinator,
     /// The versions from which the committed topology's new primaries start.
     handed_over: HandedOver,
-    own_requests: OwnRequests,
+    pub(crate) own_requests: OwnRequests,
     received_requests: ReceivedRequests,
     pub(crate) departure: Departure,
     pub(crate) volume: Volume,
     loopback: Loopback,
-    heartbeat_sender: HeartbeatSender,
+    pub(crate) heartbeat_sender: HeartbeatSender,
 }
 
 /// One generation of a peer, such as the sender of a message.
@@ -593,15 +593,6 @@ impl Control {
     /// Queues a change for the coordinator. It is resent until it is committed, for at most 10 s.
     pub(crate) fn request(&mut self, change: TopologyChange, now: Millis) {
         self.own_requests.add(change, now);
-    }
-
-    /// Sends this member's report to all members in the next tick.
-    pub(crate) fn hurry_report(&mut self, now: Millis) {
-        self.heartbeat_sender.hurry_report(now);
-    }
-
-    pub(crate) fn report_copies(&mut self, reports: Vec<CopyReports>) {
-        self.own_requests.report(reports);
     }
 
     fn send_requests(&mut self, cx: &mut CallContext<'_>) {

@@ -41,12 +41,8 @@ impl PushState {
         self.0.as_ref().map(|recipient| &*recipient.mailbox)
     }
 
-    fn subscriptions(&self) -> Option<&Subscriptions> {
-        self.0.as_ref().map(|recipient| &recipient.subscriptions)
-    }
-
     pub(super) fn is_subscribed(&self) -> bool {
-        self.subscriptions().is_some_and(|subscriptions| !subscriptions.is_empty())
+        self.0.as_ref().is_some_and(|recipient| !recipient.subscriptions.is_empty())
     }
 
     pub(super) fn is_monitor(&self) -> bool {
@@ -200,7 +196,7 @@ impl PushState {
     /// the subscription (rule P7, permissions for channels).
     fn accepts_message(&self, push: &Push, login: &Login, outbox: &mut Outbox) -> bool {
         let Some(interest) = &push.interest else { return true };
-        if !self.subscriptions().is_some_and(|subscriptions| subscriptions.contains(interest)) {
+        if !self.0.as_ref().is_some_and(|recipient| recipient.subscriptions.contains(interest)) {
             return false;
         }
         if !login.may_subscribe(interest) {
