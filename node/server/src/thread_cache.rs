@@ -14,6 +14,7 @@ use std::{
 
 use libmimalloc_sys::{mi_free, mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
+use nix::libc::{MADV_DONTNEED, madvise};
 
 /// All sizes are multiples of this. `mi_malloc` aligns such blocks to it, as any `malloc` does. Asking for that
 /// alignment would make mimalloc add padding, and take a block of the next size.
@@ -23,6 +24,11 @@ const MAX_BLOCK: usize = 64 << 10;
 const CLASSES: usize = 44;
 /// The bytes that a thread keeps in each class, so less than 3 MiB in all.
 const CLASS_BYTES: usize = 64 << 10;
+/// A block of this size goes back to the kernel when it is freed, as with jemalloc's `oversize_threshold`. mimalloc
+/// would keep it for a second, in which a few dead copies of a long value can fill the headroom.
+const OVERSIZE: usize = 8 << 20;
+/// A multiple of every page size.
+const PAGE: usize = 64 << 10;
 
 /// The free blocks of one size. Each begins with the address of the next.
 struct FreeList {
@@ -83,6 +89,19 @@ pub(crate) fn release() {
     }
 }
 
+/// Frees a block of mimalloc that has `size` bytes. The caller must own the block.
+#[inline]
+unsafe fn free(block: *mut u8, size: usize) {
+    // SAFETY: the pages lie within the block. If the kernel refuses, mimalloc returns them later.
+    unsafe {
+        if size >= OVERSIZE {
+            let skipped = block.align_offset(PAGE);
+            madvise(block.add(skipped).cast(), (size - skipped) / PAGE * PAGE, MADV_DONTNEED);
+        }
+        mi_free(block.cast());
+    }
+}
+
 /// The global allocator of the node's program.
 pub struct CachingAllocator;
 
@@ -117,7 +136,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
                 unsafe { block.cast::<*mut u8>().write_unaligned(first.replace(block)) };
             }
             // SAFETY: every block comes from mimalloc.
-            _ => unsafe { mi_free(block.cast()) },
+            _ => unsafe { free(block, layout.size()) },
         });
     }
 
@@ -125,8 +144,8 @@ unsafe impl GlobalAlloc for CachingAllocator {
         // SAFETY: the caller guarantees the block's layout, and that the new one is valid.
         unsafe {
             match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
-                [None, None] => MiMalloc.realloc(block, layout, size),
-                [old, new] if old == new => block,
+                [None, None] if layout.size() < OVERSIZE => MiMalloc.realloc(block, layout, size),
+                [Some(old), Some(new)] if old == new => block,
                 _ => {
                     let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
                     if !moved.is_null() {
@@ -202,13 +221,33 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn an_oversize_block_leaves_the_process_when_it_is_freed() {
+        let resident_pages = |start: *mut u8| {
+            let mut pages = [0; PAGE / 4096];
+            assert_eq!(unsafe { nix::libc::mincore(start.cast(), PAGE, pages.as_mut_ptr()) }, 0);
+            pages.iter().filter(|page| *page & 1 == 1).count()
+        };
+        unsafe {
+            let block = CachingAllocator.alloc(layout(OVERSIZE));
+            block.write_bytes(1, OVERSIZE);
+            let middle = block.add(block.align_offset(PAGE) + OVERSIZE / 2);
+            assert!(resident_pages(middle) > 0);
+            CachingAllocator.dealloc(block, layout(OVERSIZE));
+            assert_eq!(resident_pages(middle), 0);
+        }
+    }
+
+    #[test]
     fn a_block_keeps_its_bytes_while_it_grows_and_shrinks() {
         let test = || unsafe {
             enable();
             let mut size = 3;
             let mut block = CachingAllocator.alloc_zeroed(layout(size));
             assert_eq!(slice::from_raw_parts(block, size), [0; 3]);
-            for (next, byte) in [9, 100, 5000, MAX_BLOCK, 3 * MAX_BLOCK, 2 * MAX_BLOCK, 700, 1].into_iter().zip(1..) {
+            for (next, byte) in
+                [9, 100, 5000, MAX_BLOCK, 3 * MAX_BLOCK, OVERSIZE, 2 * MAX_BLOCK, 700, 1].into_iter().zip(1..)
+            {
                 block.write_bytes(byte, size);
                 block = CachingAllocator.realloc(block, layout(size), next);
                 assert!(slice::from_raw_parts(block, size.min(next)).iter().all(|kept| *kept == byte));

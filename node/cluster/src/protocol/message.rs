@@ -437,7 +437,7 @@ impl Message {
         const FIXED: usize = 48;
         let op = |op: &Op| FIXED + op.size();
         let bytes = match self {
-            Self::Appends(appends) => appends.encoded.len() + appends.long_data.iter().map(Bytes::len).sum::<usize>(),
+            Self::Appends(appends) => appends.size(),
             Self::Chunk(chunk) => chunk.entries.iter().map(|record| op(&record.op)).sum(),
             Self::Digests(digests) => digests.ranges.len() * 20,
             Self::Usage { buckets, .. } => {

@@ -211,13 +211,15 @@ pub struct RoutedCommand<'a> {
     /// [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
     pub hint: Option<LookupHint>,
     pub source: ReadSource,
+    /// The owner of an argument that is long enough for the store to adopt it.
+    pub long_argument: Option<&'a Bytes>,
 }
 
 impl<'a> RoutedCommand<'a> {
     /// Returns a command without a hint, which only the primary answers.
     #[inline]
     pub fn new(command: &'static Command, partition: Partition, options: RequestOptions, args: &'a Args<'a>) -> Self {
-        Self { command, partition, options, args, hint: None, source: ReadSource::Primary }
+        Self { command, partition, options, args, hint: None, source: ReadSource::Primary, long_argument: None }
     }
 
     /// The command's keys, the first with its hint.

@@ -114,8 +114,10 @@ impl LocalClient {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(request, Call { sender, access: command.access, long_reply: Default::default() });
         let options = RequestOptions::default();
-        let routed =
-            RoutedCommand { command, partition, options, args: &with_name, hint: None, source: ReadSource::NearCache };
+        let routed = RoutedCommand {
+            source: ReadSource::NearCache,
+            ..RoutedCommand::new(command, partition, options, &with_name)
+        };
         let request_id = RequestId { connection: self.connection, request, part: 0 };
         let reply = match self.engine.submit(request_id, routed) {
             Some(reply) => reply,

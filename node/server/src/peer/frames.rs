@@ -6,7 +6,7 @@
 
 use std::{io, os::fd::AsFd, time::Duration};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use mizuya_cluster::protocol::message::Lane;
 use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
@@ -30,8 +30,8 @@ const MAX_OPENING_BYTES: usize = 4 << 10;
 /// lets a task read 128 times before it yields, which must stay short (rule M3, short work).
 const READ_BYTES: usize = 16 << 10;
 const LENGTH_BYTES: usize = 4;
-/// A larger buffer is not kept for the next frame.
-const LARGE_BYTES: usize = 1 << 20;
+/// A larger frame has only one message. It is sent in pieces, and the buffer that receives it is not kept.
+pub(super) const LARGE_BYTES: usize = 1 << 20;
 
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 
@@ -77,9 +77,17 @@ pub(super) fn receive_on_this_thread(frames: &mut Frames, lane: Lane) -> io::Res
     Ok(())
 }
 
+/// The unit of sending.
+#[derive(Debug)]
+pub(super) enum Output {
+    Frame(Frame),
+    /// The next bytes of a large frame.
+    Piece(Bytes),
+}
+
 /// The first frame of a stream.
-pub(super) fn opening(opening: Opening) -> Frame {
-    Frame { opening: Some(opening), ..Frame::default() }
+pub(super) fn opening(opening: Opening) -> Output {
+    Output::Frame(Frame { opening: Some(opening), ..Frame::default() })
 }
 
 pub(super) struct FrameCodec(LengthDelimitedCodec);
@@ -97,28 +105,27 @@ impl Decoder for FrameCodec {
     }
 }
 
-impl Encoder<Frame> for FrameCodec {
+impl Encoder<Output> for FrameCodec {
     type Error = io::Error;
 
-    fn encode(&mut self, frame: Frame, buffer: &mut BytesMut) -> io::Result<()> {
-        // `capacity` doesn't include the part of the allocation that was already sent.
-        if buffer.is_empty() && buffer.try_reclaim(LARGE_BYTES) {
-            *buffer = BytesMut::new();
+    fn encode(&mut self, output: Output, buffer: &mut BytesMut) -> io::Result<()> {
+        match output {
+            Output::Frame(frame) => {
+                let length = frame.encoded_len();
+                buffer.reserve(LENGTH_BYTES + length);
+                buffer.put_u32(length as u32);
+                frame.encode_raw(buffer);
+            }
+            Output::Piece(piece) => buffer.put(piece),
         }
-        let length = frame.encoded_len();
-        if length > MAX_FRAME_BYTES {
-            let text = format!("a frame of {length} bytes is above the limit of {MAX_FRAME_BYTES}");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-        }
-        buffer.reserve(LENGTH_BYTES + length);
-        buffer.put_u32(length as u32);
-        Ok(frame.encode(buffer)?)
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::pieces::pieces_of;
 
     fn codec(limit: usize) -> FrameCodec {
         FrameCodec(LengthDelimitedCodec::builder().max_frame_length(limit).new_codec())
@@ -134,7 +141,7 @@ mod tests {
         let mut codec = codec(100);
         let mut bytes = BytesMut::new();
         for frame in &sent {
-            codec.encode(frame.clone(), &mut bytes).unwrap();
+            codec.encode(Output::Frame(frame.clone()), &mut bytes).unwrap();
         }
         for step in 1..bytes.len() {
             let mut buffer = BytesMut::new();
@@ -150,24 +157,22 @@ mod tests {
     }
 
     #[test]
-    fn neither_side_keeps_the_buffer_of_a_large_frame() {
+    fn the_buffer_of_a_large_frame_is_not_kept() {
         let mut codec = codec(MAX_FRAME_BYTES);
-        let mut sent = BytesMut::new();
-        codec
-            .encode(Frame { datagrams: vec![vec![0; 2 * LARGE_BYTES].into()], ..Frame::default() }, &mut sent)
-            .unwrap();
-        let mut received = BytesMut::with_capacity(sent.len() + 100);
-        received.put(&mut sent);
-        codec.encode(Frame::default(), &mut sent).unwrap();
-        assert!(codec.decode(&mut received).unwrap().is_some());
-        assert!(!sent.try_reclaim(LARGE_BYTES) && !received.try_reclaim(LARGE_BYTES));
+        let frame = Frame { datagrams: vec![vec![0; 2 * LARGE_BYTES].into()], ..Frame::default() };
+        let mut received = BytesMut::with_capacity(3 * LARGE_BYTES);
+        for piece in pieces_of(&frame) {
+            codec.encode(Output::Piece(piece), &mut received).unwrap();
+        }
+        assert!(codec.decode(&mut received).unwrap() == Some(frame));
+        assert!(!received.try_reclaim(LARGE_BYTES));
     }
 
     #[test]
     fn a_frame_above_the_limit_and_a_malformed_one_are_errors() {
         let mut bytes = BytesMut::new();
         let frame = Frame { datagrams: vec![vec![0; 60].into()], ..Frame::default() };
-        codec(100).encode(frame, &mut bytes).unwrap();
+        codec(100).encode(Output::Frame(frame), &mut bytes).unwrap();
         assert!(codec(61).decode(&mut bytes.clone()).is_err());
         assert!(codec(62).decode(&mut bytes.clone()).unwrap().is_some());
         let no_frame = &b"\0\0\0\x02\xff\xff"[..];

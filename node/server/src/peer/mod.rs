@@ -12,6 +12,7 @@ mod frames;
 mod incoming;
 pub(crate) mod listener;
 pub(crate) mod outgoing;
+mod pieces;
 
 use std::sync::Arc;
 

@@ -30,7 +30,8 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent,
-    frames::{Frames, OPENING_TIMEOUT, PREFACE, frames, opening, prepare},
+    frames::{Frames, LARGE_BYTES, OPENING_TIMEOUT, Output, PREFACE, frames, opening, prepare},
+    pieces::pieces_of,
 };
 use crate::engine::links::{Link, LinkError, connect_timeout};
 
@@ -261,7 +262,7 @@ impl PeerStreams {
 
     /// Sends frames until the stream fails. The next frame is built only after the previous one was written, so
     /// messages stay queued in the node, where their memory is accounted.
-    async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
+    async fn send_messages(&self, mut frames: SplitSink<Frames, Output>) -> StreamError {
         loop {
             // While a replica is being built on the peer, yield to this thread's other connections between chunks.
             if self.port.engine.node().peers().is_building_copies_for(&self.name) {
@@ -279,7 +280,7 @@ impl PeerStreams {
         }
     }
 
-    async fn send_control_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
+    async fn send_control_messages(&self, mut frames: SplitSink<Frames, Output>) -> StreamError {
         loop {
             let now = self.port.engine.clock().now;
             let messages = self.port.engine.node().peers().take_control_messages(&self.name);
@@ -287,7 +288,7 @@ impl PeerStreams {
             let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
                 self.link.has_control_messages.notified().await;
-            } else if let Err(error) = frames.send(frame).await {
+            } else if let Err(error) = frames.send(Output::Frame(frame)).await {
                 return StreamError::Ended(describe(&error));
             }
         }
@@ -319,32 +320,34 @@ impl PeerStreams {
         }
     }
 
-    fn next_frames(&self) -> SmallVec<[Frame; 1]> {
+    fn next_frames(&self) -> SmallVec<[Output; 1]> {
         let clock = self.port.engine.clock();
         frames_of(self.port.engine.node().peers().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
     }
 }
 
-/// Packs messages into one frame, or into several if long values exceed the frame limit. Drops and logs a message that
-/// fits no frame.
-fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec<[Frame; 1]> {
-    const MOST: usize = MAX_FRAME_BYTES - FRAME_BYTES;
-    let mut frames = SmallVec::<[Frame; 1]>::new();
-    let mut filled = MOST;
+/// Packs messages into frames. A long message gets its own, so that the receiver holds one at a time. Drops and logs a
+/// message that fits no frame.
+fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec<[Output; 1]> {
+    let mut frames = SmallVec::<[Output; 1]>::new();
+    let mut filled = 0;
     let count = messages.len();
     for message in messages {
         let bytes = message.weight();
-        if bytes > MOST {
-            tracing::error!(%peer, bytes, "dropped a message that is too large for a frame");
-            continue;
-        }
-        if filled + bytes > MOST {
-            frames.push(Frame { messages: Vec::with_capacity(count), ..Frame::default() });
-            filled = 0;
-        }
+        let message = codec::to_wire(message, now);
         filled += bytes;
-        if let Some(frame) = frames.last_mut() {
-            frame.messages.push(codec::to_wire(message, now));
+        match frames.last_mut() {
+            Some(Output::Frame(frame)) if filled <= LARGE_BYTES => frame.messages.push(message),
+            _ if bytes <= LARGE_BYTES => {
+                let mut messages = Vec::with_capacity(count);
+                messages.push(message);
+                frames.push(Output::Frame(Frame { messages, ..Frame::default() }));
+                filled = bytes;
+            }
+            _ if bytes <= MAX_FRAME_BYTES - FRAME_BYTES => {
+                frames.extend(pieces_of(&Frame { messages: vec![message], ..Frame::default() }).map(Output::Piece));
+            }
+            _ => tracing::error!(%peer, bytes, "dropped a message that is too large for a frame"),
         }
     }
     frames
@@ -417,12 +420,16 @@ mod tests {
             let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), near_cache_ms: 0 };
             Message::Forwarded { id: 1, outcome: reply }
         };
-        let messages = [1, 40 << 20, 40 << 20, 2, 100 << 20, 3].map(held).into();
+        let messages = [0, 1, 4 << 20, 4 << 20, 2, 100 << 20, 3].map(held).into();
         let peer = &MemberName::from("b");
         let now = Millis(0);
         let frames = frames_of(messages, peer, now);
-        assert_eq!(frames.iter().map(|frame| frame.messages.len()).collect::<Vec<_>>(), [2, 3]);
-        assert!(frames.iter().all(|frame| frame.encoded_len() <= MAX_FRAME_BYTES));
+        let whole = frames.iter().map(|it| if let Output::Frame(frame) = it { frame.messages.len() } else { 0 });
+        assert_eq!(whole.filter(|messages| *messages > 0).collect::<Vec<_>>(), [2, 1, 1]);
+        let pieces = frames.iter().filter_map(|it| if let Output::Piece(piece) = it { Some(&piece[..]) } else { None });
+        let bytes = pieces.collect::<Vec<_>>().concat();
+        let (first, second) = bytes.split_at(bytes.len() / 2);
+        assert!(first == second && Frame::decode(&first[4..]).unwrap().messages.len() == 1);
         assert!(frames_of(Vec::new(), peer, now).is_empty());
     }
 

@@ -108,6 +108,22 @@ fn unread_replies_with_a_large_hash_cost_its_primary_little_cpu_time() {
     assert!(replying < 4 * building, "{replying:?} for the replies, {building:?} for the writes");
 }
 
+#[test]
+fn a_primary_and_a_replica_store_a_long_value_without_copying_it() {
+    const VALUE: usize = 60 * MIB;
+    let large = |settings| Settings { replica_count: 3, max_memory: Some(1 << 30), ..settings };
+    let cluster = Cluster::new(3).with(large).started();
+    let key = cluster.key_of(2);
+    let peaks = || [2, 3].map(|member| cluster.process(member).peak_memory() as usize);
+    let before = peaks();
+    let value: Vec<_> = (0..=250).cycle().take(VALUE).collect();
+    assert_eq!(cluster.client(1).call(&[b"SET", key.as_bytes(), &value]), Answer::Line("+OK"));
+    for (before, after) in before.into_iter().zip(peaks()) {
+        assert!(after - before < 2 * VALUE, "the peak has grown by {} MiB", (after - before) / MIB);
+    }
+    assert!(cluster.client(3).call(&[b"GET", key.as_bytes()]) == Answer::Value(&value));
+}
+
 /// The kernel kills a node that exceeds its limit.
 mod as_root {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};

@@ -456,7 +456,7 @@ impl Session {
         for (((partition, args), &(_, hint)), part) in split.parts().zip(&hints).zip(0..) {
             let request_id = self.request_id(part);
             let source = self.outbox.queue.awaited().read_source(partition, ReadSource::Replica);
-            let request = RoutedCommand { command, partition, options, args, hint, source };
+            let request = RoutedCommand { hint, source, ..RoutedCommand::new(command, partition, options, args) };
             let mut reply = self.read_or_submit(batch, request_id, request);
             misses.extend(reply.take_if(|reply| reply.needs_load()).map(|miss| (request_id, miss)));
             if reply.is_none() && batch.has_loads {

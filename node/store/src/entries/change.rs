@@ -295,6 +295,9 @@ fn copy(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
+/// From this length on, a value may stay in the buffer in which it has arrived: see [`NewValue::adopt`].
+pub const MIN_ADOPTED_VALUE: usize = 4 << 20;
+
 /// The value to store: like a `Cow`, but an owned value can be shared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NewValue<'a> {
@@ -310,6 +313,18 @@ impl NewValue<'_> {
         match self {
             Self::Borrowed(value) => copy(value),
             Self::Owned(value) => value.clone(),
+        }
+    }
+
+    /// Shares a borrowed value with `owner`, a part of a buffer of `buffer_bytes`, if the value is so long that a copy
+    /// would strain the headroom, and keeps little else of the buffer alive.
+    #[cold]
+    pub fn adopt(&mut self, owner: &Bytes, buffer_bytes: usize) {
+        if let Self::Borrowed(value) = *self
+            && value.len() >= MIN_ADOPTED_VALUE.max(buffer_bytes - buffer_bytes / 64)
+            && owner.as_ptr_range().contains(&value.as_ptr())
+        {
+            *self = Self::Owned(owner.slice_ref(value));
         }
     }
 }

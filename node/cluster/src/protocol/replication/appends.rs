@@ -62,13 +62,17 @@ pub struct Appends {
 }
 
 impl Appends {
+    /// Returns the bytes of the records and their long values.
+    pub fn size(&self) -> usize {
+        self.encoded.len() + self.long_data.iter().map(Bytes::len).sum::<usize>()
+    }
+
     /// Begins to decode. Deadlines are converted to the clock that shows `now`.
     pub fn reader<'a>(&'a self, now: Millis, find_dictionary: FindDictionary<'a>) -> AppendsReader<'a> {
         let records = RecordReader {
             input: Reader(&self.encoded),
-            encoded: &self.encoded,
+            message: self,
             long_data: self.long_data.iter(),
-            sent: self.sent,
             received: now,
             find_dictionary,
         };

@@ -7,11 +7,14 @@ use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
     compression::{Dictionary, DictionaryId},
-    entries::{Cause, Change, CollectionEdit, NewValue, StringPatch, Tags, collection::Kind},
+    entries::{Cause, Change, CollectionEdit, MIN_ADOPTED_VALUE, NewValue, StringPatch, Tags, collection::Kind},
     version::{PartitionEpoch, Version},
 };
 
-use super::varint::{Malformed, Reader, flag, put_bytes, put_number};
+use super::{
+    Appends,
+    varint::{Malformed, Reader, flag, put_bytes, put_number},
+};
 
 /// A value, patch or list of elements of this many bytes or more stays in a buffer of its own.
 pub const LONG_DATA: usize = 1 << 10;
@@ -128,11 +131,9 @@ fn put_base(out: &mut Vec<u8>, base: Version, version: Version) {
 /// Reads the records of one message.
 pub(super) struct RecordReader<'a> {
     pub(super) input: Reader<'a>,
-    /// The buffer that `input` reads.
-    pub(super) encoded: &'a Bytes,
+    /// The message whose `encoded` is read by `input`.
+    pub(super) message: &'a Appends,
     pub(super) long_data: std::slice::Iter<'a, Bytes>,
-    /// The sender's clock when it sent the message.
-    pub(super) sent: Millis,
     /// This member's clock when it received the message.
     pub(super) received: Millis,
     pub(super) find_dictionary: FindDictionary<'a>,
@@ -159,9 +160,8 @@ impl<'a> RecordReader<'a> {
             PUT => {
                 let dictionary = if flags & HAS_DICTIONARY == 0 { None } else { self.dictionary()? };
                 let tags = if flags & HAS_TAGS == 0 { Tags::default() } else { Tags::from_bytes(self.input.bytes()?) };
-                // Borrowed even if it is long: the store must not keep a whole frame alive.
-                let value: &[u8] = if flags & HAS_LONG_DATA == 0 { self.input.bytes()? } else { self.next_long()? };
-                Change::Put { map, key, value: NewValue::Borrowed(value), dictionary, expires, tags }
+                let value = if flags & HAS_LONG_DATA == 0 { self.input.bytes()?.into() } else { self.long_value()? };
+                Change::Put { map, key, value, dictionary, expires, tags }
             }
             EDIT => Change::Edit { map, key, edit: self.edit(flags, version)?, expires },
             PATCH => Change::Patch { map, key, patch: self.patch(flags, version)?, expires },
@@ -196,10 +196,20 @@ impl<'a> RecordReader<'a> {
 
     fn data(&mut self, flags: u8) -> Result<Bytes, Malformed> {
         if flags & HAS_LONG_DATA == 0 {
-            Ok(self.encoded.slice_ref(self.input.bytes()?))
+            Ok(self.message.encoded.slice_ref(self.input.bytes()?))
         } else {
             self.next_long().cloned()
         }
+    }
+
+    /// Borrows the value, unless it is nearly the whole message: the store must not keep other values alive.
+    fn long_value(&mut self) -> Result<NewValue<'a>, Malformed> {
+        let owner = self.next_long()?;
+        let mut value = NewValue::Borrowed(owner);
+        if owner.len() >= MIN_ADOPTED_VALUE {
+            value.adopt(owner, self.message.size());
+        }
+        Ok(value)
     }
 
     fn next_long(&mut self) -> Result<&'a Bytes, Malformed> {
@@ -208,6 +218,7 @@ impl<'a> RecordReader<'a> {
 
     /// Converts a deadline from the sender's clock to this member's, keeping the time left (rule W9, time left).
     fn own_deadline(&self, deadline: Millis) -> Millis {
-        Millis(self.received.0.saturating_add(deadline.since(self.sent)).saturating_sub(self.sent.since(deadline)))
+        let sent = self.message.sent;
+        Millis(self.received.0.saturating_add(deadline.since(sent)).saturating_sub(sent.since(deadline)))
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn try_local_read(
     writer: &mut impl ValueWriter,
     shared: &Shared,
 ) -> bool {
-    let RoutedCommand { command, partition, options, args, hint, source } = *routed;
+    let RoutedCommand { command, partition, options, args, hint, source, .. } = *routed;
     if !matches!(command.id, CommandId::Get | CommandId::Mget) || options.no_touch {
         return false;
     }

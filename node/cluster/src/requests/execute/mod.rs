@@ -24,9 +24,9 @@ use mizuya_store::{
         self, Access, CommandOutcome, Context, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
-        request::{KeySet, LockMode},
+        request::{KeySet, LockMode, size_of_args},
     },
-    entries::{Change, Key, is_hidden},
+    entries::{Change, Key, MIN_ADOPTED_VALUE, is_hidden},
     resp::Reply,
 };
 
@@ -110,7 +110,8 @@ pub(super) fn execute_queued(request: &Envelope, near_cache: &NearCache, cx: &mu
         Err(error) => return Execution::of(Some(error)),
     };
     let hint = cx.shared.partitions.hint_for(command, options.database, args);
-    let routed = RoutedCommand { hint, ..RoutedCommand::new(command, *partition, *options, args) };
+    let long_argument = request.args().iter().find(|arg| arg.len() >= MIN_ADOPTED_VALUE);
+    let routed = RoutedCommand { hint, long_argument, ..RoutedCommand::new(command, *partition, *options, args) };
     execute(origin, routed, near_cache, request.deadline, cx)
 }
 
@@ -246,6 +247,9 @@ pub(super) fn execute_on_store(
     cx.effects.work += written / 4;
     if command.cost == Cost::Large && !copy.is_private() {
         partitions.count_growth(written);
+    }
+    if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut outcome.changes[..]) {
+        value.adopt(owner, size_of_args(args));
     }
     let changes = outcome.changes.len();
     let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
