@@ -292,7 +292,7 @@ fn broadcasts_name_only_keys_that_the_user_may_read() {
 fn a_rule_that_hides_or_reveals_keys_reaches_the_clients_of_other_nodes() {
     let cluster = Cluster::new(3).started();
     let key = cluster.key_of(2);
-    assert_eq!(cluster.client(1).ask(&format!("SET {key} 1")), "+OK");
+    assert_eq!(cluster.client(1).ask_text(&format!("SET {key} 1")), "+OK");
     let mut client = CachingClient::tracking(&cluster, 1, "");
     let mut listener = CachingClient::tracking(&cluster, 3, "BCAST");
     let read = format!("GET {key}");
