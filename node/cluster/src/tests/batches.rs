@@ -26,6 +26,7 @@ impl Net {
                 args: &args,
                 hint: None,
                 source: ReadSource::Primary,
+                long_argument: None,
             };
             let request_id = RequestId { connection: 1, request, part: 0 };
             assert_eq!(node.requests().submit_in_batch(&mut batch, request_id, routed, effects), None);

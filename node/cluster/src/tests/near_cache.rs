@@ -186,6 +186,7 @@ fn a_client_with_a_pending_command_for_the_partition_bypasses_the_near_cache() {
         args: &args,
         hint: None,
         source,
+        long_argument: None,
     };
     let submit = |source| {
         let request_id = RequestId { connection: 4, request: 0, part: 0 };

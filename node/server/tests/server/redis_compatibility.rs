@@ -417,6 +417,7 @@ fn write_through(engine: &Engine, thread: u64) -> u64 {
             args,
             hint: None,
             source: ReadSource::NearCache,
+            long_argument: None,
         };
         assert_eq!(engine.submit(request_id, routed), Some(Reply::OK));
         most = most.max(engine.node().memory().bytes());

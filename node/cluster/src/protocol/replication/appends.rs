@@ -71,8 +71,10 @@ impl Appends {
     pub fn reader<'a>(&'a self, now: Millis, find_dictionary: FindDictionary<'a>) -> AppendsReader<'a> {
         let records = RecordReader {
             input: Reader(&self.encoded),
-            message: self,
+            encoded: &self.encoded,
             long_data: self.long_data.iter(),
+            message_bytes: self.size(),
+            sent: self.sent,
             received: now,
             find_dictionary,
         };

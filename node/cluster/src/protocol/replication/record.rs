@@ -11,10 +11,7 @@ use mizuya_store::{
     version::{PartitionEpoch, Version},
 };
 
-use super::{
-    Appends,
-    varint::{Malformed, Reader, flag, put_bytes, put_number},
-};
+use super::varint::{Malformed, Reader, flag, put_bytes, put_number};
 
 /// A value, patch or list of elements of this many bytes or more stays in a buffer of its own.
 pub const LONG_DATA: usize = 1 << 10;
@@ -131,9 +128,13 @@ fn put_base(out: &mut Vec<u8>, base: Version, version: Version) {
 /// Reads the records of one message.
 pub(super) struct RecordReader<'a> {
     pub(super) input: Reader<'a>,
-    /// The message whose `encoded` is read by `input`.
-    pub(super) message: &'a Appends,
+    /// The buffer that `input` reads.
+    pub(super) encoded: &'a Bytes,
     pub(super) long_data: std::slice::Iter<'a, Bytes>,
+    /// The size of `encoded` and all long values.
+    pub(super) message_bytes: usize,
+    /// The sender's clock when it sent the message.
+    pub(super) sent: Millis,
     /// This member's clock when it received the message.
     pub(super) received: Millis,
     pub(super) find_dictionary: FindDictionary<'a>,
@@ -196,7 +197,7 @@ impl<'a> RecordReader<'a> {
 
     fn data(&mut self, flags: u8) -> Result<Bytes, Malformed> {
         if flags & HAS_LONG_DATA == 0 {
-            Ok(self.message.encoded.slice_ref(self.input.bytes()?))
+            Ok(self.encoded.slice_ref(self.input.bytes()?))
         } else {
             self.next_long().cloned()
         }
@@ -207,7 +208,7 @@ impl<'a> RecordReader<'a> {
         let owner = self.next_long()?;
         let mut value = NewValue::Borrowed(owner);
         if owner.len() >= MIN_ADOPTED_VALUE {
-            value.adopt(owner, self.message.size());
+            value.adopt(owner, self.message_bytes);
         }
         Ok(value)
     }
@@ -218,7 +219,6 @@ impl<'a> RecordReader<'a> {
 
     /// Converts a deadline from the sender's clock to this member's, keeping the time left (rule W9, time left).
     fn own_deadline(&self, deadline: Millis) -> Millis {
-        let sent = self.message.sent;
-        Millis(self.received.0.saturating_add(deadline.since(sent)).saturating_sub(sent.since(deadline)))
+        Millis(self.received.0.saturating_add(deadline.since(self.sent)).saturating_sub(self.sent.since(deadline)))
     }
 }
