@@ -14,7 +14,7 @@
 //! The first three copy whole values to this node, so they read the values' sizes first, and reserve memory. If the
 //! values are too large for isolation, the steps run without it, in an order that loses no value.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use mizuya_settings::memory::MAX_VALUE_BYTES;
@@ -47,6 +47,11 @@ const COMBINE_WORK: usize = 500;
 const STORE_WORK: usize = 1500;
 /// Maximum number of attempts of a `RENAME` without isolation, which retries if its source key has changed.
 const MAX_RENAME_ATTEMPTS: u32 = 100;
+/// The key that exists while a command has the cluster's turn. The names of scripts, beside it, are in lower case.
+const TURN: &[u8] = b"TURN";
+/// The TTL of the turn, and the longest wait for it.
+const MAX_TURN: Duration = Duration::from_secs(10);
+const TURN_POLL: Duration = Duration::from_millis(10);
 
 pub(super) async fn execute(
     router: &mut Router,
@@ -55,8 +60,8 @@ pub(super) async fn execute(
     kind: CrossSlot,
     args: &Args<'_>,
 ) -> CommandResult {
-    let mut steps = Steps { router, database, command, args };
-    match kind {
+    let mut steps = Steps { router, database, command, args, turn: None };
+    let reply = match kind {
         CrossSlot::SetAll => steps.set_all().await,
         CrossSlot::Combine => steps.combine().await,
         CrossSlot::StoreRange => steps.store_range().await,
@@ -65,7 +70,11 @@ pub(super) async fn execute(
         CrossSlot::MoveMember => steps.move_member().await,
         CrossSlot::MoveItem => steps.move_item().await,
         CrossSlot::PopFirst => steps.pop_first().await,
+    };
+    if let Some(token) = steps.turn {
+        _ = router.call(Database::SCRIPTS, &[b"delex", TURN, b"ifeq", &token]).await;
     }
+    reply
 }
 
 /// The context in which the steps of one cross-slot command run.
@@ -74,6 +83,8 @@ struct Steps<'a> {
     database: Database,
     command: &'static Command,
     args: &'a Args<'a>,
+    /// The value that this command may have given to [`TURN`].
+    turn: Option<[u8; 8]>,
 }
 
 /// A key's value, as `DUMP` returns it.
@@ -322,7 +333,22 @@ impl Steps<'_> {
             self.router.exceed(Limit::Bytes)?;
         }
         self.router.reserve(bytes * COPIES).await?;
+        if bytes > MAX_PROCESSED_BYTES.max(limit / COPIES) {
+            self.take_turn().await;
+        }
         Ok(bytes)
+    }
+
+    /// Waits until no other member copies that much, because the values of all would meet at the primaries of their
+    /// keys (rule M5, memory of tasks). No reply depends on the turn, so the command goes on without it after an error.
+    async fn take_turn(&mut self) {
+        let token = *self.turn.insert(self.router.random().to_le_bytes());
+        let ttl = MAX_TURN.as_millis().to_string();
+        let take = [b"set", TURN, &token, b"nx", b"px", ttl.as_bytes()];
+        let deadline = self.router.clock() + MAX_TURN;
+        while self.router.call(Database::SCRIPTS, &take).await == Ok(Reply::Nil) && self.router.clock().now < deadline {
+            self.router.sleep_until(self.router.clock() + TURN_POLL).await;
+        }
     }
 
     /// Reads a key's value with the TTL and version that belong to it. Returns `None` if the key doesn't exist.

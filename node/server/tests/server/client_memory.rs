@@ -109,19 +109,27 @@ fn unread_replies_with_a_large_hash_cost_its_primary_little_cpu_time() {
 }
 
 #[test]
-fn a_primary_and_a_replica_store_a_long_value_without_copying_it() {
+fn a_long_value_is_stored_as_it_arrives_and_copied_by_one_node_at_a_time() {
     const VALUE: usize = 60 * MIB;
     let large = |settings| Settings { replica_count: 3, max_memory: Some(1 << 30), ..settings };
     let cluster = Cluster::new(3).with(large).started();
-    let key = cluster.key_of(2);
+    let [source, copy] = [2, 3].map(|member| cluster.key_of(member));
     let peaks = || [2, 3].map(|member| cluster.process(member).peak_memory() as usize);
-    let before = peaks();
+    let idle = peaks();
+    let assert_fewer_copies_than = |copies| {
+        for (idle, peak) in idle.into_iter().zip(peaks()) {
+            assert!(peak - idle < copies * VALUE, "the peak has grown by {} MiB", (peak - idle) / MIB);
+        }
+    };
     let value: Vec<_> = (0..=250).cycle().take(VALUE).collect();
-    assert_eq!(cluster.client(1).call(&[b"SET", key.as_bytes(), &value]), Answer::Line("+OK"));
-    for (before, after) in before.into_iter().zip(peaks()) {
-        assert!(after - before < 2 * VALUE, "the peak has grown by {} MiB", (after - before) / MIB);
-    }
-    assert!(cluster.client(3).call(&[b"GET", key.as_bytes()]) == Answer::Value(&value));
+    assert_eq!(cluster.client(1).call(&[b"SET", source.as_bytes(), &value]), Answer::Line("+OK"));
+    assert_fewer_copies_than(2);
+    let mut clients: Vec<_> = (0..9).map(|number| cluster.client(number % 3 + 1)).collect();
+    clients.iter().for_each(|client| client.write(&frame(&["COPY", &source, &copy, "REPLACE"])));
+    clients.iter_mut().for_each(|client| assert_eq!(client.receive().text, ":1"));
+    // The source, the former copy, and the value as it is read and as it arrives.
+    assert_fewer_copies_than(5);
+    assert!(cluster.client(1).call(&[b"GET", copy.as_bytes()]) == Answer::Value(&value));
 }
 
 /// The kernel kills a node that exceeds its limit.
