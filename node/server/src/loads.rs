@@ -67,14 +67,6 @@ impl Loads {
         self.engine.problems().update(problems, FoundBy::Invalidation, now);
     }
 
-    fn report_silent_stream(&self) {
-        let now = self.engine.clock().now;
-        let watched = self.watched.lock();
-        if let Some(problems) = watched.problems_if_silent(now) {
-            self.engine.problems().update(problems, FoundBy::Invalidation, now);
-        }
-    }
-
     /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         join(self.loader.run(), self.report_problems()).await;
@@ -122,7 +114,10 @@ impl Loads {
         let mut checks_too_old = 0_u32;
         loop {
             sleep(CHECK_INTERVAL).await;
-            self.report_silent_stream();
+            let now = self.engine.clock().now;
+            if let Some(problems) = self.watched.lock().problems_if_silent(now) {
+                self.engine.problems().update(problems, FoundBy::Invalidation, now);
+            }
             let too_old = self.too_old();
             checks_too_old = if too_old.is_empty() { 0 } else { checks_too_old.saturating_add(1) };
             let mut problems = Vec::new();
@@ -141,7 +136,7 @@ impl Loads {
                 );
                 problems.push(Problem::new(Reason::MaxAgeExceeded, template, message));
             }
-            self.engine.problems().update(problems, FoundBy::Loader, self.engine.clock().now);
+            self.engine.problems().update(problems, FoundBy::Loader, now);
         }
     }
 }

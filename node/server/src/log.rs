@@ -23,20 +23,15 @@ pub struct LogFilter {
 }
 
 impl LogFilter {
-    /// Replaces the filter. An invalid filter is logged, and the previous filter stays in effect.
+    /// Replaces the filter with one that the reload of the settings has checked.
     pub(crate) fn set(&mut self, filter: &str) {
         if self.current == filter {
             return;
         }
         filter.clone_into(&mut self.current);
-        let replaced = EnvFilter::try_new(filter)
-            .map_err(|error| error.to_string())
-            .and_then(|parsed| self.handle.reload(parsed).map_err(|error| error.to_string()));
-        match replaced {
+        match self.handle.reload(EnvFilter::new(filter)) {
             Ok(()) => tracing::info!(filter, "changed the log filter"),
-            Err(error) => {
-                tracing::warn!(error, filter, "the setting 'log' is not a valid filter; keeping the previous filter")
-            }
+            Err(error) => tracing::warn!(%error, filter, "cannot change the log filter"),
         }
     }
 }

@@ -6,6 +6,7 @@ use mizuya_session::{
     LateInput, Port,
     pulse::{Pulse, Standstill},
 };
+use mizuya_settings::DataPort;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -47,11 +48,12 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     let mut denying = JoinSet::new();
     let pulse = start_pulse(&Handle::current());
     let mut queued_during = None;
+    let data_port = || DataPort::Client { needs_password: context.gate.access.needs_password() };
     loop {
         tokio::select! {
             accepted = accept(&listener, &pulse, &mut queued_during) => match accepted {
                 Ok((stream, _)) if !context.port.admits() => drop(stream),
-                Ok((stream, client)) if is_denied(context.engine.settings(), context.gate.data_port(), client) => {
+                Ok((stream, client)) if is_denied(context.engine.settings(), data_port(), client) => {
                     if denying.len() < MAX_DENYING {
                         denying.spawn(deny_remote(stream, context.clone()));
                     }

@@ -61,20 +61,16 @@ impl PortContext {
         // Use a blocking thread: counting keys or listing all clients would delay this thread's clients or heartbeats.
         let report = move || {
             let _permit = permit;
-            self.report(&request)
+            let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
+            let activity = NodeActivity {
+                resident_bytes: resident(),
+                user_cpu_us: usage.map_or(0, |usage| usage.user_time().num_microseconds() as u64),
+                system_cpu_us: usage.map_or(0, |usage| usage.system_time().num_microseconds() as u64),
+                ..self.port.activity(&request)
+            };
+            NodeActivity { counters: self.peers.answer(&request.counters, &activity), ..activity }
         };
         spawn_blocking(report).await.ok()
-    }
-
-    fn report(&self, request: &ActivityRequest) -> NodeActivity {
-        let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
-        let activity = NodeActivity {
-            resident_bytes: resident(),
-            user_cpu_us: usage.map_or(0, |usage| usage.user_time().num_microseconds() as u64),
-            system_cpu_us: usage.map_or(0, |usage| usage.system_time().num_microseconds() as u64),
-            ..self.port.activity(request)
-        };
-        NodeActivity { counters: self.peers.answer(&request.counters, &activity), ..activity }
     }
 }
 
@@ -86,10 +82,8 @@ impl ClientPort {
         gate: Arc<Gate>,
         security: Arc<Security>,
     ) -> Self {
-        engine
-            .node()
-            .task_resources()
-            .set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
+        let script_host = ScriptHost { authorize: authorize_script, read_time: unix_micros };
+        engine.node().task_resources().set_script_host(script_host);
         let control_pulse = start_pulse(threads.control());
         let context = PortContext {
             port: Arc::new(Port::new(Arc::clone(&**engine), gate.access.clone(), control_pulse)),

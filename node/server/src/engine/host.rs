@@ -10,7 +10,7 @@ use mizuya_cluster::{
 use mizuya_session::{Host, LateReply};
 use mizuya_store::{clock::Clock, entries::Discarded};
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, SetOnce},
     task::yield_now,
     time,
 };
@@ -28,7 +28,7 @@ pub(super) struct ServerHost {
     pub(super) volume: Option<VolumeQueue>,
     pub(super) has_events: Notify,
     /// This process can't rejoin its cluster.
-    pub(super) must_restart: watch::Sender<Option<Restart>>,
+    pub(super) must_restart: SetOnce<Restart>,
     pub(super) started: Instant,
 }
 
@@ -102,7 +102,7 @@ impl Host for ServerHost {
         }
         if let Some(restart) = effects.must_restart {
             tracing::error!("{}", restart.reason);
-            self.must_restart.send_modify(|first| _ = first.get_or_insert(restart));
+            let _ = self.must_restart.set(restart);
         }
     }
 }

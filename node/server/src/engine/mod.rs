@@ -33,7 +33,7 @@ use nix::{
     sys::time::TimeValLike,
     time::{ClockId, clock_gettime},
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, SetOnce};
 
 use self::{host::ServerHost, links::Links, problems::Problems, reply_router::ReplyRouter, volume_queue::VolumeQueue};
 
@@ -61,28 +61,35 @@ impl Engine {
     /// Creates an engine whose timers have not run yet. `volume` queues the node's disk writes, if it has a volume.
     pub fn new(settings: Settings, config: Config, volume: Option<VolumeQueue>, now: Clock) -> Self {
         let node = Node::new(config, now);
-        set_rules(&node, &settings, &settings.dmap_name);
         node.admin().set_sizing(settings.sizing);
         let host = Arc::new(ServerHost {
             replies: ReplyRouter::default(),
             links: Links::new(now.now),
             volume,
             has_events: Notify::new(),
-            must_restart: watch::Sender::new(None),
+            must_restart: SetOnce::new(),
             started: Instant::now(),
         });
-        Self {
+        let engine = Self {
             backend: Arc::new(Backend::new(node, settings, host.clone())),
             host,
             problems: Problems::default(),
             last_control_tick: AtomicU64::new(now.now.0),
             last_data_tick: AtomicU64::new(now.now.0),
-        }
+        };
+        engine.set_rules(engine.settings());
+        engine
     }
 
     /// Applies the rules, loaded keys, origin prefixes and keyspace event flags of reloaded settings.
     pub fn set_rules(&self, settings: &Settings) {
-        set_rules(self.node(), settings, &self.settings().dmap_name);
+        let node = self.node();
+        let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
+        let origin_prefixes = settings.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
+        let rules = Rules::new(&settings.maps, &self.settings().dmap_name);
+        node.protection().set_rules(rules.with_loads(loads).with_origin_prefixes(origin_prefixes));
+        // The settings were checked when they were read.
+        node.events().set_configured_flags(settings.clients.keyspace_flags().unwrap_or_default().0);
     }
 
     /// Changes `max_memory`, and the limits that are derived from it.
@@ -146,14 +153,7 @@ impl Engine {
 
     /// Waits until this process can't rejoin its cluster, and has to restart.
     pub async fn until_must_restart(&self) -> Restart {
-        let mut requests = self.host.must_restart.subscribe();
-        loop {
-            if let Some(restart) = requests.borrow_and_update().clone() {
-                return restart;
-            }
-            // Fails only if the sender is gone, which lives as long as this engine.
-            let _ = requests.changed().await;
-        }
+        self.host.must_restart.wait().await.clone()
     }
 
     /// Builds the status for the admin service, `/_stats` and the status page.
@@ -169,15 +169,6 @@ impl Engine {
         status.problems.extend(self.problems.found_by_server());
         status
     }
-}
-
-fn set_rules(node: &Node, settings: &Settings, default_map: &str) {
-    let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
-    let origin_prefixes = settings.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
-    let rules = Rules::new(&settings.maps, default_map).with_loads(loads).with_origin_prefixes(origin_prefixes);
-    node.protection().set_rules(rules);
-    // The settings were checked when they were read.
-    node.events().set_configured_flags(settings.clients.keyspace_flags().unwrap_or_default().0);
 }
 
 /// Time since boot, which also passes while the machine sleeps, and wall time.

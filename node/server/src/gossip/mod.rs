@@ -64,8 +64,6 @@ struct Gossip {
     addresses: Addresses,
     /// When each member last sent a datagram over its stream, which means that it may not receive UDP.
     heard_over_stream: BTreeMap<MemberName, Millis>,
-    /// A leave request, answered once the current datagrams are sent.
-    leaving: Option<Leave>,
 }
 
 /// Runs the failure detector. Returns only when all senders of events are gone.
@@ -84,7 +82,6 @@ pub(crate) async fn run(
         detector: FailureDetector::new(setup, clock.now),
         addresses: Addresses::default(),
         heard_over_stream: BTreeMap::new(),
-        leaving: None,
         engine,
         refusals,
         socket,
@@ -99,6 +96,7 @@ pub(crate) async fn run(
         let now = gossip.engine.clock().now;
         let wait = Duration::from_millis(gossip.detector.next_deadline().since(now));
         let mut output = Output::default();
+        let mut leaving = None;
         tokio::select! {
             event = inbox.streams.recv() => match event {
                 Some(event) => gossip.stream_event(event, &mut output),
@@ -106,7 +104,7 @@ pub(crate) async fn run(
             },
             Some(leave) = inbox.leave.recv() => {
                 gossip.detector.leave(gossip.engine.clock().now, &mut output);
-                gossip.leaving = Some(leave);
+                leaving = Some(leave);
             }
             received = gossip.socket.recv_from(&mut buffer) => if let Ok((length, from)) = received {
                 // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
@@ -119,6 +117,9 @@ pub(crate) async fn run(
         let now = gossip.engine.clock().now;
         gossip.detector.tick(now, &mut output);
         gossip.apply(output, now).await;
+        if let Some(leaving) = leaving {
+            let _ = leaving.send(());
+        }
     }
 }
 
@@ -182,9 +183,6 @@ impl Gossip {
                 let _ = self.socket.send_to(&datagram, address).await;
             }
             self.send_over_stream(&name, datagram, now);
-        }
-        if let Some(leaving) = self.leaving.take() {
-            let _ = leaving.send(());
         }
         for change in output.changes {
             tracing::debug!(?change, "the failure detector reported a change");

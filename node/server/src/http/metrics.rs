@@ -21,7 +21,7 @@ use prometheus_client::{
 
 use super::HttpPort;
 use crate::{
-    engine::{Engine, volume_queue::VolumeStats},
+    engine::volume_queue::{VolumeQueue, VolumeStats},
     http_cache::connections::ConnectionCounts,
     memory::limit::resident,
     threads::usable_cores,
@@ -30,7 +30,6 @@ use crate::{
 /// The values of all metrics at one moment.
 pub(super) struct Values {
     pub(super) status: StatusReply,
-    pub(super) connections: u64,
     pub(super) traffic: ClientTraffic,
     /// In seconds.
     pub(super) evicted_ages: Histogram,
@@ -46,8 +45,10 @@ pub(super) struct Values {
     pub(super) limited_reads: u64,
     /// The memory budget for entries, in bytes.
     pub(super) budget: u64,
-    pub(super) volume: Volume,
-    pub(super) cross_slot: CrossSlot,
+    /// All zero without a volume, like the next two.
+    pub(super) volume: VolumeStats,
+    pub(super) restored_partitions: u64,
+    pub(super) restored_lossy: u64,
     /// All zero without `loads`.
     pub(super) loads: mizuya_loader::Statistics,
     pub(super) are_rows_too_old: bool,
@@ -56,43 +57,6 @@ pub(super) struct Values {
     pub(super) http_connections: ConnectionCounts,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
-}
-
-/// All zero without a volume.
-#[derive(Default)]
-pub(super) struct Volume {
-    stats: VolumeStats,
-    restored_partitions: u64,
-    restored_lossy: u64,
-}
-
-impl Volume {
-    fn read(engine: &Engine) -> Self {
-        let Some(volume) = engine.volume() else { return Self::default() };
-        let (restored_partitions, restored_lossy) = engine.node().volume().restored_partitions();
-        Self { stats: volume.stats(), restored_partitions, restored_lossy }
-    }
-}
-
-/// Commands with keys in several partitions.
-#[derive(Default)]
-pub(super) struct CrossSlot {
-    /// By kind and result.
-    commands: Vec<(&'static str, &'static str, u64)>,
-    retries: u64,
-    waited: Duration,
-    expired_leases: u64,
-}
-
-impl CrossSlot {
-    fn read(report: &Report) -> Self {
-        Self {
-            commands: report.endings().collect(),
-            retries: report.retries(),
-            waited: report.waited(),
-            expired_leases: report.expired_leases(),
-        }
-    }
 }
 
 impl Values {
@@ -104,9 +68,10 @@ impl Values {
             ("client", gate.certificate_expiry()),
         ];
         let known = |(name, expiry): (&str, Option<i64>)| Some((name.to_owned(), expiry?.try_into().ok()?));
+        let (restored_partitions, restored_lossy) =
+            engine.volume().map_or((0, 0), |_| engine.node().volume().restored_partitions());
         Self {
             status: gate.complete(engine.status()),
-            connections: clients.shared().connection_count(),
             traffic: clients.shared().traffic(),
             evicted_ages: engine.node().reports().evicted_ages(),
             cpu_cores: usable_cores(clients.thread_count()),
@@ -120,10 +85,11 @@ impl Values {
             slowed_reads: throttle.waits(),
             limited_reads: gate.access.limited_reads(),
             budget: engine.node().memory().budget(),
-            volume: Volume::read(engine),
+            volume: engine.volume().map(VolumeQueue::stats).unwrap_or_default(),
+            restored_partitions,
+            restored_lossy,
             loads: clients.loads().loader.statistics().unwrap_or_default(),
             are_rows_too_old: !clients.loads().too_old().is_empty(),
-            cross_slot: CrossSlot::read(&engine.node().task_resources().report),
             http: origins.requests(),
             http_connections: origins.connections.counts(engine.node().memory().max_bytes()),
             certificates: expiries.into_iter().filter_map(known).collect(),
@@ -131,15 +97,15 @@ impl Values {
     }
 }
 
-pub(super) fn text(values: &Values) -> String {
+pub(super) fn text(values: &Values, report: &Report) -> String {
     let mut registry = Registry::with_prefix("mizuya");
     node(&mut registry, values);
     clients(&mut registry, &values.traffic);
     protection(&mut registry, &values.protection);
     cluster(&mut registry, &values.status);
     miss_ratio_curve(&mut registry, &values.status);
-    volume(&mut registry, &values.volume);
-    cross_slot(&mut registry, &values.cross_slot);
+    volume(&mut registry, values);
+    cross_slot(&mut registry, report);
     loads(&mut registry, values);
     http(&mut registry, &values.http, values.http_connections);
     let help = "Expiry time of each `certificate`: `ca`, `peer` or `client`";
@@ -268,18 +234,19 @@ fn loads(registry: &mut Registry, values: &Values) {
     gauge(registry, "load_too_old", too_old, values.are_rows_too_old.into());
 }
 
-fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
+fn cross_slot(registry: &mut Registry, report: &Report) {
     let commands = Family::<[(&str, &str); 2], Counter>::default();
-    for (kind, result, count) in &values.commands {
-        commands.get_or_create(&[("kind", *kind), ("result", *result)]).inc_by(*count);
+    for (kind, result, count) in report.endings() {
+        commands.get_or_create(&[("kind", kind), ("result", result)]).inc_by(count);
     }
     let help = "Scripts, transactions and commands that needed locks in several partitions";
     registry.register("cross_slot", help, commands);
-    counter(registry, "cross_slot_retries", "Retries of cross-slot scripts, transactions and commands", values.retries);
+    let help = "Retries of cross-slot scripts, transactions and commands";
+    counter(registry, "cross_slot_retries", help, report.retries());
     let help = "Time that cross-slot operations waited for locks between retries";
-    seconds(registry, "cross_slot_wait_seconds", help, values.waited);
+    seconds(registry, "cross_slot_wait_seconds", help, report.waited());
     let help = "Locks on this node that expired before their owner released them";
-    counter(registry, "expired_lock_leases", help, values.expired_leases);
+    counter(registry, "expired_lock_leases", help, report.expired_leases());
 }
 
 fn http(registry: &mut Registry, services: &[(String, u64, u64)], connections: ConnectionCounts) {
@@ -300,7 +267,7 @@ fn node(registry: &mut Registry, values: &Values) {
     gauge(registry, "max_bytes", "Memory limit for entries on this node (max_memory)", totals.max_bytes);
     let budget = "Current memory budget for entries: max_bytes, or less while the process is near its memory limit";
     gauge(registry, "memory_budget_bytes", budget, values.budget);
-    gauge(registry, "connections", "Open client connections", values.connections);
+    gauge(registry, "connections", "Open client connections", values.traffic.open_connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
     seconds(registry, "process_cpu_seconds", "CPU time of the process", Duration::from_millis(totals.cpu_ms));
     registry.register(
@@ -373,13 +340,13 @@ fn protection(registry: &mut Registry, values: &protection::Metrics) {
     counter(registry, "shadow_misses", misses, values.shadow_misses);
 }
 
-fn volume(registry: &mut Registry, volume: &Volume) {
-    counter(registry, "snapshots", "Snapshots written to the volume", volume.stats.snapshots);
-    counter(registry, "snapshot_failures", "Snapshots that could not be written", volume.stats.failures);
-    gauge(registry, "snapshot_bytes", "Size of the last snapshot", volume.stats.last_bytes);
-    counter(registry, "restored_partitions", "Partitions restored from the volume", volume.restored_partitions);
+fn volume(registry: &mut Registry, values: &Values) {
+    counter(registry, "snapshots", "Snapshots written to the volume", values.volume.snapshots);
+    counter(registry, "snapshot_failures", "Snapshots that could not be written", values.volume.failures);
+    gauge(registry, "snapshot_bytes", "Size of the last snapshot", values.volume.last_bytes);
+    counter(registry, "restored_partitions", "Partitions restored from the volume", values.restored_partitions);
     let lossy = "Restored partitions whose snapshot lacked the last writes (restore: lossy)";
-    counter(registry, "restored_lossy", lossy, volume.restored_lossy);
+    counter(registry, "restored_lossy", lossy, values.restored_lossy);
 }
 
 fn cluster(registry: &mut Registry, status: &StatusReply) {
@@ -458,10 +425,10 @@ mod tests {
             local: Some(Histogram { counts: vec![1, 0, 0, 0, 2], sum: 31 }),
             forwarded: None,
         };
-        text(&Values {
+        let values = Values {
             status,
-            connections: 2,
             traffic: ClientTraffic {
+                open_connections: 2,
                 commands: vec![get],
                 errors: [("ERR".to_owned(), 1)].into(),
                 refused_commands: [("brpop".to_owned(), 2)].into(),
@@ -475,7 +442,6 @@ mod tests {
             resident: 8,
             near_cache_hits: 3,
             replica_hits: 4,
-            cross_slot: CrossSlot { commands: vec![("script", "isolated", 1)], ..CrossSlot::default() },
             protection: protection::Metrics {
                 limited_bytes: BTreeMap::from([("user:".to_owned(), 9)]),
                 compression: vec![mizuya_wire::admin::RuleCompression {
@@ -499,8 +465,11 @@ mod tests {
             certificates: BTreeMap::from([("peer".to_owned(), 7)]),
             http: vec![("shop".to_owned(), 2, 1)],
             http_connections: ConnectionCounts::default(),
-            volume: Volume { stats: VolumeStats { snapshots: 6, ..VolumeStats::default() }, ..Volume::default() },
-        })
+            volume: VolumeStats { snapshots: 6, ..VolumeStats::default() },
+            restored_partitions: 0,
+            restored_lossy: 0,
+        };
+        text(&values, &Report::default())
     }
 
     #[test]

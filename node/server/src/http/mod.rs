@@ -67,7 +67,8 @@ async fn readyz(State(port): State<HttpPort>) -> impl IntoResponse {
 
 async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics::text(&metrics::Values::read(&port)))
+    let report = &port.engine.node().task_resources().report;
+    ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics::text(&metrics::Values::read(&port), report))
 }
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {

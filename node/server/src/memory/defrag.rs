@@ -35,7 +35,7 @@ struct Round {
     worked: Duration,
 }
 
-/// What a time slice has achieved.
+/// The outcome of a time slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slice {
     NothingFreed,

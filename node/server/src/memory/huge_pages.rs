@@ -17,19 +17,14 @@ fn set_thp_disable(_: bool) -> nix::Result<()> {
 }
 
 /// Whether this process gets huge pages.
+#[derive(Default)]
 pub(super) struct HugePages {
-    are_allowed: bool,
-}
-
-impl Default for HugePages {
-    fn default() -> Self {
-        Self { are_allowed: true }
-    }
+    are_disabled: bool,
 }
 
 impl HugePages {
     pub(super) fn allow(&mut self, allowed: bool) {
-        if std::mem::replace(&mut self.are_allowed, allowed) != allowed
+        if std::mem::replace(&mut self.are_disabled, !allowed) == allowed
             && let Err(error) = set_thp_disable(!allowed)
         {
             tracing::debug!(%error, allowed, "cannot change whether the process uses huge pages");

@@ -132,25 +132,20 @@ impl Watch {
         let max_memory = settings.entries_limit();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(settings.memory_limit).min());
         drop(settings);
-        if limits != (MemoryLimits { entries: self.engine.node().memory().max_bytes(), process: self.headroom.limit() })
-        {
-            self.resize(limits, now);
+        let memory = self.engine.node().memory();
+        if limits != (MemoryLimits { entries: memory.max_bytes(), process: self.headroom.limit() }) {
+            self.headroom.resize(limits.process, limits.entries, now);
+            self.clients.resize(limits.entries);
+            self.engine.resize(limits.entries);
+            tracing::info!(
+                limit_mib = limits.process >> 20,
+                max_memory_mib = limits.entries >> 20,
+                entries_mib = memory.bytes() >> 20,
+                "the memory limits have changed"
+            );
             limits.warn_if_unexpected(max_memory);
         }
-        self.headroom.follow_shrinking(container, resident, self.engine.node().memory().bytes(), now);
-    }
-
-    fn resize(&mut self, limits: MemoryLimits, now: Millis) {
-        let node = self.engine.node();
-        self.headroom.resize(limits.process, limits.entries, now);
-        self.clients.resize(limits.entries);
-        self.engine.resize(limits.entries);
-        tracing::info!(
-            limit_mib = limits.process >> 20,
-            max_memory_mib = limits.entries >> 20,
-            entries_mib = node.memory().bytes() >> 20,
-            "the memory limits have changed"
-        );
+        self.headroom.follow_shrinking(container, resident, memory.bytes(), now);
     }
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {

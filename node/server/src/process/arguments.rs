@@ -1,13 +1,6 @@
 //! The command line. A flag overrides the same setting in the settings file.
 
-use std::{
-    fs,
-    net::SocketAddr,
-    num::NonZeroUsize,
-    path::{Path, PathBuf},
-    str::FromStr,
-    time::Duration,
-};
+use std::{fs, net::SocketAddr, num::NonZeroUsize, path::PathBuf, str::FromStr, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand, builder::BoolishValueParser};
@@ -203,11 +196,6 @@ pub struct CheckedSettings {
     pub warnings: Vec<String>,
     /// The part of `warnings` about unknown settings in a generated file.
     pub unknown: Vec<String>,
-}
-
-/// Reads a settings file, without any flags.
-pub(super) fn read(file: &Path) -> anyhow::Result<CheckedSettings> {
-    Run { config: Some(file.to_owned()), ..Run::default() }.settings()
 }
 
 impl Run {

@@ -5,7 +5,7 @@ use std::{num::NonZeroUsize, path::Path, process::ExitCode};
 use mizuya_settings::Settings;
 
 use super::{
-    arguments::{self, Arguments, CheckedSettings, Command, Forget, Run},
+    arguments::{Arguments, CheckedSettings, Command, Forget, Run},
     forget,
     listeners::{Listeners, load_security},
     own_address,
@@ -27,38 +27,31 @@ const RESTART: u8 = 75;
 
 /// Runs the subcommand, or a node until it ends.
 pub fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     match arguments.command {
-        Some(Command::InitSecrets { dir, names }) => init_secrets(&dir, &names),
+        None => return run_node(&arguments.run),
+        Some(Command::InitSecrets { dir, names }) => {
+            for file in init_secrets::init(&dir, &names)? {
+                println!("{}", file.display());
+            }
+            println!("Give every member the same folder (without ca.key) as security.dir or --security-dir.");
+        }
         Some(Command::Invalidate { config, http_addr }) => {
             log::start("info", log::Format::Auto);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(mizuya_invalidation::run(config, http_addr))?;
-            Ok(ExitCode::SUCCESS)
+            runtime()?.block_on(mizuya_invalidation::run(config, http_addr))?;
         }
-        Some(Command::Forget(arguments)) => forget_member(arguments),
-        Some(Command::CheckConfig { file }) => check_config(&file),
-        None => run_node(&arguments.run),
+        Some(Command::Forget(Forget { member, config, security_dir, bind_addr, insecure })) => {
+            let settings = Run { config, bind_addr, security_dir, insecure, ..Run::default() }.settings()?.settings;
+            println!("{}", runtime()?.block_on(forget::forget(&settings, &member))?);
+        }
+        Some(Command::CheckConfig { file }) => check_config(&file)?,
     }
-}
-
-fn init_secrets(dir: &Path, names: &[String]) -> anyhow::Result<ExitCode> {
-    for file in init_secrets::init(dir, names)? {
-        println!("{}", file.display());
-    }
-    println!("Give every member the same folder (without ca.key) as security.dir or --security-dir.");
     Ok(ExitCode::SUCCESS)
 }
 
-fn forget_member(Forget { member, config, security_dir, bind_addr, insecure }: Forget) -> anyhow::Result<ExitCode> {
-    let CheckedSettings { settings, .. } =
-        Run { config, bind_addr, security_dir, insecure, ..Run::default() }.settings()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    println!("{}", runtime.block_on(forget::forget(&settings, &member))?);
-    Ok(ExitCode::SUCCESS)
-}
-
-fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
-    let CheckedSettings { settings, warnings, .. } = arguments::read(file)?;
+fn check_config(file: &Path) -> anyhow::Result<()> {
+    let run = Run { config: Some(file.to_owned()), ..Run::default() };
+    let CheckedSettings { settings, warnings, .. } = run.settings()?;
     for warning in &warnings {
         println!("warning: {warning}");
     }
@@ -71,7 +64,7 @@ fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
         quorums.factor,
         quorums.member_quorum()
     );
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn run_node(run: &Run) -> anyhow::Result<ExitCode> {

@@ -6,6 +6,7 @@ use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::Mem
 use mizuya_settings::{Mode, Settings, SettingsError};
 use nix::time::ClockId;
 use tokio::{
+    net::{TcpListener, UdpSocket},
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
@@ -231,12 +232,7 @@ impl Server {
         });
     }
 
-    fn serve_peers(
-        &mut self,
-        sockets: Option<(tokio::net::TcpListener, tokio::net::UdpSocket)>,
-        port: &PeerPort,
-        inbox: gossip::Inbox,
-    ) {
+    fn serve_peers(&mut self, sockets: Option<(TcpListener, UdpSocket)>, port: &PeerPort, inbox: gossip::Inbox) {
         let is_clustered = self.engine.settings().is_clustered();
         if let Some((streams, datagrams)) = sockets {
             let served = peer::listener::serve(streams, port.clone(), self.stop.clone());
@@ -250,7 +246,7 @@ impl Server {
                 // Re-register the socket with the runtime of the thread that reads it.
                 let datagrams = datagrams.into_std();
                 self.spawn_on(port.threads.control(), async {
-                    match datagrams.and_then(tokio::net::UdpSocket::from_std) {
+                    match datagrams.and_then(UdpSocket::from_std) {
                         Ok(datagrams) => gossip::run(engine, security, refusals, datagrams, inbox).await,
                         Err(error) => tracing::error!(%error, "cannot receive gossip; restart the node"),
                     }
@@ -295,10 +291,8 @@ impl Server {
     pub async fn stop(mut self) {
         self.client_port.close();
         self.stop.cancel();
-        let ended = time::timeout(STOP_TIMEOUT, async { while self.tasks.join_next().await.is_some() {} }).await;
-        if ended.is_err() {
-            self.tasks.abort_all();
-        }
+        // Dropping the set aborts the tasks that remain.
+        let _ = time::timeout(STOP_TIMEOUT, async { while self.tasks.join_next().await.is_some() {} }).await;
     }
 }
 

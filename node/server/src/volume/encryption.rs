@@ -129,13 +129,6 @@ pub(super) enum Undecrypted {
     Damaged(u32),
 }
 
-impl Undecrypted {
-    /// Whether the file would be usable with the right key.
-    pub(super) fn needs_key(&self) -> bool {
-        matches!(self, Self::NoKey | Self::OtherKey)
-    }
-}
-
 /// Reads a file in pieces, decrypted if it is encrypted.
 pub(super) struct BlockReader<'a> {
     folder: &'a Path,

@@ -309,12 +309,10 @@ impl SnapshotWriter {
     fn run(mut self, inbox: &Receiver<SnapshotJob>, interval: Option<Duration>) {
         let mut failed: Option<(SnapshotJob, Duration)> = None;
         loop {
-            let next = match failed.take().or(interval.map(|after| (SnapshotJob::Write, after))) {
-                None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some((again, after)) => match inbox.recv_timeout(after) {
-                    Err(RecvTimeoutError::Timeout) => Ok(again),
-                    other => other,
-                },
+            let (planned, after) = failed.take().unwrap_or((SnapshotJob::Write, interval.unwrap_or(Duration::MAX)));
+            let next = match inbox.recv_timeout(after) {
+                Err(RecvTimeoutError::Timeout) => Ok(planned),
+                other => other,
             };
             let (Ok(job), Some(engine)) = (next, self.engine.upgrade()) else { return };
             let Some(queue) = engine.volume() else { return };

@@ -124,7 +124,9 @@ pub(super) fn read(
     let reason = match read_sections(folder, keys, Reader::checking(clock), &mut check) {
         Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
         Err(ReadError::Io(error)) => return Err(error),
-        Err(ReadError::Undecrypted(locked)) if locked.needs_key() => return Ok(Found::Locked(locked)),
+        Err(ReadError::Undecrypted(why @ (Undecrypted::NoKey | Undecrypted::OtherKey))) => {
+            return Ok(Found::Locked(why));
+        }
         Err(unusable) => Some(unusable.to_string()),
         Ok(()) => refused,
     };

@@ -14,7 +14,6 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mizuya_session::access::Access;
-use mizuya_settings::DataPort;
 use mizuya_wire::{admin::StatusReply, stats::Stats};
 use tokio::net::TcpStream;
 
@@ -37,11 +36,6 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Describes the client port for protected mode.
-    pub(super) fn data_port(&self) -> DataPort {
-        DataPort::Client { needs_password: self.access.needs_password() }
-    }
-
     /// Whether a new connection must go through `accept`: TLS is configured, or the port refuses all clients.
     pub(super) fn needs_accept(&self) -> bool {
         self.tls.load().is_some() || self.closed.load().is_some()
