@@ -20,7 +20,7 @@ use mizuya_store::{
 
 use crate::{
     port::Port,
-    pushes::{Mailbox, Push, Wakeups},
+    pushes::{Push, Wakeups},
 };
 
 /// Estimated nanoseconds per push into one mailbox.
@@ -166,12 +166,7 @@ impl<'a, S: Scheduler> Dispatcher<'a, S> {
                 PatternMatch::Yes => interests.push(interest()),
                 PatternMatch::No => {}
                 PatternMatch::TooCostly => {
-                    self.port
-                        .pushes
-                        .subscribers_of(&interest())
-                        .iter()
-                        .map(Arc::as_ref)
-                        .for_each(Mailbox::close_as_slow);
+                    self.port.pushes.subscribers_of(&interest()).iter().for_each(|mailbox| mailbox.close_as_slow());
                 }
             }
             self.count_work(STEP_WORK * steps).await;

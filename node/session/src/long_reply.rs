@@ -135,13 +135,8 @@ impl LongReply {
             PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
             PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..*remote })),
         };
-        Ok(Self {
-            parts: parts.into_iter().map(source).collect::<Result<_, _>>()?,
-            order,
-            is_list,
-            written: 0,
-            is_begun,
-        })
+        let parts = parts.into_iter().map(source).collect::<Result<_, _>>()?;
+        Ok(Self { parts, order, is_list, written: 0, is_begun })
     }
 
     pub(crate) fn remote_bytes(&self) -> u64 {
@@ -221,11 +216,8 @@ impl LongReply {
                             return WriteProgress::Broken;
                         }
                         // Only reads have lists. Any other command may have written.
-                        *source = Source::Failed(effects::LongReply::lost(if self.is_list {
-                            Access::Read
-                        } else {
-                            Access::Write
-                        }));
+                        let access = if self.is_list { Access::Read } else { Access::Write };
+                        *source = Source::Failed(effects::LongReply::lost(access));
                         continue;
                     }
                 }

@@ -199,6 +199,7 @@ impl Port {
         let totals = node.reports().totals();
         let peak_bytes = self.usage.lock().observe_memory(totals.bytes);
         let rates = self.usage.lock().per_second();
+        let client_list = request.client_list.as_ref().map(|filter| self.clients.list(filter, clock.now));
         NodeActivity {
             member: self.backend.identity().name.to_string(),
             uptime_ms: clock.now.since(self.backend.started()),
@@ -209,11 +210,7 @@ impl Port {
             slow_log: if request.slow_log { self.slow_log.commands() } else { Vec::new() },
             clients: if request.clients { self.clients.groups() } else { Vec::new() },
             totals: Some(totals),
-            client_list: request
-                .client_list
-                .as_ref()
-                .map(|filter| self.clients.list(filter, clock.now))
-                .unwrap_or_default(),
+            client_list: client_list.unwrap_or_default(),
             killed_clients: request.kill_clients.as_ref().map_or(0, |filter| self.clients.kill(filter, &self.backend)),
             max_clients: self.access.connections.limit() as u64,
             peak_bytes,

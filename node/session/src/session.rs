@@ -223,11 +223,8 @@ impl Session {
     /// Subscribers and monitors have none (rule P6, subscribers in a roll).
     #[inline]
     pub(crate) fn idle_timeout(&self) -> Option<Duration> {
-        self.port
-            .access
-            .connections
-            .idle_timeout()
-            .filter(|_| !self.pushes.is_subscribed() && !self.pushes.is_monitor())
+        let timeout = self.port.access.connections.idle_timeout();
+        timeout.filter(|_| !self.pushes.is_subscribed() && !self.pushes.is_monitor())
     }
 
     /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed
@@ -432,11 +429,8 @@ impl Session {
                 LateReply::Whole(reply) => self.receive_reply(id, reply),
                 LateReply::Long(event) => {
                     self.loads.receive(id, false, &mut self.jobs);
-                    self.port.backend.discard_replies(self.outbox.queue.receive_long(
-                        id,
-                        event,
-                        &self.port.command_stats,
-                    ));
+                    let unwanted = self.outbox.queue.receive_long(id, event, &self.port.command_stats);
+                    self.port.backend.discard_replies(unwanted);
                 }
                 // A client that was chosen for shedding may have caught up meanwhile, and then stays connected.
                 LateReply::Close if self.client.held_bytes() > 0 => self.outbox.close(CloseState::Broken),
@@ -448,11 +442,8 @@ impl Session {
     /// Puts a reply into its reserved slot, unless the loader has to answer instead.
     fn receive_reply(&mut self, id: RequestId, reply: Reply) {
         if !self.loads.receive(id, reply.needs_load(), &mut self.jobs) {
-            self.port.backend.discard_replies(self.outbox.queue.receive(
-                id,
-                PartReply::Here(reply),
-                &self.port.command_stats,
-            ));
+            let unwanted = self.outbox.queue.receive(id, PartReply::Here(reply), &self.port.command_stats);
+            self.port.backend.discard_replies(unwanted);
         }
     }
 

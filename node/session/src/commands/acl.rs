@@ -35,6 +35,7 @@ const HELP: &[&str] = &[
 /// ACL subcommand [argument ...]
 pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     let users = context.access.users();
+    let line = |user: &User| Reply::text(&format!("user {} on {}", user.name, rules(user)));
     match &subcommand(args)[..] {
         "cat" => categories(&args[2..]),
         "deluser" | "setuser" => Reply::error(USERS_ARE_READ_ONLY),
@@ -43,7 +44,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             Some(user) => dry_run(user, &args[3..], context),
         },
         "getuser" => users.find(&args[2]).map_or(Reply::Nil, |user| details(user)),
-        "list" => Reply::Array(users.iter().map(|user| Reply::text(&line(user))).collect()),
+        "list" => Reply::Array(users.iter().map(line).collect()),
         "log" => log(&args[2..], context),
         "users" => Reply::Array(users.iter().map(|user| Reply::text(&user.name)).collect()),
         "whoami" => Reply::text(context.login.user_name()),
@@ -74,10 +75,6 @@ fn categories(args: &[Bytes]) -> Reply {
 /// The commands and keys that a user may use, as rules.
 fn rules(user: &User) -> &str {
     user.permissions.as_ref().map_or("~* &* +@all", |permissions| &permissions.text)
-}
-
-fn line(user: &User) -> String {
-    format!("user {} on {}", user.name, rules(user))
 }
 
 /// Builds the reply to `ACL GETUSER`. Passwords are not shown, not even as hashes.

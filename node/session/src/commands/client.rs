@@ -51,9 +51,11 @@ const HELP: &[&str] = &[
 ];
 
 /// CLIENT subcommand [argument ...]
-pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
+pub(super) fn answer(args: &[Bytes], context: &mut CommandContext<'_>) -> Result<Answer, Reply> {
     let client = context.client;
-    match &subcommand(args)[..] {
+    let reply = match &subcommand(args)[..] {
+        "kill" => return kill(&args[2..], context),
+        "list" => return list(&args[2..]),
         "getname" => {
             let name = client.labels.lock().name.clone();
             if name.is_empty() { Reply::Nil } else { Reply::text(&name) }
@@ -63,22 +65,20 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
         flag @ ("no-evict" | "no-touch") => {
             let is_on = args[2].eq_ignore_ascii_case(b"on");
             if !is_on && !args[2].eq_ignore_ascii_case(b"off") {
-                return syntax_error();
+                return Err(syntax_error());
             }
             let switch = if flag == "no-evict" { &client.no_evict } else { &client.no_touch };
             switch.store(is_on, Ordering::Relaxed);
             Reply::OK
         }
-        "setinfo" => set_info(args, context).err().unwrap_or(Reply::OK),
-        "setname" => match label(&args[2], BAD_NAME) {
-            Ok(name) => {
-                client.labels.lock().name = name;
-                Reply::OK
-            }
-            Err(error) => error,
-        },
+        "setinfo" => set_info(args, context)?,
+        "setname" => {
+            client.labels.lock().name = label(&args[2], BAD_NAME)?;
+            Reply::OK
+        }
         _ => help("CLIENT", HELP),
-    }
+    };
+    Ok(reply.into())
 }
 
 /// Validates a client's or library's name. Fails with `error` if it has spaces or special characters.
@@ -91,7 +91,7 @@ pub(super) fn label(text: &[u8], error: &str) -> Result<String, Reply> {
 }
 
 /// CLIENT SETINFO (LIB-NAME | LIB-VER) value
-fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Result<(), Reply> {
+fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Result<Reply, Reply> {
     let option = String::from_utf8_lossy(&args[2]).to_ascii_lowercase();
     if option != "lib-name" && option != "lib-ver" {
         return Err(Reply::error(format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(&args[2]))));
@@ -99,7 +99,7 @@ fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Result<(), Reply> {
     let value = label(&args[3], &format!("ERR {option} cannot contain spaces, newlines or special characters."))?;
     let library = &mut context.client.labels.lock().library;
     *(if option == "lib-name" { &mut library.0 } else { &mut library.1 }) = value;
-    Ok(())
+    Ok(Reply::OK)
 }
 
 fn syntax_error() -> Reply {
@@ -118,7 +118,7 @@ fn is_subscriber_type(name: &[u8]) -> Result<Option<bool>, Reply> {
 }
 
 /// CLIENT LIST [TYPE type | ID id ...]
-pub(super) fn list(options: &[Bytes]) -> Result<Answer, Reply> {
+fn list(options: &[Bytes]) -> Result<Answer, Reply> {
     let mut filter = ClientFilter::default();
     match options {
         [] => {}
@@ -141,7 +141,7 @@ pub(super) fn list(options: &[Bytes]) -> Result<Answer, Reply> {
 }
 
 /// CLIENT KILL address | CLIENT KILL filter value [filter value ...]
-pub(super) fn kill(options: &[Bytes], context: &mut CommandContext<'_>) -> Result<Answer, Reply> {
+fn kill(options: &[Bytes], context: &mut CommandContext<'_>) -> Result<Answer, Reply> {
     let is_old_form = options.len() == 1;
     let filter = match options {
         [address] => Some(ClientFilter { address: Some(printable(address, MAX_LABEL)), ..ClientFilter::default() }),

@@ -88,43 +88,31 @@ fn keys(args: &[Bytes]) -> Reply {
 
 /// In the format of Redis 7: name, arity, flags, first key, last key, step, access categories, tips, key specifications
 /// and subcommands. Tips and key specifications are empty.
+fn entry(name: &str, arity: i64, flags: &[&str], keys: [i64; 3], categories: &[&str], subs: Vec<Reply>) -> Reply {
+    let [first, last, step] = keys.map(Reply::Integer);
+    Reply::Array(vec![
+        Reply::text(name),
+        Reply::Integer(arity),
+        Reply::Set(flags.iter().map(|flag| Reply::Status((*flag).to_owned())).collect()),
+        first,
+        last,
+        step,
+        Reply::Set(categories.iter().map(|category| Reply::Status(format!("@{category}"))).collect()),
+        Reply::Set(Vec::new()),
+        Reply::Set(Vec::new()),
+        Reply::Set(subs),
+    ])
+}
+
 fn details(command: &Command) -> Reply {
-    let status = |texts: &mut dyn Iterator<Item = String>| Reply::Set(texts.map(Reply::Status).collect());
-    let [first, last, step] = command.keys_in_redis();
     // As in Redis, the details belong to the subcommands. `COMMAND` is an exception, because it also works without one.
     let is_parent = !command.subcommands.is_empty() && command.arity < -1;
     let flags = if is_parent { &[] } else { command.flags };
-    let categories = if is_parent { vec!["@slow".to_owned()] } else { categories(command, "") };
-    Reply::Array(vec![
-        Reply::text(command.name),
-        Reply::Integer(command.arity.into()),
-        status(&mut flags.iter().map(|flag| (*flag).to_owned())),
-        Reply::Integer(first),
-        Reply::Integer(last),
-        Reply::Integer(step),
-        status(&mut categories.into_iter()),
-        Reply::Set(Vec::new()),
-        Reply::Set(Vec::new()),
-        Reply::Set(command.subcommands.iter().map(|sub| subcommand_details(command, sub)).collect()),
-    ])
-}
-
-fn subcommand_details(command: &Command, sub: &Subcommand) -> Reply {
-    let empty = || Reply::Set(Vec::new());
-    Reply::Array(vec![
-        Reply::text(&format!("{}|{}", command.name, sub.name)),
-        Reply::Integer(sub.arity.into()),
-        empty(),
-        Reply::Integer(0),
-        Reply::Integer(0),
-        Reply::Integer(0),
-        Reply::Set(categories(command, sub.name).into_iter().map(Reply::Status).collect()),
-        empty(),
-        empty(),
-        empty(),
-    ])
-}
-
-fn categories(command: &Command, subcommand: &str) -> Vec<String> {
-    command.categories(subcommand).map(|category| format!("@{category}")).collect()
+    let categories = if is_parent { vec!["slow"] } else { command.categories("").collect() };
+    let of_subcommand = |sub: &Subcommand| {
+        let categories: Vec<_> = command.categories(sub.name).collect();
+        entry(&format!("{}|{}", command.name, sub.name), sub.arity.into(), &[], [0; 3], &categories, Vec::new())
+    };
+    let subcommands = command.subcommands.iter().map(of_subcommand).collect();
+    entry(command.name, command.arity.into(), flags, command.keys_in_redis(), &categories, subcommands)
 }

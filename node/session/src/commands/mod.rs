@@ -131,10 +131,7 @@ pub(super) fn may_ask_all_nodes(command: &Command, args: &Args<'_>) -> bool {
 pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Answer {
     match command.id {
         CommandId::Activity => activity::activity(),
-        CommandId::Client if subcommand(args) == "kill" => {
-            client::kill(&args[2..], context).unwrap_or_else(Answer::from)
-        }
-        CommandId::Client if subcommand(args) == "list" => client::list(&args[2..]).unwrap_or_else(Answer::from),
+        CommandId::Client => client::answer(args, context).unwrap_or_else(Answer::from),
         CommandId::Config => config::answer(args, context),
         CommandId::Hotkeys => activity::hot_keys(args, context.backend.clock().wall),
         CommandId::Info => info::answer(args, context),
@@ -155,7 +152,6 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
             cluster_disabled()
         }
         CommandId::Auth => hello::auth(args, context),
-        CommandId::Client => client::answer(args, context),
         CommandId::Cluster => cluster::answer(args, context),
         CommandId::ClusterMembers => olric::members(context),
         CommandId::ClusterRoutingtable => olric::routing_table(context),
@@ -163,7 +159,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         CommandId::Echo => Reply::Bulk(args[1].clone()),
         CommandId::Hello => hello::hello(args, context).unwrap_or_else(|error| error),
         CommandId::Ping => ping(args),
-        CommandId::Pubsub => pubsub::answer(args, context),
+        CommandId::Pubsub => pubsub::answer(args, context).unwrap_or_else(|error| error),
         CommandId::Quit => {
             context.is_closing = true;
             Reply::OK

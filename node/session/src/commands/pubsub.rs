@@ -26,16 +26,14 @@ const HELP: &[&str] = &[
 const MAX_COUNTED_CHANNELS: usize = 1 << 14;
 
 /// PUBSUB subcommand [argument ...]
-pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
+pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Result<Reply, Reply> {
     let events = context.backend.node().events();
     let name = subcommand(args);
     let kind = if name.starts_with("shard") { InterestKind::ShardChannel } else { InterestKind::Channel };
-    match (name.trim_start_matches("shard"), &args[2..]) {
+    Ok(match (name.trim_start_matches("shard"), &args[2..]) {
         // Olric's client sends an empty pattern for all channels.
-        ("channels", [pattern]) if !pattern.is_empty() => {
-            channels(kind, pattern, context).unwrap_or_else(|error| error)
-        }
-        ("channels", [] | [_]) => channels(kind, b"*", context).unwrap_or_else(|error| error),
+        ("channels", [pattern]) if !pattern.is_empty() => channels(kind, pattern, context)?,
+        ("channels", [] | [_]) => channels(kind, b"*", context)?,
         ("channels", _) => Reply::error(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
             String::from_utf8_lossy(&args[1])
@@ -49,7 +47,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             Reply::Array(names.iter().flat_map(pair).collect())
         }
         _ => help("PUBSUB", HELP),
-    }
+    })
 }
 
 /// Lists the channels that match `pattern`. Omits those that the user's ACL denies, as `SCAN` does with keys.

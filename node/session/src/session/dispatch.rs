@@ -251,10 +251,8 @@ impl Session {
     fn set_config(&self, batch: &mut Batch, pairs: &Args<'_>) -> InterestReply {
         let node = self.port.backend.node();
         let flags = connection_commands::parse_config_set(pairs, node.events())?;
-        Ok((
-            Reply::OK,
-            Some(node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects)),
-        ))
+        let ticket = node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
+        Ok((Reply::OK, Some(ticket)))
     }
 
     /// Answers the newest command when the nodes have replied or timed out.
@@ -310,11 +308,9 @@ impl Session {
     /// fast way doesn't apply.
     pub(super) fn try_local_mget(&mut self, batch: &Batch, args: &Args<'_>, part: ListPart) -> bool {
         let requests = self.port.backend.node().requests();
-        self.request_options() == RequestOptions::default()
-            && self
-                .outbox
-                .queue
-                .write_directly(|writer| requests.try_local_mget(&batch.context, &args[1..], part, writer))
+        let is_plain = self.request_options() == RequestOptions::default();
+        let queue = &mut self.outbox.queue;
+        is_plain && queue.write_directly(|writer| requests.try_local_mget(&batch.context, &args[1..], part, writer))
     }
 
     /// Executes `EVAL` or one of its variants on this node, if it is the primary of the keys (rule C6, scripts).
@@ -324,15 +320,9 @@ impl Session {
         let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
         let routed = RoutedCommand::new(command, partition, self.request_options(), args);
         let permissions = self.login.permissions();
-        let node = self.port.backend.node();
+        let requests = self.port.backend.node().requests();
         let id = self.request_id(0);
-        match node.requests().try_local_script(
-            &mut batch.context,
-            id,
-            routed,
-            permissions.as_deref(),
-            &mut batch.effects,
-        ) {
+        match requests.try_local_script(&mut batch.context, id, routed, permissions.as_deref(), &mut batch.effects) {
             LocalScript::Answered(reply) => self.answer(reply),
             LocalScript::AwaitsReplicas => {
                 self.outbox.queue.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
@@ -422,10 +412,8 @@ impl Session {
         } else {
             1
         };
-        self.outbox.queue.push_single(
-            SingleRequest { partition, weight, bytes: size_of_args(args) as u32, is_script: false },
-            epoch,
-        );
+        let request = SingleRequest { partition, weight, bytes: size_of_args(args) as u32, is_script: false };
+        self.outbox.queue.push_single(request, epoch);
     }
 
     /// Sends each part of a command to its partition.
@@ -465,11 +453,8 @@ impl Session {
             replies.push(reply.map(PartReply::Here));
             request_bytes = request_bytes.saturating_add(size_of_args(args) as u32);
         }
-        self.outbox.queue.push_parts(
-            Parts { partitions, replies, merge: split.merge, request_bytes },
-            batch.context.epoch(),
-            &self.port.command_stats,
-        );
+        let parts = Parts { partitions, replies, merge: split.merge, request_bytes };
+        self.outbox.queue.push_parts(parts, batch.context.epoch(), &self.port.command_stats);
         for (request_id, miss) in misses {
             self.receive_reply(request_id, miss);
         }

@@ -38,13 +38,6 @@ pub(crate) enum CloseState {
     Broken,
 }
 
-/// Bytes of this connection that are charged to the accounts of all connections.
-#[derive(Default)]
-struct Charged {
-    replies: u32,
-    requests: u32,
-}
-
 /// Keeps finished replies in the output for a while.
 struct WriteDelay {
     until: Millis,
@@ -63,7 +56,9 @@ pub(crate) struct Outbox {
     close_state: CloseState,
     /// The socket is closed, so replies are dropped (rule C9, closed sockets).
     pub(crate) discards: bool,
-    charged: Charged,
+    /// Bytes of this connection that are charged to the accounts of all connections.
+    charged_replies: u32,
+    charged_requests: u32,
 }
 
 impl Outbox {
@@ -189,13 +184,13 @@ impl Outbox {
     #[inline]
     pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
         let unread = self.queue.unread_bytes();
-        memory.replies.charge(&mut self.charged.replies, unread);
-        memory.requests.charge(&mut self.charged.requests, self.queue.request_bytes());
+        memory.replies.charge(&mut self.charged_replies, unread);
+        memory.requests.charge(&mut self.charged_requests, self.queue.request_bytes());
     }
 
     /// Releases the memory charges of a closing connection.
     pub(super) fn release_memory(&mut self, memory: &ClientMemory) {
-        memory.replies.charge(&mut self.charged.replies, 0);
-        memory.requests.charge(&mut self.charged.requests, 0);
+        memory.replies.charge(&mut self.charged_replies, 0);
+        memory.requests.charge(&mut self.charged_requests, 0);
     }
 }

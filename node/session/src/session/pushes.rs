@@ -128,7 +128,9 @@ impl PushState {
             b"caching" if is(2, "yes") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptIn),
             b"caching" if is(2, "no") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptOut),
             b"tracking" if is(2, "off") => {
-                self.end_tracking(port);
+                if let Some(tracking) = self.0.as_mut().and_then(|recipient| recipient.tracking.take()) {
+                    tracking.disable(port);
+                }
                 Reply::OK
             }
             b"tracking" if is(2, "on") => return self.begin_tracking(port, client, protocol, batch, &args[3..]),
@@ -158,17 +160,12 @@ impl PushState {
         let clock = batch.context.clock();
         let ticket = node.subscriptions().add_interests(&options.interests(), clock, &mut batch.effects)?;
         let recipient = self.recipient(port, client);
-        let tracking = ClientTracking::enable(port, recipient.mailbox.clone(), options, ticket);
-        if let Some(former) = recipient.tracking.replace(tracking.after(recipient.tracking.as_ref())) {
+        port.pushes.trackers.enable(recipient.mailbox.clone(), options.listener.clone(), ticket, &port.backend);
+        let tracking = ClientTracking::new(client.id, options, recipient.tracking.as_ref());
+        if let Some(former) = recipient.tracking.replace(tracking) {
             node.subscriptions().remove_interests(&former.options().interests(), clock, &mut batch.effects);
         }
         Ok((Reply::OK, Some(ticket)))
-    }
-
-    fn end_tracking(&mut self, port: &Port) {
-        if let Some(tracking) = self.0.as_mut().and_then(|recipient| recipient.tracking.take()) {
-            tracking.disable(port);
-        }
     }
 
     /// Ends the effect of `CLIENT CACHING`, if tracking is on.

@@ -131,10 +131,8 @@ impl Subscriptions {
             return (replies, InterestTicket::default());
         }
         port.pushes.unsubscribe(connection, &ended);
-        (
-            replies,
-            port.backend.node().subscriptions().remove_interests(&ended, batch.context.clock(), &mut batch.effects),
-        )
+        let subscriptions = port.backend.node().subscriptions();
+        (replies, subscriptions.remove_interests(&ended, batch.context.clock(), &mut batch.effects))
     }
 
     /// Ends all subscriptions without a reply. There must be at least one.

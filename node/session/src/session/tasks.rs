@@ -42,12 +42,9 @@ impl Session {
     /// Builds the context for the newest command's task.
     pub(super) fn task_context(&self) -> TaskContext {
         let id = RequestId { connection: self.client.id, request: OF_TASK | self.outbox.queue.next_request(), part: 0 };
-        self.port.backend.node().requests().task_context(
-            id,
-            self.request_options(),
-            self.login.permissions(),
-            self.port.backend.host().random(),
-        )
+        let backend = &self.port.backend;
+        let random = backend.host().random();
+        backend.node().requests().task_context(id, self.request_options(), self.login.permissions(), random)
     }
 
     /// Starts the newest command's task, or queues it behind the connection's earlier commands.

@@ -45,11 +45,8 @@ impl Timings {
     pub(super) fn start(&mut self, port: &Port, request: u64, command: &'static Command, args: &Args<'_>) {
         let backend = &port.backend;
         let routing = backend.node().routing();
-        let is_remote = |key: &&[u8]| {
-            routing
-                .primary(partition_of(key, backend.partitions()))
-                .is_some_and(|name| *name != backend.identity().name)
-        };
+        let primary = |key: &[u8]| routing.primary(partition_of(key, backend.partitions()));
+        let is_remote = |key: &&[u8]| primary(key).is_some_and(|name| *name != backend.identity().name);
         let route = if command.keys_in(args).any(is_remote) { Route::Forwarded } else { Route::Local };
         let args = (!may_ask_all_nodes(command, args)).then(|| ShortArgs::new(command, args));
         let started = backend.host().stopwatch();

@@ -1,9 +1,8 @@
 //! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6,
 //! tracking).
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use mizuya_cluster::protocol::event::InterestTicket;
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -20,11 +19,7 @@ use super::{
     tracking_options::{TrackingMode, TrackingOptions},
     transactions::TransactionState,
 };
-use crate::{
-    access::Login,
-    port::Port,
-    pushes::{Mailbox, trackers::invalidate},
-};
+use crate::{access::Login, port::Port, pushes::trackers::invalidate};
 
 /// Keys of one command that are tracked under one lock.
 const KEYS_AT_ONCE: usize = 256;
@@ -42,17 +37,10 @@ pub(super) struct ClientTracking {
 }
 
 impl ClientTracking {
-    /// Registers the mailbox for invalidations. `ticket` is the result of adding the options' interests.
-    pub(super) fn enable(port: &Port, mailbox: Arc<Mailbox>, options: TrackingOptions, ticket: InterestTicket) -> Self {
-        let connection = mailbox.connection;
-        port.pushes.trackers.enable(mailbox, options.listener.clone(), ticket, &port.backend);
-        Self { connection, options, behind: 0, overdue: None }
-    }
-
-    /// Takes over the invalidations that wait from before the options were changed.
-    pub(super) fn after(self, former: Option<&Self>) -> Self {
-        let Some(former) = former else { return self };
-        Self { behind: former.behind, overdue: former.overdue, ..self }
+    /// Takes over the invalidations that wait in `former`, from before the options were changed.
+    pub(super) fn new(connection: u64, options: TrackingOptions, former: Option<&Self>) -> Self {
+        let (behind, overdue) = former.map_or((0, None), |former| (former.behind, former.overdue));
+        Self { connection, options, behind, overdue }
     }
 
     /// Unregisters the connection, and removes its interests.
