@@ -57,9 +57,8 @@ impl Forecast {
         let mut prefixes = Vec::new();
         for (name, prefix) in all.iter().take(MAX_PRINTED_PREFIXES) {
             let saved_bytes = (prefix.plain_bytes * saved_share(&prefix.values)?).min(prefix.bytes) as u64;
-            let prefix_name = (*name).clone();
             prefixes.push(PrefixForecast {
-                prefix: prefix_name,
+                prefix: (*name).clone(),
                 keys: prefix.keys as u64,
                 bytes: prefix.bytes as u64,
                 saved_bytes,

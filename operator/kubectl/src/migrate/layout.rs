@@ -1,13 +1,12 @@
 //! Which connection serves a key: the only one, or that to a primary of a Redis Cluster.
 
 use anyhow::{Result, ensure};
-use crc::{CRC_16_XMODEM, Crc};
+use mizuya_store::partition::slot;
 use redis::{Value, from_redis_value_ref};
 
 use super::server::Primary;
 
 const SLOTS: usize = 16_384;
-static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// Empty for a server that has all keys.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -43,14 +42,8 @@ impl Layout {
     }
 
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
-        if self.owners.is_empty() { 0 } else { self.owners[slot(key)] }
+        if self.owners.is_empty() { 0 } else { self.owners[usize::from(slot(key))] }
     }
-}
-
-fn slot(key: &[u8]) -> usize {
-    let after_brace = key.iter().position(|byte| *byte == b'{').map(|open| &key[open + 1..]);
-    let tag = after_brace.and_then(|rest| Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]));
-    usize::from(CRC.checksum(tag.filter(|tag| !tag.is_empty()).unwrap_or(key))) % SLOTS
 }
 
 #[cfg(test)]

@@ -64,15 +64,21 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     ensure!(arguments.interval >= MIN_INTERVAL, "--interval must be at least {MIN_INTERVAL:?}");
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
     let mut reader = ActivityReader::default();
-    let previous = read(&cache, &mut reader).await?;
+    let mut previous = read(&cache, &mut reader).await?;
     let pod_names = pod_names(kubernetes).await.unwrap_or_default();
     let title = cache.id.cluster_name();
     let first = View::new(&previous, &previous, &pod_names);
-    let mut sampler = Sampler { cache, reader, previous, pod_names, interval: arguments.interval };
+    let mut next_view = async move || {
+        sleep(arguments.interval).await;
+        let reading = read(&cache, &mut reader).await?;
+        let view = View::new(&reading, &previous, &pod_names);
+        previous = reading;
+        anyhow::Ok(view)
+    };
     if format.is_some() || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        return output::print(format, &sampler.next().await?, panels::text);
+        return output::print(format, &next_view().await?, panels::text);
     }
-    let views = stream::unfold(sampler, async |mut sampler| Some((sampler.next().await, sampler)));
+    let views = stream::unfold(next_view, async |mut next_view| Some((next_view().await, next_view)));
     let mut terminal = ratatui::try_init().context("cannot use the terminal")?;
     let result = Box::pin(interact(&mut terminal, Screen::new(title, first), views)).await;
     ratatui::restore();
@@ -100,24 +106,6 @@ async fn interact(
                 }
             }
         }
-    }
-}
-
-struct Sampler {
-    cache: Cache,
-    reader: ActivityReader,
-    previous: Reading,
-    pod_names: BTreeMap<String, String>,
-    interval: Duration,
-}
-
-impl Sampler {
-    async fn next(&mut self) -> Result<View> {
-        sleep(self.interval).await;
-        let reading = read(&self.cache, &mut self.reader).await?;
-        let view = View::new(&reading, &self.previous, &self.pod_names);
-        self.previous = reading;
-        Ok(view)
     }
 }
 

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::{
-    admin::{BigKey, CacheActivity, ClientGroup, Histogram, HotKey, NodeActivity, PrefixStatistics, SlowCommand},
+    admin::{
+        BigKey, CacheActivity, ClientGroup, ClientTraffic, Histogram, HotKey, NodeActivity, PrefixStatistics,
+        SlowCommand,
+    },
     stats::hit_ratio,
 };
 use serde::Serialize;
@@ -116,10 +119,6 @@ impl<'a> NodeInterval<'a> {
     fn increase(self, counter: impl Fn(&NodeActivity) -> Option<u64>) -> u64 {
         counter(self.now).unwrap_or_default().saturating_sub(counter(self.before).unwrap_or_default())
     }
-
-    fn latency(self, histogram: impl Fn(&NodeActivity) -> Option<Histogram>) -> Histogram {
-        histogram(self.now).unwrap_or_default().since(&histogram(self.before).unwrap_or_default())
-    }
 }
 
 /// Converts increases to rates.
@@ -180,8 +179,9 @@ impl Rates {
     fn new(nodes: &[NodeInterval<'_>], elapsed: Elapsed) -> Self {
         let sum = |counter: fn(&NodeActivity) -> Option<u64>| nodes.iter().map(|node| node.increase(counter)).sum();
         let mut latency = Histogram::default();
+        let latency_of = |node: &NodeActivity| node.traffic.as_ref().map(ClientTraffic::latency).unwrap_or_default();
         for node in nodes {
-            latency.add(&node.latency(|node| Some(node.traffic.as_ref()?.latency())));
+            latency.add(&latency_of(node.now).since(&latency_of(node.before)));
         }
         Self {
             commands_per_second: elapsed.rate(sum(|node| Some(node.traffic.as_ref()?.calls()))),

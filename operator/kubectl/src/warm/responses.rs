@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use http_body_util::Empty;
 use hyper::{
-    Method, Request, Response, StatusCode,
+    Request, Response, StatusCode,
     body::Incoming,
     client::conn::http1::{SendRequest, handshake},
     header,
@@ -128,27 +128,25 @@ async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &
         if is_over || attempt == ATTEMPTS {
             return response;
         }
-        if response.is_err() {
-            *connection = None;
-        }
         attempt += 1;
         sleep(PAUSE).await;
     }
 }
 
 async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
-    if connection.as_ref().is_none_or(SendRequest::is_closed) {
+    let mut sender = if let Some(sender) = connection.take().filter(|sender| !sender.is_closed()) {
+        sender
+    } else {
         let (sender, driver) = handshake(TokioIo::new(cache.stream(port).await?)).await?;
         tokio::spawn(driver);
-        *connection = Some(sender);
-    }
-    let sender = connection.as_mut().context("the connection is not open")?;
+        sender
+    };
     sender.ready().await?;
-    let request = Request::builder()
-        .method(Method::HEAD)
-        .uri(path)
+    let request = Request::head(path)
         .header(header::HOST, "cache")
         // Marks the request as a prefetch, so that the cache gives real clients priority.
         .header("sec-purpose", "prefetch");
-    Ok(sender.send_request(request.body(Empty::new())?).await?)
+    let response = sender.send_request(request.body(Empty::new())?).await?;
+    *connection = Some(sender);
+    Ok(response)
 }
