@@ -67,13 +67,7 @@ impl Proxy {
 
     /// Returns the counters for `/_stats`.
     pub fn traffic(&self) -> OriginTraffic {
-        let failures = self.upstream.connect_failures.lock();
-        OriginTraffic {
-            name: self.upstream.settings.name.clone(),
-            requests: self.requests(),
-            connect_failures: failures.count,
-            connect_error: failures.last_cause.clone(),
-        }
+        OriginTraffic { requests: self.requests(), ..self.upstream.traffic.lock().clone() }
     }
 
     /// Retries the invalidations that the cluster has missed. Must run as long as the proxy serves, and never returns.

@@ -11,6 +11,7 @@ use std::{
 
 use hyper::{HeaderMap, Response, body::Incoming, http::request};
 use mizuya_settings::Origin as Settings;
+use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -37,12 +38,6 @@ pub struct Resources {
     pub fallback: Arc<FallbackCache>,
 }
 
-#[derive(Default)]
-pub(crate) struct ConnectFailures {
-    pub(crate) count: u64,
-    pub(crate) last_cause: String,
-}
-
 pub(crate) struct Upstream {
     pub(crate) settings: Settings,
     pub(crate) header_rules: HeaderRules,
@@ -52,7 +47,8 @@ pub(crate) struct Upstream {
     pub(crate) memory: Arc<BodyMemory>,
     pub(crate) load: Arc<Load>,
     pub(crate) warm_caches: Vec<Arc<OtherCache>>,
-    pub(crate) connect_failures: Mutex<ConnectFailures>,
+    /// The origin's name and its connection failures. The proxy counts the requests.
+    pub(crate) traffic: Mutex<OriginTraffic>,
     origin: Origin,
     pub(crate) sent: AtomicU64,
 }
@@ -67,7 +63,7 @@ impl Upstream {
             load: Load::new(settings.max_concurrent_requests),
             memory: resources.body_memory,
             fallback: resources.fallback,
-            connect_failures: Mutex::default(),
+            traffic: Mutex::new(OriginTraffic { name: settings.name.clone(), ..OriginTraffic::default() }),
             sent: AtomicU64::new(0),
             settings,
             cluster,
@@ -102,9 +98,9 @@ impl Upstream {
         let sent = Instant::now();
         let response = self.origin.ask(parts, headers, body).await.inspect_err(|error| {
             if let Some(cause) = crate::origin::connect_failure(error) {
-                let mut failures = self.connect_failures.lock();
-                failures.count += 1;
-                failures.last_cause = cause;
+                let mut traffic = self.traffic.lock();
+                traffic.connect_failures += 1;
+                traffic.connect_error = cause;
             }
         })?;
         let status = response.status();

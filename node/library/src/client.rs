@@ -112,13 +112,13 @@ impl Fetcher {
         let Some(reply) = self.connection.read(&to_redis(&encode_fetch(key.as_bytes(), lease))).await? else {
             return self.connection.local.fetch(key, lease).await;
         };
-        let now = Instant::now();
-        self.timeout.lock().record(now - begun);
+        let took = begun.elapsed();
+        self.timeout.lock().record(took);
         let parts = <[Option<Vec<u8>>; 4]>::from_redis_value_ref(&reply).ok();
         let fetched =
             parts.and_then(|parts| FetchReply::decode(parts.map(|part| part.map(Bytes::from)))?.into_fetched());
         let fetched = fetched.ok_or_else(|| CacheError::unexpected(&reply))?;
-        self.count(usize::from(matches!(fetched, Fetched::Value(_))), 1);
+        self.count_read(matches!(fetched, Fetched::Value(_)));
         if let Fetched::Value(value) = &fetched {
             self.keep(key, value, ticket);
         }
@@ -126,7 +126,7 @@ impl Fetcher {
     }
 
     fn near_hit(&self, key: &str) -> Option<Bytes> {
-        self.connection.near.as_ref()?.get(key).inspect(|_| self.count(1, 1))
+        self.connection.near.as_ref()?.get(key).inspect(|_| self.count_read(true))
     }
 
     /// Takes a near cache ticket. Call this before sending the read whose value goes to [`Fetcher::keep`].
@@ -158,10 +158,9 @@ impl Fetcher {
         self.connection.local.use_lease(key, token, command).await
     }
 
-    /// Counts `of` reads, of which `found` were hits.
-    fn count(&self, found: usize, of: usize) {
-        self.hits.fetch_add(found as u64, Ordering::Relaxed);
-        self.misses.fetch_add((of - found) as u64, Ordering::Relaxed);
+    fn count_read(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
+        counter.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -217,7 +216,7 @@ impl Cache for Client {
                 Some(Value::Nil) => Err(CacheError::NotFound),
                 Some(reply) => return Err(CacheError::unexpected(&reply)),
             };
-            self.fetcher.count(usize::from(found.is_ok()), 1);
+            self.fetcher.count_read(found.is_ok());
             found.inspect(|value| self.fetcher.keep(key, value, ticket))
         }
         .boxed()
@@ -275,7 +274,7 @@ impl Cache for Client {
                         // A long `MGET` has an error in the place of each value that is unavailable.
                         reply => return Err(CacheError::unexpected(&reply)),
                     }
-                    self.fetcher.count(usize::from(values[at].is_some()), 1);
+                    self.fetcher.count_read(values[at].is_some());
                 }
             }
             Ok(keys.iter().zip(values).filter_map(|(key, value)| Some((key.clone(), value?))).collect())

@@ -75,15 +75,6 @@ impl Member {
             reply => Ok(reply),
         }
     }
-
-    /// A `ttl` of zero means no TTL.
-    async fn store(&self, key: &str, value: &[u8], ttl: Duration) -> Result<(), CacheError> {
-        if ttl.is_zero() {
-            return self.call(CommandId::Set, &[key.as_bytes(), value]).await.map(drop);
-        }
-        let milliseconds = ttl.as_millis().max(1).to_string();
-        self.call(CommandId::Psetex, &[key.as_bytes(), milliseconds.as_bytes(), value]).await.map(drop)
-    }
 }
 
 impl Cache for Member {
@@ -99,7 +90,14 @@ impl Cache for Member {
     }
 
     fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheFuture<'a, ()> {
-        async move { self.store(key, &value, ttl).await }.boxed()
+        async move {
+            if ttl.is_zero() {
+                return self.call(CommandId::Set, &[key.as_bytes(), &value]).await.map(drop);
+            }
+            let milliseconds = ttl.as_millis().max(1).to_string();
+            self.call(CommandId::Psetex, &[key.as_bytes(), milliseconds.as_bytes(), &value]).await.map(drop)
+        }
+        .boxed()
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {

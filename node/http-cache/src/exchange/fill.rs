@@ -104,10 +104,8 @@ impl Exchange {
     }
 
     async fn send(&self, headers: HeaderMap) -> Result<Response<Incoming>, Error> {
-        let request = &self.request;
-        self.upstream
-            .send(&request.to_origin, headers, BufferedBody::Whole(request.body.clone()), request.arrived)
-            .await
+        let body = BufferedBody::Whole(self.request.body.clone());
+        self.upstream.send(&self.request.to_origin, headers, body, self.request.arrived).await
     }
 
     /// Serves the stale response again after a 304, and stores it with its new lifetime.

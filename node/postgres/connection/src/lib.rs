@@ -62,7 +62,7 @@ pub struct Database {
     files: (String, Option<Vec<u8>>),
     host: String,
     port: u16,
-    login: Login,
+    pub login: Login,
     /// `None` with `sslmode=disable`.
     tls: Option<Arc<ClientConfig>>,
     /// Whether to fail if the server declines TLS, instead of continuing in plaintext.
@@ -118,10 +118,6 @@ impl Database {
         })
     }
 
-    pub fn login(&self) -> &Login {
-        &self.login
-    }
-
     /// Returns `host:port/database`, which stays the same when a password or certificate is rotated.
     pub fn location(&self) -> String {
         format!("{}:{}/{}", self.host, self.port, self.login.name)
@@ -166,7 +162,7 @@ mod tests {
     fn an_address_is_read_with_everything_that_it_may_escape() {
         let database =
             Database::parse("postgresql://app:p%40ss%3A%2F@db.example.com/shop?sslmode=require", None).unwrap();
-        let Login { user, password, name } = database.login();
+        let Login { user, password, name } = &database.login;
         let parts = (&database.host[..], database.port, &user[..], &password[..], &name[..]);
         assert_eq!(parts, ("db.example.com", 5432, "app", "p@ss:/", "shop"));
         assert!(database.needs_tls && database.tls.is_some());

@@ -20,7 +20,7 @@ use mizuya_wire::{
     Reason,
     admin::{ClockReading, ConfirmChangesRequest, CoveredRows, InvalidateRequest, Problem},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -53,8 +53,8 @@ pub(crate) struct Confirmations {
     /// `None` until the tables are checked, because an earlier call would clear the refusals that nodes know.
     news: watch::Sender<Option<News>>,
     readings: Mutex<Readings>,
-    freshness: Mutex<Freshness>,
-    position: Mutex<Position>,
+    pub(crate) freshness: Mutex<Freshness>,
+    pub(crate) position: Mutex<Position>,
     /// The identity of the stream's database, and when that has last answered.
     database: Mutex<(String, Instant)>,
 }
@@ -86,18 +86,10 @@ impl Confirmations {
         if answered.elapsed() < DATABASE_SILENCE { identity.clone() } else { String::new() }
     }
 
-    pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.freshness.lock()
-    }
-
-    pub(crate) fn position(&self) -> MutexGuard<'_, Position> {
-        self.position.lock()
-    }
-
     /// Announces the result of the table checks. Clears the confirmed readings, which applied to the previous tables.
     pub(crate) fn set_tables(&self, covered: Vec<CoveredRows>, problems: Vec<Problem>) {
         let (refused, others) = problems.into_iter().partition(|problem| problem.code == Reason::LoadRefused.as_str());
-        self.freshness().set_refused(others);
+        self.freshness.lock().refused = others;
         self.news.send_replace(Some(News { confirmed: Readings::new(), covered, refused }));
     }
 
@@ -145,7 +137,7 @@ impl Confirmations {
         let mut news = self.news.subscribe();
         let mut next_report = Instant::now();
         loop {
-            let position = self.position().processed();
+            let position = self.position.lock().processed();
             let request = news.borrow_and_update().as_ref().map(|news| ConfirmChangesRequest {
                 confirmed: news.confirmed.get(&address).copied(),
                 covered: news.covered.clone(),
@@ -157,11 +149,11 @@ impl Confirmations {
                 let reading = client.confirm_changes(request).await?.into_inner();
                 self.readings.lock().insert(address, reading);
                 if let Some(position) = &position {
-                    self.position().record_saved(position);
+                    self.position.lock().record_saved(position);
                 }
             }
             let now = Instant::now();
-            let problems = self.freshness().problems(now).filter(|_| next_report <= now);
+            let problems = self.freshness.lock().problems(now).filter(|_| next_report <= now);
             if let Some(problems) = problems {
                 client.invalidate(InvalidateRequest { problems, ..InvalidateRequest::default() }).await?;
                 next_report = now + REPORT_INTERVAL;

@@ -15,7 +15,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens a session that accepts queries until its stream from `slot` is started.
 pub(crate) async fn connect(database: &Database, settings: &Settings, slot: &str) -> Result<ReplicationClient> {
-    let Login { user, password, name } = database.login();
+    let Login { user, password, name } = &database.login;
     let config = ReplicationConfig::new("127.0.0.1", user, password, name, slot, settings.publication.as_str())
         .with_port(relay(database).await?)
         .with_tls(TlsConfig::disabled())

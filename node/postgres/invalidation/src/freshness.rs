@@ -23,7 +23,7 @@ pub(crate) struct Freshness {
     slot: String,
     tables: BTreeSet<String>,
     /// The problems of single tables.
-    refused: Vec<Problem>,
+    pub(crate) refused: Vec<Problem>,
     started: Instant,
     /// All changes from before this time have been processed.
     current_at: Option<Instant>,
@@ -45,10 +45,6 @@ impl Freshness {
             error: None,
             last_gap: None,
         }
-    }
-
-    pub(crate) fn set_refused(&mut self, refused: Vec<Problem>) {
-        self.refused = refused;
     }
 
     pub(crate) fn record_current(&mut self, at: Instant) {

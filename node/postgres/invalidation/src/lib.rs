@@ -188,7 +188,7 @@ async fn wait_for_secret(pipeline: Pipeline<'_>) -> Database {
 /// Reports an error that affects all tables, and waits before the next attempt.
 async fn back_off(pipeline: Pipeline<'_>, error: &anyhow::Error) {
     tracing::warn!("cannot read changes, trying again: {error:#}");
-    pipeline.confirmations.freshness().record_error(error);
+    pipeline.confirmations.freshness.lock().record_error(error);
     pipeline.progress.set_problem(Some(format!("{error:#}")));
     sleep(PAUSE).await;
 }
@@ -244,7 +244,7 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     let mut client = connect(database, settings, &next.slot).await?;
     confirmations.set_database(observer.require_same_server(&mut client).await?);
     let start = advance(pipeline, &mut client, &mut observer, history, &next).await?;
-    confirmations.position().start(&next.slot, start);
+    confirmations.position.lock().start(&next.slot, start);
     history.is_stuck = false;
     let Checkpoint { slot, catalog } = history.checkpoint.insert(next);
     confirmations.set_tables(catalog.covered(), problems);
@@ -281,7 +281,7 @@ async fn advance(
     let mut slots = Slots::new(session, settings);
     let former = history.checkpoint.as_ref().unwrap_or(next);
     let saved = nodes.stream_positions().await;
-    let processed = confirmations.position().recover(&former.slot, &saved);
+    let processed = confirmations.position.lock().recover(&former.slot, &saved);
     let state = if history.is_stuck { SlotState::Lost } else { slots.state(&former.slot, processed).await? };
     if let SlotState::Usable(start) = state
         && next.catalog.continues(&former.catalog)
@@ -304,7 +304,7 @@ async fn advance(
     if state == SlotState::Lost || state == SlotState::Missing && history.checkpoint.is_some() {
         tracing::warn!("{}", freshness::GAP);
         progress.gaps.inc();
-        confirmations.freshness().record_gap(Instant::now());
+        confirmations.freshness.lock().record_gap(Instant::now());
     }
     slots.rename(&new, &next.slot).await?;
     Ok(start)

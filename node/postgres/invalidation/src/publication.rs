@@ -44,10 +44,9 @@ pub(crate) fn advice(name: &str, catalog: &Catalog) -> String {
 pub(crate) async fn reconcile(session: &mut ReplicationClient, settings: &Settings, catalog: &Catalog) -> Result<()> {
     let name = &settings.publication;
     let create = |table| format!("{}; COMMENT ON PUBLICATION \"{name}\" IS '{COMMENT}'", create(name, table));
-    let missing = unpublished(catalog);
     let mut exists = catalog.publication.is_some();
     // No empty publication is created, because the tables' owner couldn't add to a publication of this role.
-    for table in missing {
+    for table in unpublished(catalog) {
         let add = if exists { format!("ALTER PUBLICATION \"{name}\" ADD TABLE ONLY {table}") } else { create([table]) };
         exists |= attempt(session, &add).await;
     }

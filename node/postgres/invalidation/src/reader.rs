@@ -181,10 +181,10 @@ impl<'a> Reader<'a> {
                 self.retry_interval = RETRY_INTERVAL;
             }
             if let Some(done) = self.waiting.first_untold().or(self.received) {
-                confirmations.position().advance(done);
+                confirmations.position.lock().advance(done);
             }
             // Acknowledge only here, where the observer has just found that the stream is no synchronous standby.
-            if let Some(saved) = confirmations.position().saved() {
+            if let Some(saved) = confirmations.position.lock().saved() {
                 self.client.update_applied_lsn(saved);
             }
         }
@@ -216,7 +216,7 @@ impl<'a> Reader<'a> {
             checks.next_publishing = now + PUBLISH_INTERVAL;
         }
         if let Some((_, at)) = checks.target.take_if(|(end, _)| Some(*end) <= self.received) {
-            confirmations.freshness().record_current(at);
+            confirmations.freshness.lock().record_current(at);
         }
         confirmations.record_connected();
         if checks.target.is_none() {

@@ -175,7 +175,7 @@ impl Batch {
             counters.count_query(parameters.len(), begun.elapsed());
         }
         let mut same_database = same_database.lock();
-        same_database.record_queried(identity);
+        same_database.queried = Some(identity);
         if same_database.differs(Instant::now()) { Err(QueryError::OtherDatabase) } else { Ok(found) }
     }
 }

@@ -82,7 +82,7 @@ impl Drop for Connection {
 impl Connection {
     /// Opens a session. `counted` is held until the socket is closed.
     pub(crate) async fn open(database: &Database, counted: Reservation) -> Result<Self, QueryError> {
-        let Login { user, password, name } = database.login();
+        let Login { user, password, name } = &database.login;
         let mut config = Config::new();
         // The stream has negotiated TLS already.
         config.user(user).password(password).dbname(name).application_name(APPLICATION_NAME).ssl_mode(SslMode::Disable);

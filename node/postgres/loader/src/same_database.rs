@@ -15,17 +15,13 @@ pub(crate) struct SameDatabase {
     /// The database of the change stream, and when it was reported.
     streamed: Option<(String, Instant)>,
     /// The database that has answered the last query.
-    queried: Option<String>,
+    pub(crate) queried: Option<String>,
 }
 
 impl SameDatabase {
     /// `identity` is empty while the stream has no connection.
     pub(crate) fn record_streamed(&mut self, identity: String, now: Instant) {
         self.streamed = (!identity.is_empty()).then_some((identity, now));
-    }
-
-    pub(crate) fn record_queried(&mut self, identity: String) {
-        self.queried = Some(identity);
     }
 
     pub(crate) fn differs(&self, now: Instant) -> bool {
