@@ -12,11 +12,8 @@ pub fn split(line: &[u8]) -> Result<Vec<Bytes>, Unbalanced> {
     let mut args = Vec::new();
     let mut rest = line;
     loop {
-        rest = rest.trim_ascii_start();
-        if rest.is_empty() {
-            return Ok(args);
-        }
-        let (arg, after) = argument(rest)?;
+        let Some(start) = rest.iter().position(|byte| !is_space(*byte)) else { return Ok(args) };
+        let (arg, after) = argument(&rest[start..])?;
         args.push(Bytes::from(arg));
         rest = after;
     }
@@ -41,7 +38,7 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u
     loop {
         rest = match rest {
             [byte, after @ ..] if *byte == quote => {
-                return after.first().is_none_or(u8::is_ascii_whitespace).then_some(after).ok_or(Unbalanced);
+                return after.first().is_none_or(|next| is_space(*next)).then_some(after).ok_or(Unbalanced);
             }
             [b'\\', b'x', high, low, after @ ..]
                 if is_double && high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
@@ -69,6 +66,11 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u
     }
 }
 
+/// As `isspace` in C, which unlike Rust includes the vertical tab.
+fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t'..=b'\r')
+}
+
 fn hex(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',
@@ -86,7 +88,7 @@ mod tests {
     fn arguments_and_quotes() {
         let table: [(&str, &[&str]); 8] = [
             ("", &[]),
-            ("  \t ", &[]),
+            ("  \t\x0b ", &[]),
             ("set k v", &["set", "k", "v"]),
             (" a  b ", &["a", "b"]),
             (r#"set "a b" '' "#, &["set", "a b", ""]),
