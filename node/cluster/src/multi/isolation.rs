@@ -95,7 +95,8 @@ impl Body<'_> {
             return Err(Reply::not_executed(
                 Obstacle::CrossSlot,
                 format!(
-                    "{} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
+                    "{} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}} if they have \
+                     none",
                     self.name(),
                     limit.text()
                 ),
