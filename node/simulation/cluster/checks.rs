@@ -1,5 +1,6 @@
 //! Checks the invariants: on each reply to a client, on each new topology, and after all faults have ended.
 
+use mizuya_settings::Restore;
 use mizuya_store::{partition::Partition, resp::Reply};
 
 use super::{Caller, Cluster};
@@ -101,6 +102,11 @@ impl Cluster {
         world.trace.log_topology(world.now, host, &topology);
         let (emptied, violation) = self.monitor.topology_changed(&topology, &self.nodes, &mut world.statistics);
         world.report(violation);
+        let lossy = self.nodes.node(host).map_or(0, |node| node.volume().restored_partitions().1);
+        if lossy > 0 && world.disks.restore != Some(Restore::Lossy) {
+            let text = format!("{} reports {lossy} lossy restores, which are not allowed", self.nodes.name(host));
+            world.report(Some(Violation::new(copies_are_restored::NAME, text)));
+        }
         self.clients.ledger.partitions_emptied(&emptied, world.now);
         self.clients.logs.iter_mut().for_each(|logs| logs.topologies.push((world.now, topology.clone())));
         self.topology_settles_at = world.now + SETTLING;

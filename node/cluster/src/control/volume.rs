@@ -240,10 +240,10 @@ impl Restored {
     /// Counts one partition, unless `loaded` is `None`. `loaded` describes its entries from the snapshot, and
     /// `former` is its previous assignment.
     pub(crate) fn count(&mut self, loaded: Option<Loaded>, former: Option<&Assignment>) {
-        let Some(loaded) = loaded else { return };
-        let held = |id: MemberId| former.is_none_or(|former| former.vouches_for(id));
+        let Some(Loaded { last, final_of, exact }) = loaded else { return };
+        let is_final = former.map_or(final_of.is_some(), |it| it.accepts_as_final(final_of, exact.then_some(last)));
         self.partitions += 1;
-        self.lossy += u64::from(!loaded.final_of.is_some_and(held));
+        self.lossy += u64::from(!is_final);
     }
 
     pub(crate) fn log(&self, effects: &mut Effects) {

@@ -164,6 +164,16 @@ impl Assignment {
         self.copies.iter().any(|copy| copy.member == member && copy.has_all())
     }
 
+    /// Whether a snapshot has every acknowledged write: it is the final one of a last holder, or its entries are
+    /// `exactly_at` the version at which the cluster was closed.
+    pub(crate) fn accepts_as_final(&self, final_of: Option<MemberId>, exactly_at: Option<Version>) -> bool {
+        match final_of {
+            _ if exactly_at.is_some() && exactly_at == self.closed_at => true,
+            Some(id) => self.holds(id) || mutant!("outdated_final_snapshot_is_restored"),
+            None => mutant!("periodic_snapshot_counts_as_final"),
+        }
+    }
+
     /// Whether the member has a copy, in sync or not.
     pub fn holds(&self, member: MemberId) -> bool {
         self.copies.iter().any(|copy| copy.member == member)

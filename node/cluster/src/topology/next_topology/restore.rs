@@ -76,11 +76,9 @@ impl Next<'_> {
         {
             return Source::Wait;
         }
-        let (finals, others): (Vec<_>, Vec<_>) = self.keepers(partition).partition(|(_, kept)| match kept.final_of {
-            _ if kept.digest.is_some() && Some(kept.last) == assignment.closed_at => true,
-            Some(id) => assignment.holds(id) || mutant!("outdated_final_snapshot_is_restored"),
-            None => mutant!("periodic_snapshot_counts_as_final"),
-        });
+        let is_final =
+            |(_, kept): &Keeper| assignment.accepts_as_final(kept.final_of, kept.digest.and(Some(kept.last)));
+        let (finals, others): (Vec<_>, Vec<_>) = self.keepers(partition).partition(is_final);
         if !finals.is_empty() {
             self.newest(finals).unwrap_or(Source::Wait)
         } else if topology.possible_sources(assignment).any(|holder| self.is_awaited(holder)) {
