@@ -125,8 +125,10 @@ fn a_long_value_is_stored_as_it_arrives_and_copied_by_one_node_at_a_time() {
     assert_eq!(cluster.client(1).call(&[b"SET", source.as_bytes(), &value]), Answer::Line("+OK"));
     assert_fewer_copies_than(2);
     let mut clients: Vec<_> = (0..9).map(|number| cluster.client(number % 3 + 1)).collect();
-    clients.iter().for_each(|client| client.write(&frame(&["COPY", &source, &copy, "REPLACE"])));
-    clients.iter_mut().for_each(|client| assert_eq!(client.receive().text, ":1"));
+    for client in &clients {
+        client.write(&frame(&["COPY", &source, &copy, "REPLACE"]));
+    }
+    assert!(clients.iter_mut().all(|client| client.receive().text == ":1"));
     // The source, the former copy, and the value as it is read and as it arrives.
     assert_fewer_copies_than(5);
     assert!(cluster.client(1).call(&[b"GET", copy.as_bytes()]) == Answer::Value(&value));
