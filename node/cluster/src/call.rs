@@ -137,7 +137,7 @@ impl Shared {
     }
 }
 
-/// Node-wide counters and gauges. Counters start with the process. The server sets the first four fields.
+/// Node-wide counters and gauges. Counters start with the process. The server sets `usage`.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) usage: Mutex<ProcessUsage>,

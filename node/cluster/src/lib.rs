@@ -356,6 +356,7 @@ impl Node {
         reports
             .push(CopyReports { lost: dropped.map(|id| (id, Demotion::Dropped)).collect(), ..CopyReports::default() });
         partitions.evict_excess(has_visited, &mut eviction);
+        partitions.note_displacement(clock.now);
         if !has_dead_entries {
             partitions.enforce_quotas(&mut eviction);
         }

@@ -142,7 +142,7 @@ pub(crate) fn receive_chunk(from: &MemberName, chunk: Chunk, cx: &mut CallContex
     if partitions.receive_chunk(&chunk) {
         cx.schedule_send(from, chunk.partition);
     }
-    partitions.note_displacement(chunk.partition, &cx.shared.view.routing(), cx.now());
+    partitions.note_overfilling(chunk.partition, &cx.shared.view.routing());
 }
 
 /// The rest of the message counts as lost (rule D2, dictionaries).

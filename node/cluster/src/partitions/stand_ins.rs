@@ -30,6 +30,8 @@ pub(super) struct Expendable {
     has_repair: AtomicBool,
     /// The bytes of the largest write that has waited since the last tick.
     wanted: AtomicU64,
+    /// The count of evictions when a stand-in took this member over its budget, while that lasts.
+    overfilled_at: Mutex<Option<u64>>,
     displaced_at: Mutex<Option<Millis>>,
 }
 
@@ -71,8 +73,8 @@ impl Partitions {
         waits
     }
 
-    /// Records that keys are evicted for a stand-in, if its chunk has exceeded the budget. Call it after each chunk.
-    pub(crate) fn note_displacement(&self, partition: Partition, routing: &Routing, now: Millis) {
+    /// Records if the chunk of a stand-in has exceeded the budget. Call it after each chunk.
+    pub(crate) fn note_overfilling(&self, partition: Partition, routing: &Routing) {
         let Some(topology) = routing.topology.as_ref().filter(|_| self.account.excess() > 0) else { return };
         // With one copy, a scale-down is reported like a drain. Otherwise its evictions raise no alert.
         let is_departing = |member: &Member| member.state == MemberState::Leaving(Intent::Depart);
@@ -80,8 +82,18 @@ impl Partitions {
         let displaces =
             |copy: &Copy| Some(copy.member) == routing.me && copy.purpose == Purpose::Repair || departs(copy.member);
         if topology.assignment(partition).copies.iter().any(displaces) {
+            self.expendable.overfilled_at.lock().get_or_insert(self.eviction.evictions.load(Ordering::Relaxed));
+        }
+    }
+
+    /// Records if keys were evicted for that excess, which dropped copies may remove too. Call it in each tick, after
+    /// evicting.
+    pub(crate) fn note_displacement(&self, now: Millis) {
+        let mut overfilled_at = self.expendable.overfilled_at.lock();
+        if overfilled_at.take_if(|count| *count < self.eviction.evictions.load(Ordering::Relaxed)).is_some() {
             *self.expendable.displaced_at.lock() = Some(now);
         }
+        overfilled_at.take_if(|_| self.account.excess() == 0);
     }
 
     /// Returns when keys were last evicted for a stand-in.
