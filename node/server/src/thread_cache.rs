@@ -229,7 +229,7 @@ mod tests {
             pages.iter().filter(|page| *page & 1 == 1).count()
         };
         unsafe {
-            let block = CachingAllocator.alloc(layout(OVERSIZE));
+            let block = CachingAllocator.alloc_zeroed(layout(OVERSIZE));
             block.write_bytes(1, OVERSIZE);
             let middle = block.add(block.align_offset(PAGE) + OVERSIZE / 2);
             assert!(resident_pages(middle) > 0);
