@@ -420,7 +420,7 @@ mod tests {
             let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), near_cache_ms: 0 };
             Message::Forwarded { id: 1, outcome: reply }
         };
-        let messages = [0, 1, 4 << 20, 4 << 20, 2, 100 << 20, 3].map(held).into();
+        let messages = [0, 1, 40 << 20, 40 << 20, 2, 100 << 20, 3].map(held).into();
         let peer = &MemberName::from("b");
         let now = Millis(0);
         let frames = frames_of(messages, peer, now);
@@ -429,7 +429,10 @@ mod tests {
         let pieces = frames.iter().filter_map(|it| if let Output::Piece(piece) = it { Some(&piece[..]) } else { None });
         let bytes = pieces.collect::<Vec<_>>().concat();
         let (first, second) = bytes.split_at(bytes.len() / 2);
-        assert!(first == second && Frame::decode(&first[4..]).unwrap().messages.len() == 1);
+        let long = Frame::decode(&first[4..]).unwrap();
+        assert!(first == second && long.messages.len() == 1);
+        assert!(long.encoded_len() <= MAX_FRAME_BYTES);
+        assert!(frames.iter().all(|it| !matches!(it, Output::Frame(frame) if frame.encoded_len() > MAX_FRAME_BYTES)));
         assert!(frames_of(Vec::new(), peer, now).is_empty());
     }
 
