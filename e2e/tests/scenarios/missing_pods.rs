@@ -127,6 +127,8 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         let three = scenario.cache("three");
         for (cache, replicas) in [(&four, 4), (&three, 3)] {
             scenario.apply(&claim_without_a_volume(cache, replicas - 1).to_string()).await?;
+            // Creation times have whole seconds. A prepared claim is usually older than its cache.
+            tokio::time::sleep(Duration::from_secs(1)).await;
             cache.apply(&json!({ "replicas": replicas, "storage": {}, "auth": { "secretName": "users" } })).await?;
         }
         for cache in [&four, &three] {
@@ -191,7 +193,8 @@ async fn demand_a_team_label(scenario: &Scenario, cache: &str) -> Result<()> {
     policy.demand(scenario, "'team' in object.metadata.labels", "pods need the label team").await
 }
 
-/// The claim of a pod, for a storage class that doesn't exist.
+/// The claim of a pod, for a volume that doesn't exist. Without the selector the claim would be blank, and the operator
+/// would replace it if it is older than the `StatefulSet`.
 fn claim_without_a_volume(cache: &Cache, ordinal: u32) -> Value {
     let labels = json!({
         "app.kubernetes.io/name": "mizuya", "app.kubernetes.io/instance": cache.name,
@@ -202,6 +205,7 @@ fn claim_without_a_volume(cache: &Cache, ordinal: u32) -> Value {
         "metadata": { "name": format!("data-{}", cache.pod(ordinal)), "labels": labels },
         "spec": {
             "storageClassName": "no-such-class", "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } },
+            "selector": { "matchLabels": { "disk": "missing" } },
         },
     })
 }
