@@ -739,6 +739,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "outdated_final_snapshot_is_restored",
         "scenarios::volumes::keys_that_were_deleted_after_a_final_snapshot_stay_deleted",
     ),
+    mutant(
+        "complete_snapshot_is_reported_as_lossy",
+        "scenarios::volumes::a_shutdown_during_a_restart_is_not_reported_as_lossy",
+    ),
     mutant("oldest_snapshot_is_restored", "scenarios::volumes::the_newest_snapshot_is_restored_if_losses_are_allowed"),
     mutant(
         "partition_does_not_wait_for_its_last_copy",

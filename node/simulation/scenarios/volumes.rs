@@ -159,6 +159,25 @@ fn a_shutdown_of_all_nodes_loses_no_acknowledged_write() {
     }
 }
 
+/// The restarting node's copies have every write, but no topology says so yet.
+#[test]
+fn a_shutdown_during_a_restart_is_not_reported_as_lossy() {
+    for seed in 0..12 {
+        let mut cluster =
+            Cluster::with_volumes(FaultModel::PlannedOnly, ClusterSpec::THREE_NODES, seed, Restore::Strict);
+        cluster.write_keys(0..300, "1");
+        let restarting = seed as usize % 3;
+        cluster.shut_down_gracefully(restarting);
+        if seed % 2 == 0 {
+            cluster.start(restarting);
+        }
+        cluster.shut_down_all();
+        cluster.start_all(0..3);
+        let lossy = |host| cluster.nodes.node(host).map(|node| node.volume().restored_partitions().1);
+        assert_eq!((cluster.keys(), [0, 1, 2].map(lossy)), (300, [Some(0); 3]), "seed {seed}\n{}", cluster.trace());
+    }
+}
+
 /// Each partition was on two nodes, so losing one volume loses no data (rule V6, closed clusters). The node that lost
 /// its volume may never come back.
 #[test]

@@ -242,8 +242,9 @@ impl Restored {
     pub(crate) fn count(&mut self, loaded: Option<Loaded>, former: Option<&Assignment>) {
         let Some(Loaded { last, final_of, exact }) = loaded else { return };
         let is_final = former.map_or(final_of.is_some(), |it| it.accepts_as_final(final_of, exact.then_some(last)));
+        let lacks_role = || former.zip(final_of).is_some_and(|(former, id)| !former.vouches_for(id));
         self.partitions += 1;
-        self.lossy += u64::from(!is_final);
+        self.lossy += u64::from(!is_final || mutant!("complete_snapshot_is_reported_as_lossy") && lacks_role());
     }
 
     pub(crate) fn log(&self, effects: &mut Effects) {
