@@ -45,7 +45,7 @@ use parking_lot::Mutex;
 
 use self::{
     drills::{DrillEnd, Drills},
-    quotas::Quotas,
+    quotas::{GroupBytes, Quotas},
 };
 use crate::{
     effects::{Effects, Level},
@@ -179,11 +179,16 @@ impl Protection {
     /// Runs `change`, and charges the bytes that it adds or frees to the memory quotas.
     #[inline]
     pub(crate) fn charged<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
-        let quotas = self.has_rules.load(Ordering::Relaxed).then(|| self.quotas());
-        match quotas.filter(|quotas| quotas.are_booked_for(&copy.store)) {
-            Some(quotas) => quotas.charged(copy, change),
-            None => change(copy),
+        if copy.store.accounting.group_bytes().is_empty() {
+            return change(copy);
         }
+        let before: GroupBytes = copy.store.accounting.group_bytes().iter().copied().collect();
+        let result = change(copy);
+        // Loading the quotas takes two atomic operations.
+        if !before.iter().eq(copy.store.accounting.group_bytes()) {
+            self.quotas().charge(&before, &copy.store);
+        }
+        result
     }
 
     pub(crate) fn quotas(&self) -> Guard<Arc<Quotas>> {
@@ -202,9 +207,6 @@ impl Protection {
     /// Installs the rules and their quotas. The caller must hold the lock of `drills`.
     fn replace_rules(&self, rules: Rules) {
         let has_rules = rules != rules::NONE;
-        // Set the flag before quotas are installed and clear it only after they are removed, so that they miss no
-        // change of an entry.
-        self.has_rules.store(true, Ordering::Relaxed);
         if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules(self.eviction)) {
             self.quotas.store(Arc::new(quotas));
             self.has_new_groups.store(true, Ordering::Release);

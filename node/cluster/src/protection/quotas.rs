@@ -13,7 +13,6 @@ use smallvec::SmallVec;
 use crate::{
     budget::{account::Account, pinned_room::Room},
     protocol::message::MatchedRules,
-    replica::PartitionCopy,
 };
 
 /// Bytes of each group in one partition.
@@ -78,20 +77,12 @@ impl Quotas {
         store.accounting.counts(&self.groups)
     }
 
-    /// Whether changes of a partition have to be [charged](Self::charged).
-    pub(super) fn are_booked_for(&self, store: &Store) -> bool {
-        !self.accounts.is_empty() && self.are_counted_by(store)
-    }
-
-    /// Runs `change`, and charges the bytes that it adds or frees to each group.
-    pub(super) fn charged<T>(&self, copy: &mut PartitionCopy, change: impl FnOnce(&mut PartitionCopy) -> T) -> T {
-        let before = GroupBytes::from_slice(copy.store.accounting.group_bytes());
-        let result = change(copy);
-        self.charge(&before, &copy.store);
-        result
-    }
-
-    fn charge(&self, before: &[u64], store: &Store) {
+    /// Charges what each group of a partition has gained or lost. A partition that still counts former groups is
+    /// charged as a whole when it [enters](Self::enter).
+    pub(super) fn charge(&self, before: &[u64], store: &Store) {
+        if !self.are_counted_by(store) {
+            return;
+        }
         let before = before.iter().copied().chain(std::iter::repeat(0));
         for ((account, after), before) in self.accounts.iter().zip(store.accounting.group_bytes()).zip(before) {
             account.charge(*after as i64 - before as i64);

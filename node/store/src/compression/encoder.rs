@@ -33,15 +33,15 @@ thread_local! {
 #[inline]
 pub(super) fn is_worth_trying(value: &[u8]) -> bool {
     /// Among 64 random bytes, 57 differ on average, and fewer than this in one of 1,000 cases. In text, about 30 do.
-    const DISTINCT_IF_RANDOM: u32 = 50;
+    const DISTINCT_IF_RANDOM: u8 = 50;
     if !(MIN_PLAIN_BYTES..=MAX_PLAIN_BYTES).contains(&value.len()) {
         return false;
     }
     let mut seen = [0_u8; 256];
-    for part in value.chunks_exact(value.len() / 8).take(8) {
-        part[..8].iter().for_each(|byte| seen[usize::from(*byte)] = 1);
+    for start in (0..8).map(|part| part * (value.len() / 8)) {
+        value[start..start + 8].iter().for_each(|byte| seen[usize::from(*byte)] = 1);
     }
-    seen.iter().map(|it| u32::from(*it)).sum::<u32>() < DISTINCT_IF_RANDOM
+    seen.iter().sum::<u8>() < DISTINCT_IF_RANDOM
 }
 
 /// A dictionary with the tables for compressing, which take three times its own memory.
