@@ -93,8 +93,8 @@ fn migrate_checks_and_moves_a_redis_behind_a_service() {
             ensure!(printed.contains(expected), "--from {from} has printed: {printed}");
         }
         let printed = check("service/valkey", Some(PASSWORD)).await?;
-        ensure!(printed.starts_with("read 1000 of 1000 keys"), "--check has printed: {printed}");
-        scenario.apply(printed.split_once("---\n").context("--check has printed no CacheCluster")?.1).await?;
+        ensure!(printed.starts_with("# read 1000 of 1000 keys"), "--check has printed: {printed}");
+        scenario.apply(&printed).await?;
         let sessions = scenario.cache("sessions");
         sessions.wait_until_ready(READY_LIMIT).await?;
 

@@ -39,7 +39,7 @@ struct PrefixForecast {
 pub(super) struct Forecast {
     total_keys: u64,
     seen_keys: u64,
-    /// The memory of the keys in the source.
+    /// The memory of one copy of the keys in a cache, without compression.
     bytes: u64,
     prefixes: Vec<PrefixForecast>,
     /// What the user must change or decide.
@@ -71,7 +71,9 @@ impl Forecast {
         let (pods, limit) = size(stored, sample.largest.as_ref().map_or(0, |(bytes, _)| *bytes));
         let mut spec =
             json!({ "replicas": pods, "resources": { "limits": { "memory": format!("{}Mi", limit >> 20) } } });
+        let mut findings = findings(sample);
         if !compressed.is_empty() {
+            findings.push("compressed sizes can reveal secrets: remove any rule that covers sessions".to_owned());
             spec["rules"] = compressed.iter().map(|it| json!({ "prefix": it.prefix, "compress": true })).collect();
         }
         let api_version = <CacheCluster as kube::Resource>::api_version(&());
@@ -87,7 +89,7 @@ impl Forecast {
             seen_keys: sample.seen_keys,
             bytes,
             prefixes,
-            findings: findings(sample),
+            findings,
             copy_seconds: before.ceil() as u64,
             pause_seconds: QUIET.as_secs() + in_pause.ceil() as u64,
             cache_cluster: json!({
@@ -159,23 +161,25 @@ fn findings(sample: &Sample) -> Vec<String> {
     findings
 }
 
+/// The report is a comment above the CacheCluster, so that `kubectl apply` accepts both.
 impl fmt::Display for Forecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Rounded down, so that only a complete scan shows 100 %.
         let share = (self.seen_keys * 100).checked_div(self.total_keys).unwrap_or(100);
-        writeln!(f, "read {} of {} keys ({share}%)", self.seen_keys, self.total_keys)?;
-        writeln!(f, "the keys take about {}", units::bytes(self.bytes))?;
+        writeln!(f, "# read {} of {} keys ({share}%)", self.seen_keys, self.total_keys)?;
+        writeln!(f, "# the keys take about {}", units::bytes(self.bytes))?;
         for PrefixForecast { prefix, keys, bytes, saved_bytes } in &self.prefixes {
             let name = if prefix.is_empty() { "without a prefix".to_owned() } else { printable(prefix) + "*" };
             let saved = units::or_unknown(units::share(*saved_bytes, *bytes), units::percent);
-            writeln!(f, "  {name}: {} keys, {}, compression saves {saved}", units::count(*keys), units::bytes(*bytes))?;
+            let keys = units::count(*keys);
+            writeln!(f, "#   {name}: {keys} keys, {}, compression saves {saved}", units::bytes(*bytes))?;
         }
         let [copy, pause] = [self.copy_seconds, self.pause_seconds].map(|seconds| units::age(seconds as i64));
-        writeln!(f, "a migration takes about {copy} while the writers run, and a pause of about {pause}\n")?;
+        writeln!(f, "# a migration takes about {copy} while the writers run, and a pause of about {pause}\n")?;
         for finding in &self.findings {
-            writeln!(f, "{}", printable(finding))?;
+            writeln!(f, "# {}", printable(finding))?;
         }
-        write!(f, "---\n{}", serde_yaml_ng::to_string(&self.cache_cluster).map_err(|_| fmt::Error)?)
+        write!(f, "{}", serde_yaml_ng::to_string(&self.cache_cluster).map_err(|_| fmt::Error)?)
     }
 }
 

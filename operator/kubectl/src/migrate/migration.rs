@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use tokio::time::sleep;
 
 use super::{
@@ -106,7 +106,7 @@ impl<'a> Migration<'a> {
     pub(super) async fn start(plan: &'a Plan) -> Result<Self> {
         let mut pair = Pair::open(plan).await?;
         if !plan.may_replace
-            && let Some((database, key)) = scan::any_key_of_target(&mut pair, &plan.scope).await?
+            && let Some((database, key)) = scan::any_key(&mut pair, Role::Target, &plan.scope).await?
         {
             bail!(
                 "the target is not empty: it has {}. Add --replace to overwrite and delete its keys, or limit the \
@@ -114,12 +114,17 @@ impl<'a> Migration<'a> {
                 Location { database, key }
             );
         }
+        let is_everything = plan.scope.prefix.is_empty() && plan.scope.only.is_none();
+        ensure!(
+            is_everything && !plan.may_replace || scan::any_key(&mut pair, Role::Source, &plan.scope).await?.is_some(),
+            "the source has no key to migrate: check its address and database. --prefix is no pattern, so it needs no *"
+        );
         let now = Instant::now();
         let source_swaps = pair.source.swaps().await?;
         let target_swaps = pair.target.swaps().await?;
         let target_evictions = pair.target.evictions().await?;
         let mut databases: BTreeSet<u32> = pair.source.sizes().await?.into_keys().collect();
-        databases.extend(pair.target_sizes().await?.into_keys());
+        databases.extend(pair.sizes(Role::Target).await?.into_keys());
         let task = Task::Copy(Scan::start(&mut pair, &plan.scope, &databases).await?);
         let copying = Copying {
             unscanned: BTreeSet::new(),
@@ -262,7 +267,7 @@ impl<'a> Migration<'a> {
                 self.require_scan([database], "the source uses another database");
             }
         }
-        for database in self.pair.target_sizes().await?.into_keys() {
+        for database in self.pair.sizes(Role::Target).await?.into_keys() {
             if self.survey.databases.insert(database) {
                 self.void_comparison("the target uses another database");
             }
@@ -533,12 +538,19 @@ impl<'a> Migration<'a> {
             if !must_reconnect {
                 return Ok(());
             }
-            match Pair::open(self.plan).await {
-                Ok(pair) => break self.pair = pair,
+            let reconnect = async {
+                self.pair = Pair::open(self.plan).await?;
+                Ok(self.pair.source.sizes().await?.is_empty() && !self.pair.target.sizes().await?.is_empty())
+            };
+            match reconnect.await {
+                Ok(false) => return Ok(()),
+                Ok(true) => bail!(
+                    "the source is empty after a reconnect, so the target may have the only copy of its keys. That \
+                     copy is left as it is, and may lack keys and the last changes"
+                ),
                 Err(next) => error = next,
             }
         }
-        Ok(())
     }
 
     fn status(&self) -> Status {

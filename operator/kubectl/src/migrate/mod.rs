@@ -12,12 +12,13 @@
 //! - [`migration`] is that loop, [`scan`] walks over the keys, and [`pair`] copies or compares some of them.
 //! - [`server`], [`service`], [`side`] and [`read`] talk to one of the two servers, and [`console`] to the user.
 //! - [`changes`], [`entry`], [`fault`], [`layout`], [`outcome`], [`scope`] and [`switchover`] do no IO.
-//! - For `--check`, [`sample`] reads a source, and [`forecast`] draws the conclusions.
+//! - For `--check`, [`sample`] reads a source, [`footprint`] sizes its keys, and [`forecast`] draws the conclusions.
 
 mod changes;
 mod console;
 mod entry;
 mod fault;
+mod footprint;
 mod forecast;
 mod layout;
 mod migration;

@@ -95,9 +95,9 @@ impl<'a> Pair<'a> {
         if role == Role::Source { &mut self.source } else { &mut self.target }
     }
 
-    /// Counts the keys in each of the target's databases, by its number in the source.
-    pub(super) async fn target_sizes(&mut self) -> Result<BTreeMap<u32, u64>> {
-        let sizes = self.target.sizes().await?.into_iter();
+    /// Counts the keys in each of a side's databases, by its number in the source.
+    pub(super) async fn sizes(&mut self, role: Role) -> Result<BTreeMap<u32, u64>> {
+        let sizes = self.side(role).sizes().await?.into_iter();
         Ok(sizes.map(|(database, keys)| (self.scope.number_in_source(database), keys)).collect())
     }
 

@@ -159,7 +159,9 @@ impl PartialEntry {
             _ if self.bytes > MAX_ENTRY_BYTES => Err(Fault::TooLarge { limit: MAX_ENTRY_BYTES }),
             _ if has_more => Ok(ReadState::Unfinished),
             Content::String(_) => Ok(ReadState::Finished),
-            _ if self.bytes == 0 => Err(Fault::Unreadable),
+            _ if self.bytes == 0 && side.is_mizuya => Err(Fault::Unreadable),
+            // Redis keeps a hash for a while after its last field has expired.
+            _ if self.bytes == 0 => Ok(ReadState::Gone),
             _ => Ok(ReadState::Finished),
         }
     }

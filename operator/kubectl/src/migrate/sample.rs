@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use mizuya_settings::memory::MAX_VALUE_BYTES;
+use mizuya_settings::memory::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES};
 use mizuya_store::{
     commands::{Database, MAX_KEY_BYTES},
     compression::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES},
@@ -16,8 +16,9 @@ use redis::cmd;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
-    entry::{Content, Entry},
+    entry::Content,
     fault::{Fault, Faults, Location},
+    footprint::footprint,
     pair::{BATCH_BYTES, batch_length},
     read::{self, Shape},
     scope::{Role, Scope},
@@ -35,6 +36,8 @@ const MAX_PREFIX_BYTES: usize = 64;
 /// Limits the values that are kept for one prefix, and for all. A node also trains with 1 MiB.
 const PREFIX_VALUES_BYTES: usize = 1 << 20;
 const ALL_VALUES_BYTES: usize = 64 << 20;
+/// The bytes that a node needs more than Redis for an item of a list. Other large collections are larger in Redis.
+const LIST_ITEM_BYTES: u64 = 16;
 
 /// The keys that are equal up to their first colon. The sums are extrapolated to the whole source.
 #[derive(Default)]
@@ -139,10 +142,19 @@ impl Sample {
     async fn read_page(&mut self, side: &mut Side, scan: &DatabaseScan<'_>, keys: &[Vec<u8>]) -> Result<()> {
         let mut shapes = read::shapes(side, keys).await?;
         for (key, shape) in keys.iter().zip(&mut shapes) {
-            // `MEMORY USAGE` includes what the allocator adds, which must not make a string too large.
-            if let Ok(Some((Content::String(_), bytes @ BATCH_BYTES..))) = shape {
-                let length = side.call(vec![Request { key, commands: vec![cmd("STRLEN").arg(key).clone()] }]).await?;
-                *bytes = redis::from_redis_value_ref(&length[0][0]).unwrap_or(*bytes);
+            let mut length = async |name| {
+                let replies = side.call(vec![Request { key, commands: vec![cmd(name).arg(key).clone()] }]).await?;
+                anyhow::Ok(redis::from_redis_value_ref::<u64>(&replies[0][0]).ok())
+            };
+            match shape {
+                // `MEMORY USAGE` includes what the allocator adds, which must not make a string too large.
+                Ok(Some((Content::String(_), bytes @ BATCH_BYTES..))) => {
+                    *bytes = length("STRLEN").await?.unwrap_or(*bytes);
+                }
+                Ok(Some((Content::List(_), bytes @ BATCH_BYTES..))) => {
+                    *bytes += length("LLEN").await?.unwrap_or(0) * LIST_ITEM_BYTES;
+                }
+                _ => {}
             }
             if scan.scope.only.map_or(scan.database, |only| only.target) >= Database::COUNT.into() {
                 *shape = Err(Fault::NoDatabase);
@@ -160,10 +172,14 @@ impl Sample {
         while first < keys.len() && (first == 0 || Instant::now() < scan.end) {
             let batch = first..first + batch_length(&shapes[first..], &nothing);
             first = batch.end;
-            self.read_bytes += shapes[batch.clone()].iter().flatten().flatten().map(|(_, bytes)| bytes).sum::<u64>();
             let entries = read::entries(side, &keys[batch.clone()], &shapes[batch.clone()]).await?;
-            for (key, entry) in keys[batch].iter().zip(entries) {
-                if let Ok(Some(Entry { content: Content::String(value), .. })) = entry {
+            for (at, entry) in batch.zip(entries) {
+                let (Ok(Some(entry)), Ok(Some((_, estimate)))) = (entry, &shapes[at]) else { continue };
+                let key = &keys[at];
+                let bytes = footprint(key, &entry);
+                self.read_bytes += bytes;
+                self.prefix_of(key).bytes += bytes as f64 - *estimate as f64;
+                if let Content::String(value) = entry.content {
                     self.add_string(key, value);
                 }
             }
@@ -172,13 +188,12 @@ impl Sample {
     }
 
     fn add(&mut self, location: Location, shape: &Shape) {
-        let limit = MAX_VALUE_BYTES as u64;
+        let is_string = matches!(shape, Ok(Some((Content::String(_), _))));
+        let limit = if is_string { MAX_VALUE_BYTES } else { MAX_COLLECTION_BYTES } as u64;
         match shape {
             Ok(None) => {}
             Err(fault) => self.faults.set(location, Some(fault.clone())),
-            Ok(Some((Content::String(_), bytes))) if *bytes > limit => {
-                self.faults.set(location, Some(Fault::TooLarge { limit }));
-            }
+            Ok(Some((_, bytes))) if *bytes > limit => self.faults.set(location, Some(Fault::TooLarge { limit })),
             Ok(Some((_, bytes))) => {
                 let prefix = self.prefix_of(&location.key);
                 prefix.keys += 1.0;

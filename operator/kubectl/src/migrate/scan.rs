@@ -42,8 +42,9 @@ impl Scan {
     pub(super) async fn start(pair: &mut Pair<'_>, scope: &Scope, databases: &BTreeSet<u32>) -> Result<Self> {
         let mut parts = VecDeque::new();
         let mut total = 0;
-        for (role, sizes) in [(Role::Target, pair.target_sizes().await?), (Role::Source, pair.source.sizes().await?)] {
+        for role in [Role::Target, Role::Source] {
             let nodes = pair.side(role).node_count();
+            let sizes = pair.sizes(role).await?;
             for (database, keys) in sizes.into_iter().filter(|(number, _)| databases.contains(number)) {
                 total += keys;
                 parts.extend((0..nodes).map(|node| Part { role, database, node }));
@@ -75,16 +76,16 @@ impl Scan {
     }
 }
 
-/// Returns a database and a key of the target that the migration covers, if there is any.
-pub(super) async fn any_key_of_target(pair: &mut Pair<'_>, scope: &Scope) -> Result<Option<(u32, Vec<u8>)>> {
-    for database in pair.target_sizes().await?.into_keys() {
-        pair.select(Role::Target, database).await?;
-        for node in 0..pair.target.node_count() {
+/// Returns a database and a key of one side that the migration covers, if there is any.
+pub(super) async fn any_key(pair: &mut Pair<'_>, role: Role, scope: &Scope) -> Result<Option<(u32, Vec<u8>)>> {
+    for database in pair.sizes(role).await?.into_keys() {
+        pair.select(role, database).await?;
+        for node in 0..pair.side(role).node_count() {
             let mut cursor = FIRST_CURSOR.to_owned();
             loop {
-                let (next, keys) = pair.target.scan(node, &cursor, &scope.prefix).await?;
+                let (next, keys) = pair.side(role).scan(node, &cursor, &scope.prefix).await?;
                 if let Some(key) = keys.into_iter().find(|key| scope.contains(database, key)) {
-                    return Ok(Some((scope.number_in(Role::Target, database), key)));
+                    return Ok(Some((scope.number_in(role, database), key)));
                 }
                 if next == FIRST_CURSOR {
                     break;

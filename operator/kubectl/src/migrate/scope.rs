@@ -81,7 +81,7 @@ impl Scope {
         self.only.filter(|_| role == Role::Target).map_or(database, |only| only.target)
     }
 
-    /// Converts the number of one of the target's databases.
+    /// Converts the number of a database of either side.
     pub(super) fn number_in_source(&self, database: u32) -> u32 {
         self.only.map_or(database, |only| only.source)
     }

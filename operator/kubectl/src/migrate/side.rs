@@ -70,7 +70,7 @@ pub(super) struct Side {
     pub(super) databases: Vec<u32>,
     pub(super) abilities: Abilities,
     pub(super) clock: ClockOffset,
-    is_mizuya: bool,
+    pub(super) is_mizuya: bool,
     changes: Arc<Mutex<Changes>>,
     /// The server's count of all commands, at the last call of [`Self::swaps`].
     commands: u64,
@@ -416,7 +416,7 @@ async fn send(connection: &mut MultiplexedConnection, commands: Vec<Cmd>) -> Res
     Ok(all)
 }
 
-fn arguments(command: &Cmd) -> impl Iterator<Item = &[u8]> {
+pub(super) fn arguments(command: &Cmd) -> impl Iterator<Item = &[u8]> {
     command.args_iter().filter_map(|argument| if let Arg::Simple(bytes) = argument { Some(bytes) } else { None })
 }
 

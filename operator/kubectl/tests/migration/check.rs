@@ -107,3 +107,23 @@ fn a_check_names_a_database_and_a_key_that_a_cache_lacks_room_for() {
         assert!(printed.contains(expected), "{expected}: {printed}");
     }
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_check_predicts_the_memory_in_a_node_although_redis_packs_numbers() {
+    let redis = Redis::start();
+    let cluster = Cluster::new(1).with(|settings| Settings { max_memory: Some(1 << 30), ..settings }).started();
+    let numbers = (100_000..100_200).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    let mut writes = Vec::from(["RPUSH", "SADD", "HSET", "ZADD"].map(|name| (format!("{name} key {numbers}"), 1)));
+    // This list is too large to be read.
+    writes.extend([("SET key 7 EX 9000".to_owned(), 1), (format!("RPUSH key {numbers}"), 5000)]);
+    for (write, count) in writes {
+        for mut client in [redis.client(), cluster.client(1)] {
+            run(&mut client, "DEL key");
+            repeat(&mut client, count, |_| write.clone());
+        }
+        let predicted = forecast(&redis, &[])["bytes"].as_u64().unwrap();
+        let bytes: u64 = cluster.client(1).ask_text("MEMORY USAGE key")[1..].parse().unwrap();
+        assert!((bytes * 9 / 10..=bytes * 4 / 3).contains(&predicted), "{write:.9}: {predicted} instead of {bytes}");
+    }
+}

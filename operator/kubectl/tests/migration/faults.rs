@@ -78,6 +78,20 @@ fn a_target_that_restarts_empty_is_filled_again() {
 
 #[test]
 #[ignore = "needs Redis"]
+fn a_source_that_restarts_empty_does_not_empty_the_target() {
+    let redis = Redis::start();
+    let mut cluster = one_node();
+    run(&mut cluster.client(1), "SET session a");
+    let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    cluster.kill(1);
+    migration.press_enter();
+    cluster.start(1);
+    migration.fails_with(&["the source is empty after a reconnect"]);
+    redis.client().expect(&[("GET session", "$1 a")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
 fn what_the_source_evicts_is_deleted_in_the_target() {
     let redis = Redis::start_with(&["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-random"]);
     let cluster = one_node();

@@ -148,3 +148,15 @@ fn the_payloads_of_redis_are_refused_with_the_name_of_the_command_that_works() {
     source.expect(&[("DBSIZE", ":2")]);
     cluster.client(1).expect(&[("RESTORE key 0 'a damaged payload'", "-ERR DUMP payload version or checksum")]);
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_selection_without_keys_is_a_mistake_and_deletes_nothing() {
+    let [source, empty, target] = [(); 3].map(|()| Redis::start());
+    run(&mut source.client(), "SET session:1 a");
+    run(&mut target.client(), "SET kept a");
+    for (from, flag) in [(&source, "--prefix=session:*"), (&source, "--database=3"), (&empty, "--replace")] {
+        Migration::start(from.address(), target.address(), &[flag, "--once"]).fails_with(&["has no key to migrate"]);
+    }
+    target.client().expect(&[("EXISTS kept", ":1")]);
+}

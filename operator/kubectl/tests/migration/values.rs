@@ -61,6 +61,16 @@ mod with_redis_8 {
 
     #[test]
     #[ignore = "needs Redis 8"]
+    fn a_hash_whose_last_field_has_expired_is_missing() {
+        let redis = Redis::start_with(&["--enable-debug-command", "yes"]);
+        let cluster = one_node();
+        run(&mut redis.client(), "DEBUG SET-ACTIVE-EXPIRE 0\nHSETEX devices PX 1 FIELDS 1 a 1\nDEBUG SLEEP 0.01");
+        Migration::start(redis.address(), cluster.client_address(1), &["--once"]).succeeds();
+        cluster.client(1).expect(&[("DBSIZE", ":0")]);
+    }
+
+    #[test]
+    #[ignore = "needs Redis 8"]
     fn hash_fields_keep_their_deadlines_or_are_named() {
         let redis = Redis::version_8();
         let cluster = one_node();
