@@ -79,6 +79,14 @@ fn documents_backup_restores_the_keys_the_password_and_the_ca() {
         let exists: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
         let found = cache.call_as_bound(&exists).await?;
         ensure!(found == "100", "{found} of 100 keys are back");
+        cache.wait_for_condition("Degraded", "False", READY_LIMIT).await?;
+
+        scenario.log("the same steps, but the volumes come back empty");
+        scenario.ends_with(&["PartitionsLost"]);
+        let without_data = [replace[0], replace[1], (source, "END\n")];
+        run_page(&scenario.kubernetes, &scenario.namespace, "backup.md", &without_data, &[]).await?;
+        let columns = scenario.kubectl(&["get", "cc", "sessions"]).await?;
+        ensure!(columns.contains("PartitionsLost"), "{columns}");
         Ok(())
     });
 }

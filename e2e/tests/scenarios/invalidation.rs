@@ -81,6 +81,13 @@ fn invalidation_ends_keys_when_their_rows_change() {
         ensure!(read(&mut connection, "other").await?.is_some(), "a key without a table has ended");
         scenario.wait_for_event(STEP_LIMIT, |event| event.starts_with("InvalidationGap")).await?;
 
+        // Once the condition holds for a new template, the pod has invalidated what was cached before.
+        write(&mut connection, &["added:6"]).await?;
+        let tables = json!([{ "name": "order", "keys": ["added:{id}"] }]);
+        cache.patch(&json!({ "postgres": { "invalidation": { "tables": tables } } })).await?;
+        scenario.kubectl(&["wait", "cc/shop", "--for=condition=InvalidationReady", "--timeout=2m"]).await?;
+        ensure!(read(&mut connection, "added:6").await?.is_none(), "the new template is not followed yet");
+
         report_has_the_invalidation_pod(scenario).await?;
 
         ensure!(client.query_one(SLOT, &[]).await?.get::<_, i64>(0) == 1);

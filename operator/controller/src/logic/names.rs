@@ -60,8 +60,11 @@ pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas
 pub const SURGED_FROM_ANNOTATION: &str = "cache.mizuya.dev/surged-from";
 /// Annotation of the `StatefulSet` while it omits pods that wait for room (rule O41, pending pods).
 pub const LOWERED_FOR_ROOM_ANNOTATION: &str = "cache.mizuya.dev/lowered-for-room";
-/// Annotation on the invalidation pod while `loads.maxAge` is set. Its only purpose is to restart the pod.
-pub const MARKS_ANNOTATION: &str = "cache.mizuya.dev/marks";
+/// Annotation of the invalidation pod: a hash of the tables and keys that it streams, which restarts the pod.
+pub const STREAM_ANNOTATION: &str = "cache.mizuya.dev/stream";
+/// Annotation of the `ConfigMap`: the ID of the cluster whose keys are on the volumes. A restore drops the status, but
+/// keeps this.
+pub const CLUSTER_ID_ANNOTATION: &str = "cache.mizuya.dev/cluster-id";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
 /// Container name and `app.kubernetes.io/component` of the invalidation pod.

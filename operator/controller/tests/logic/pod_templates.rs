@@ -46,6 +46,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         budget: None,
         environments: Environments::new(cluster.spec.environment.into(), None),
         hash_seed: 1,
+        stored_cluster_id: None,
         memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
         assigns_groups: false,

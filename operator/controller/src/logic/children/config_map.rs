@@ -22,7 +22,10 @@ use serde_json::json;
 use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};
 use crate::{
     crd::{self, CacheClusterSpec, LogLevel, TlsMode},
-    logic::{autoscale, drift, names::Child},
+    logic::{
+        autoscale, drift,
+        names::{CLUSTER_ID_ANNOTATION, Child},
+    },
 };
 
 /// Key of the file in the `ConfigMap`.
@@ -47,7 +50,11 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     if let Some(spec) = &desired.cluster.spec.postgres {
         files.insert(invalidation::FILE.to_owned(), invalidation::settings(desired, spec)?);
     }
-    Ok(ConfigMap { metadata: desired.id.metadata(Child::Settings), data: Some(files), ..ConfigMap::default() })
+    let mut metadata = desired.id.metadata(Child::Settings);
+    if let Some(id) = desired.stored_cluster_id {
+        metadata.annotations.get_or_insert_default().insert(CLUSTER_ID_ANNOTATION.to_owned(), id.to_owned());
+    }
+    Ok(ConfigMap { metadata, data: Some(files), ..ConfigMap::default() })
 }
 
 /// Builds the nodes' settings, and validates them as a node would.

@@ -17,7 +17,7 @@ use crate::{
     crd::Postgres,
     logic::{
         drift,
-        names::{Child, INVALIDATION, Identity, MARKS_ANNOTATION},
+        names::{Child, INVALIDATION, Identity, STREAM_ANNOTATION},
         program_pod,
     },
 };
@@ -137,6 +137,15 @@ pub fn add_fill_windows(
     Ok(())
 }
 
+/// Hashes single fields instead of the settings file, whose format a new operator may change without a restart.
+fn stream_hash(postgres: &Postgres) -> String {
+    let tables = postgres.invalidated_tables().iter().map(|table| json!([table.name, table.keys, table.tags]));
+    let loads = postgres.loads.iter().flat_map(|loads| {
+        loads.rows.iter().map(|rows| json!([rows.table, rows.key, rows.columns, loads.max_age.is_some()]))
+    });
+    drift::hash(&tables.chain(loads).collect())
+}
+
 pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     let id = &desired.id;
     let spec = &desired.cluster.spec;
@@ -144,11 +153,8 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
     let additions = spec.pod_template.clone().unwrap_or_default();
     let all_labels: BTreeMap<_, _> = additions.metadata.labels.into_iter().chain(labels.clone()).collect();
     let mut metadata = json!({ "labels": all_labels, "annotations": unless_empty(&additions.metadata.annotations) });
-    // With `loads.maxAge`, nodes serve no cached row until the pod sends watermarks of the change stream. The
-    // annotation restarts the pod, which takes seconds; updating a mounted file takes a minute.
-    if postgres.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
-        metadata["annotations"][MARKS_ANNOTATION] = json!("true");
-    }
+    // A restart takes seconds, and the Deployment shows when it is done. Updating a mounted file takes a minute.
+    metadata["annotations"][STREAM_ANNOTATION] = stream_hash(postgres).into();
     let file = |name: &str| json!({ "key": name, "path": format!("security/{name}") });
     let files = [mizuya_pki::CA_CERTIFICATE, mizuya_pki::CERTIFICATE, mizuya_pki::KEY].map(file);
     // The pod detects the deletion of its account when its token is rejected.

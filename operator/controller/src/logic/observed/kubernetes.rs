@@ -50,8 +50,9 @@ use crate::{
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{
-            CONTAINER, Child, Identity, LOWERED_FOR_ROOM_ANNOTATION, MANAGER, MODE_ANNOTATION, RESOURCES_ANNOTATION,
-            STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION, controller_uid,
+            CLUSTER_ID_ANNOTATION, CONTAINER, Child, Identity, LOWERED_FOR_ROOM_ANNOTATION, MANAGER, MODE_ANNOTATION,
+            RESOURCES_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, SURGED_FROM_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
+            controller_uid,
         },
         quantity,
         volumes::{self, Claim},
@@ -451,10 +452,13 @@ impl KubernetesState {
         Some(entries_budget(quantity::bytes(limit)?, self.current_max_memory()))
     }
 
-    /// Whether the invalidation pod is ready. `None` if its `Deployment` does not exist.
+    /// Whether the invalidation pod is ready, and has replaced all former ones. `None` without its `Deployment`.
     pub fn invalidation_is_ready(&self) -> Option<bool> {
         let deployment = self.children.get(&Child::Invalidation)?;
-        Some(deployment.pointer("/status/readyReplicas").and_then(Value::as_i64).is_some_and(|ready| ready > 0))
+        let status = &deployment["status"];
+        let is_current = status["observedGeneration"] == deployment["metadata"]["generation"]
+            && status["updatedReplicas"] == status["replicas"];
+        Some(is_current && status["readyReplicas"].as_i64() > Some(0))
     }
 
     /// Returns the reason why Kubernetes fails to create the invalidation pod, if any.
@@ -462,6 +466,13 @@ impl KubernetesState {
         let conditions = self.children.get(&Child::Invalidation)?.pointer("/status/conditions")?.as_array()?;
         let failure = conditions.iter().find(|it| it["type"] == "ReplicaFailure" && it["status"] == "True")?;
         failure["message"].as_str()
+    }
+
+    /// Returns the ID of the cluster whose keys the volumes should have, also after a restore from a backup.
+    pub fn stored_cluster_id(&self) -> Option<&str> {
+        let saved = || self.children.get(&Child::Settings)?["metadata"]["annotations"][CLUSTER_ID_ANNOTATION].as_str();
+        let id = self.cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref()).or_else(saved);
+        id.filter(|_| self.cluster.spec.storage.is_some() && self.cluster.spec.is_clustered())
     }
 
     /// Whether the nodes have ever formed a cluster.

@@ -34,6 +34,7 @@ pub fn steps(observed: &Observed, plan: &Plan) -> Vec<Step> {
 /// generate it.
 pub fn generating(observed: &Observed) -> Option<ClusterProgress> {
     let is_due = observed.kubernetes.due_secrets.keys().any(|child| *child != Child::Connection);
+    let reason = if observed.kubernetes.has_run() { Reason::ApplyingSettings } else { Reason::Creating };
     (is_due && observed.credentials.problem.is_some())
-        .then(|| ClusterProgress::in_progress(Reason::Creating, "generating the password or certificate for clients"))
+        .then(|| ClusterProgress::in_progress(reason, "generating the password or certificate for clients"))
 }

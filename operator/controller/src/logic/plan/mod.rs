@@ -395,6 +395,7 @@ impl Plan {
             budget: disruption_budget::budget(observed, operation, replicas),
             environments: environment::environments(observed),
             hash_seed: observed.hash_seed(),
+            stored_cluster_id: kubernetes.stored_cluster_id(),
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
             assigns_groups: kubernetes.assigns_groups,

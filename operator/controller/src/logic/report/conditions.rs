@@ -90,14 +90,21 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
     let uses_zones = spec.mode == Mode::Ha && spec.placement.zones != Zones::Disabled;
     values.extend(uses_zones.then(|| zone_resilient(reconciled)));
     values.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
-    values.extend(invalidation_is_ready(observed, problems));
+    values.extend(invalidation_is_ready(reconciled, problems));
     values.extend(loads_ready(reconciled, problems));
     values.into_iter().map(|value| value.into_condition(reconciled)).collect()
 }
 
-fn invalidation_is_ready(observed: &Observed, problems: &[ProblemStatus]) -> Option<ConditionValue> {
+/// Whether an invalidation pod of the current spec is ready. Returns `None` without its Deployment.
+fn streams_changes(reconciled: &Reconciled<'_>) -> Option<bool> {
+    let is_outdated = reconciled.plan.steps.iter().any(|step| step.written_child() == Some(Child::Invalidation));
+    Some(reconciled.observed.kubernetes.invalidation_is_ready()? && !is_outdated)
+}
+
+fn invalidation_is_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Option<ConditionValue> {
     const KIND: &str = "InvalidationReady";
-    if observed.kubernetes.invalidation_is_ready()? {
+    let observed = reconciled.observed;
+    if streams_changes(reconciled)? {
         // The pod stays ready while single tables are not streamed.
         let is_stale = |problem: &&ProblemStatus| {
             matches!(problem.code.parse(), Ok(Reason::InvalidationStopped | Reason::CommitsWaitForCache))
@@ -137,7 +144,7 @@ fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Optio
         let problem = problems.iter().find(|problem| problem.code == reason.as_str())?;
         Some(ConditionValue::no(KIND, reason, &problem.message))
     };
-    let not_reading = (observed.kubernetes.invalidation_is_ready() != Some(true)).then(|| {
+    let not_reading = (streams_changes(reconciled) != Some(true)).then(|| {
         let consequence = match loads.max_age {
             Some(_) => "all reads of loaded keys go to the database",
             None => "cached rows may be stale until their TTL ends",

@@ -132,7 +132,9 @@ fn cluster_id(reconciled: &Reconciled<'_>) -> Option<String> {
 fn started_empty_at(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> Option<Time> {
     let Reconciled { observed, previous, .. } = *reconciled;
     // A cache has no statistics if it was stopped without volumes, or its only pod was replaced while empty.
-    if previous.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster_id) && previous.statistics.is_some() {
+    let with_keys = previous.cluster_id.as_deref().filter(|_| previous.statistics.is_some());
+    let restored = observed.kubernetes.stored_cluster_id().filter(|_| previous.cluster_id.is_none());
+    if with_keys.or(restored).zip(cluster_id).is_some_and(|(expected, id)| expected != id) {
         return Some(Time(observed.now));
     }
     previous.internal.started_empty_at.clone().filter(|at| observed.now.as_second() - at.0.as_second() < LOSS_SECONDS)

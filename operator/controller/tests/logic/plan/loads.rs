@@ -5,7 +5,7 @@ use mizuya_operator::{
     logic::{
         names::Child,
         observed::{
-            Credentials,
+            Credentials, Observed,
             credentials::{LoadSecrets, NamedSecret},
         },
         plan::plan,
@@ -44,6 +44,31 @@ fn running(more: &Value) -> World {
     let mut world = world_with(spec(more), LoadSecrets { database: Some(&database), warm_caches: Some(&warm_caches) });
     world.run(60);
     world
+}
+
+/// Gives the Deployment of the invalidation pod a status.
+fn with_deployment(world: &World, status: Value) -> Observed {
+    let mut observed = world.observe();
+    let deployment = observed.kubernetes.children.get_mut(&Child::Invalidation).unwrap();
+    deployment["status"] = status;
+    deployment["status"]["observedGeneration"] = deployment["metadata"]["generation"].clone();
+    observed
+}
+
+#[test]
+fn invalidation_is_ready_only_when_its_pod_has_the_tables_of_the_spec() {
+    let is_ready = |world: &World, updated: u32| {
+        let observed = with_deployment(world, json!({ "replicas": 1, "readyReplicas": 1, "updatedReplicas": updated }));
+        let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
+        condition(&status, "InvalidationReady").status == "True"
+    };
+    let mut world = running(&json!({}));
+    assert!(is_ready(&world, 1));
+    let tables = json!({ "tables": [{ "name": "prices", "keys": ["price:{id}"] }] });
+    world.edit(|spec| spec.postgres.as_mut().unwrap().invalidation = serde_json::from_value(tables).unwrap());
+    assert!(!is_ready(&world, 1));
+    world.run(60);
+    assert_eq!([0, 1].map(|updated| is_ready(&world, updated)), [false, true]);
 }
 
 #[test]
@@ -111,9 +136,7 @@ fn the_status_has_the_true_limit_of_connections() {
 #[test]
 fn the_condition_of_loads_names_the_cause_and_what_follows() {
     let loads_ready = |world: &World, ready_readers: u32| {
-        let mut observed = world.observe();
-        let deployment = json!({ "status": { "readyReplicas": ready_readers } });
-        observed.kubernetes.children.insert(Child::Invalidation, deployment);
+        let observed = with_deployment(world, json!({ "readyReplicas": ready_readers }));
         condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "LoadsReady")
     };
     assert!(loads_ready(&running(&json!({})), 0).message.contains("may be stale until their TTL ends"));
@@ -131,8 +154,7 @@ fn every_problem_of_a_table_is_in_the_status_and_a_stale_table_makes_invalidatio
     let mut world = running(&json!({}));
     for (reason, _) in Reason::described().filter(|(reason, _)| *reason >= Reason::InvalidationStopped) {
         world.nodes.problems = vec![Problem::new(reason, "prices", "the fix")];
-        let mut observed = world.observe();
-        observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "readyReplicas": 1 } }));
+        let observed = with_deployment(&world, json!({ "readyReplicas": 1 }));
         let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
         let severity = match reason {
             Reason::InvalidationGap => "Warning",
