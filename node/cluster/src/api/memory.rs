@@ -1,5 +1,7 @@
 //! Memory usage and limits.
 
+use std::sync::atomic::Ordering;
+
 use mizuya_store::{
     entries::{DefragCursor, PageUsage},
     partition::Partition,
@@ -32,6 +34,12 @@ impl MemoryApi<'_> {
     /// Sets the bytes that entries may take, up to [`Self::max_bytes`]. The excess is evicted gradually.
     pub fn set_budget(self, bytes: u64) {
         self.node.shared.partitions.set_budget(bytes);
+    }
+
+    /// Sets the bytes by which the process may grow until it is near its limit (rule M4, growth).
+    pub fn set_process_room(self, bytes: u64) {
+        self.node.shared.partitions.process_room.store(bytes as i64, Ordering::Relaxed);
+        self.node.shared.task_resources.set_short_of_memory(bytes == 0);
     }
 
     /// Returns the current `max_memory`, in bytes.

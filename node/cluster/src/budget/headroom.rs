@@ -141,7 +141,12 @@ impl Headroom {
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
     pub fn defrag_bytes(&self, resident: u64) -> u64 {
-        (self.ceiling().at(SLOW_ABOVE).saturating_sub(resident) / 4).min(self.scale.headroom / 10).max(self.step())
+        (self.room(resident) / 4).min(self.scale.headroom / 10).max(self.step())
+    }
+
+    /// Returns by how many bytes the process may grow until it is [near its limit](Self::is_near_limit).
+    pub fn room(&self, resident: u64) -> u64 {
+        self.ceiling().at(SLOW_ABOVE).saturating_sub(resident)
     }
 
     pub fn limit(&self) -> u64 {

@@ -16,7 +16,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -54,6 +54,8 @@ use crate::{
 const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
 const MIN_GROWTH: usize = 16 << 10;
+/// A process that stays near its limit may still grow by one longest value in so many ticks.
+const SLOW_GROWTH_TICKS: usize = 128;
 /// A member may exceed its budget by 1/64 before it evicts protected entries, or declines chunks.
 const TOLERANCE: u64 = 64;
 /// After this many entries, a tick stops counting partitions for new quotas, and stops searching for entries to evict.
@@ -94,8 +96,11 @@ pub(crate) struct Partitions {
     discarded: Mutex<Vec<Discarded>>,
     /// Bytes that the logs of all partitions took at the last tick.
     log_bytes: AtomicUsize,
-    /// Bytes that costly commands have stored since memory was last within its limits (rule M4, growth).
+    /// Bytes that costly commands have allocated since memory was last within its limits (rule M4, growth).
     growth: AtomicUsize,
+    /// Bytes by which the process may grow until it is near its limit. Evicting short values frees no whole pages for a
+    /// long one, so the accounted bytes don't tell.
+    pub(crate) process_room: AtomicI64,
     /// Bytes of large changes that wait for their commit (rule X2, private copies).
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
@@ -153,6 +158,7 @@ impl Partitions {
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
             growth: AtomicUsize::new(0),
+            process_room: AtomicI64::new(i64::MAX),
             uncommitted: Arc::default(),
         }
     }
@@ -371,18 +377,21 @@ impl Partitions {
         self.count_pinned(copy, |copy| self.protection.quotas().enter(&mut copy.store))
     }
 
-    /// Records the bytes of all logs, and resets the growth counter if memory is within its limits. Call it in each
+    /// Records the bytes of all logs, and lowers the growth counter if memory is within its limits. Call it in each
     /// tick.
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
         if bytes <= self.max_log_bytes() && !self.far_over_budget() {
-            self.growth.store(0, Ordering::Relaxed);
+            let has_room = self.process_room.load(Ordering::Relaxed) > 0 || mutant!("growth_ignores_the_process");
+            let settled = if has_room { usize::MAX } else { self.max_value() / SLOW_GROWTH_TICKS };
+            self.growth.fetch_sub(self.growth.load(Ordering::Relaxed).min(settled), Ordering::Relaxed);
         }
     }
 
-    /// Records that a command has stored this many bytes without evicting for them in advance.
+    /// Records that a command has allocated this many bytes without evicting for them in advance.
     pub(crate) fn count_growth(&self, bytes: usize) {
         if bytes > MIN_GROWTH {
+            self.process_room.fetch_sub(bytes as i64, Ordering::Relaxed);
             self.growth.fetch_add(bytes, Ordering::Relaxed);
         }
     }

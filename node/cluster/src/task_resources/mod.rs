@@ -142,7 +142,7 @@ impl TaskResources {
     }
 
     /// While the process is near its memory limit, tasks with large values run one at a time.
-    pub fn set_short_of_memory(&self, is_short: bool) {
+    pub(crate) fn set_short_of_memory(&self, is_short: bool) {
         self.memory.is_short.store(is_short, Ordering::Relaxed);
     }
 

@@ -150,7 +150,7 @@ impl Watch {
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
-        self.engine.node().task_resources().set_short_of_memory(is_near_limit);
+        self.engine.node().memory().set_process_room(self.headroom.room(resident));
         self.throttle.allow(self.headroom.read_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(

@@ -26,7 +26,7 @@ use mizuya_store::{
         loaded::is_unusable_row,
         request::{KeySet, LockMode, size_of_args},
     },
-    entries::{Change, Key, MIN_ADOPTED_VALUE, is_hidden},
+    entries::{Change, Key, MIN_ADOPTED_VALUE, Value, is_hidden},
     resp::Reply,
 };
 
@@ -84,6 +84,9 @@ pub(super) fn execute(
     let RoutedCommand { command, partition, args, .. } = routed;
     if command.is_publish() {
         return execute_publish(origin, routed, deadline, cx);
+    }
+    if command.id == CommandId::Dump && cx.shared.partitions.is_growing_too_fast() {
+        return Execution::RetryUntil(deadline);
     }
     let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
     let mut copy = match requirements.admit(partition, deadline, cx) {
@@ -241,18 +244,21 @@ pub(super) fn execute_on_store(
         copy.announcer().announce_command(command, args, &outcome.changes, &context);
     }
     if outcome.changes.is_empty() {
+        if command.id == CommandId::Dump {
+            partitions.count_growth(reply.size_hint());
+        }
         return Executed::unchanged(reply);
     }
     let written = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
-    if command.cost == Cost::Large && !copy.is_private() {
-        partitions.count_growth(written);
-    }
+    let may_grow = command.cost == Cost::Large && !copy.is_private();
+    let growth = if may_grow { written + copied_by(&outcome.changes, copy, clock.now) } else { 0 };
     if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut outcome.changes[..]) {
         value.adopt(owner, size_of_args(args));
     }
     let changes = outcome.changes.len();
     let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
+    partitions.count_growth(growth);
     if is_watched {
         copy.announcer().queue_command_messages();
     }
@@ -263,6 +269,15 @@ pub(super) fn execute_on_store(
         protection.compression.forget();
     }
     Executed { reply, last_change: Some(sequence), changes, written, compression_work }
+}
+
+/// Returns the length of the string that a patch has to copy, because a reply or the log still shares it.
+fn copied_by(changes: &[Change<'_>], copy: &PartitionCopy, now: Millis) -> usize {
+    let [Change::Patch { map, key, .. }, ..] = changes else { return 0 };
+    match copy.store.peek(map, *key, now).map(|entry| entry.value()) {
+        Some(Value::Shared(value)) if !value.is_unique() => value.len(),
+        _ => 0,
+    }
 }
 
 /// Whether a read has keys, and this copy may answer for each of them at once.
