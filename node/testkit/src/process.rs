@@ -152,8 +152,17 @@ impl Process {
 
     /// Returns the most bytes that were ever resident.
     pub fn peak_memory(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        self.bytes_in("status", "VmHWM:")
+    }
+
+    /// Returns the resident bytes that are in transparent huge pages.
+    pub fn huge_page_memory(&self) -> u64 {
+        self.bytes_in("smaps_rollup", "AnonHugePages:")
+    }
+
+    fn bytes_in(&self, file: &str, field: &str) -> u64 {
+        let text = fs::read_to_string(format!("/proc/{}/{file}", self.id())).unwrap();
+        let line = text.lines().find_map(|line| line.strip_prefix(field)).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
     }
 

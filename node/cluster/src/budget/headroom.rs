@@ -23,8 +23,6 @@ const CUT_ABOVE: u64 = 500;
 const SLOW_ABOVE: u64 = 733;
 /// Above this, any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 867;
-/// Minimum free memory for enabling huge pages.
-const FREE_FOR_HUGE_PAGES: u64 = 64 << 20;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
 const STEPS: u64 = 77;
 /// The budget is never cut below 1/4 of its configured value.
@@ -153,9 +151,10 @@ impl Headroom {
         self.scale.limit
     }
 
-    /// Whether there is enough free memory to afford the overhead of huge pages.
+    /// Whether the process may grow in huge pages. The freed parts of such a page leave the resident memory, but count
+    /// for the container until the kernel splits the page. So all of them must fit into the headroom that a cut leaves.
     pub fn can_afford_huge_pages(&self, resident: u64) -> bool {
-        resident + FREE_FOR_HUGE_PAGES < self.scale.limit
+        resident < self.scale.limit - self.scale.at(CUT_ABOVE)
     }
 
     /// Whether a growth of the process by `bytes` is enough for another cut.
@@ -277,7 +276,7 @@ mod tests {
         assert_eq!([850, 851, 920, 921].map(at), [(false, false), (true, false), (true, false), (true, true)]);
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
         let small = Headroom::new(256 << 20, 160 << 20);
-        assert_eq!([191, 192].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
+        assert_eq!([38, 39].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! Disables transparent huge pages while they do more harm than good.
 //!
 //! They speed up lookups. But the first access to a huge page blocks while the kernel zeroes it, for milliseconds if a
-//! virtual machine must get the memory from its host. So new copies are built in small pages, which the kernel merges
-//! in the background later (`khugepaged`).
+//! virtual machine must get the memory from its host. So new copies are built in small pages.
 //!
-//! A huge page also counts as 2 MiB for the container even if only a few bytes are used. So a process with little free
-//! memory grows in small pages.
+//! A huge page also counts as 2 MiB for the container even if only a few bytes are used. So only a process that is
+//! small beside its limit gets them.
 
 #[cfg(target_os = "linux")]
 use nix::sys::prctl::set_thp_disable;

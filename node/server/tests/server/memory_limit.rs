@@ -210,6 +210,12 @@ mod as_root {
             });
         };
         write_on_all_threads(1800 << 20, 1900);
+        // Partly freed ones would take the container to its limit unnoticed.
+        let assert_few_huge_pages = |process: &Process| {
+            let bytes = process.huge_page_memory();
+            assert!(bytes < max_bytes / 4, "{} MiB are in huge pages", bytes / MIB);
+        };
+        assert_few_huge_pages(&process);
 
         let mut clients: Vec<Client> = (0..1000).map(|_| network.client(1)).collect();
         for round in 0..20 {
@@ -234,6 +240,7 @@ mod as_root {
         let process = cgroup.start_with_threads(&settings, THREADS);
         let mut client = connect(&network);
         assert!(memory_info(&mut client, "used_memory") > max_bytes / 2);
+        assert_few_huge_pages(&process);
 
         process.configure(&Settings { memory_limit: Some(1024 * MIB), ..settings });
         until_memory_info(&mut client, "used_memory_rss", |bytes| bytes < 920 * MIB);
