@@ -236,6 +236,14 @@ mod as_root {
         for value_bytes in [200_000, PAGE_BYTES, 1_000_000] {
             write_on_all_threads(800 << 20, value_bytes);
         }
+        // The budget is cut until defragmentation has caught up.
+        let mut written = 0;
+        let write_more = || {
+            write(&mut client, &["SET", "page"], written..written + 100, PAGE_BYTES);
+            written += 100;
+            memory_info(&mut client, "used_memory")
+        };
+        wait_within(2 * TIMEOUT, "entries regain their memory", write_more, |bytes| *bytes > max_bytes / 4 * 3);
         process.stop();
         let process = cgroup.start_with_threads(&settings, THREADS);
         let mut client = connect(&network);
