@@ -2,7 +2,7 @@
 
 use super::client::{RawClient, bulk, command};
 use super::collections::{self, Collection, ScriptKeys};
-use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat};
+use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat, require_served_unless_shed};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
@@ -83,6 +83,11 @@ pub(super) const ALL: &[Attack] = &[
         name: "32 clients ask for 100,000 values of 15 KB in one MGET",
         outcome: SERVED_OR_SHED,
         run: |target| repeated_mget(target).boxed_local(),
+    },
+    Attack {
+        name: "180 clients read 1,024 values of 4 KB late",
+        outcome: "each client gets its replies when it reads, or is shed",
+        run: |target| copied_values(target).boxed_local(),
     },
     Attack {
         name: "64 clients don't read values that others overwrite",
@@ -450,6 +455,28 @@ async fn repeated_mget(target: &Target) -> Result<()> {
     });
     target.require_served_or_shed(join_all(attacks).await)?;
     delete(target, &keys).await
+}
+
+/// A reply copies such values instead of sharing them. Together, the replies don't fit even into empty pods.
+async fn copied_values(target: &Target) -> Result<()> {
+    const SIZE: usize = 4000;
+    for name in ["{copied}", "copied"] {
+        let keys = store(target, name, 1024, SIZE).await?;
+        let args: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(keys.iter().map(String::as_bytes)).collect();
+        let gets = keys.iter().flat_map(|key| command(&[b"GET", key.as_bytes()])).collect();
+        let values = bulk(SIZE).repeat(keys.len());
+        for (request, reply) in [(command(&args), format!("*1024\r\n{values}")), (gets, values)] {
+            let clients = RawClient::open_many(&target.addresses, 180).await?;
+            let attacks = clients.into_iter().map(async |mut client| {
+                client.send(&request).await?;
+                sleep(HOLD_TIME / 2).await;
+                client.receive(&reply).await
+            });
+            require_served_unless_shed(join_all(attacks).await)?;
+        }
+        delete(target, &keys).await?;
+    }
+    Ok(())
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.

@@ -62,21 +62,27 @@ struct Target {
 }
 
 impl Target {
-    /// Checks the results of clients that left replies unread. An empty cache must serve them all. A full node may
-    /// shed them near its memory limit: it disconnects them, or replaces their replies with `OVERLOADED`.
+    /// Checks the results of clients that left replies unread. An empty cache must serve them all.
     fn require_served_or_shed(&self, results: Vec<Result<()>>) -> Result<()> {
-        let clients = results.len();
-        let mut shed = 0;
-        for error in results.into_iter().filter_map(Result::err) {
-            let is_shed = client::is_disconnect(&error) || error.to_string().contains("-OVERLOADED ");
-            ensure!(is_shed && self.fullness == Fullness::Full, error);
-            shed += 1;
+        match self.fullness {
+            Fullness::Empty => results.into_iter().collect(),
+            Fullness::Full => require_served_unless_shed(results),
         }
-        if shed > 0 {
-            println!("    {shed} of {clients} clients were shed");
-        }
-        Ok(())
     }
+}
+
+/// Near its memory limit, a node may shed clients: it disconnects them, or replaces their replies with `OVERLOADED`.
+fn require_served_unless_shed(results: Vec<Result<()>>) -> Result<()> {
+    let clients = results.len();
+    let mut shed = 0;
+    for error in results.into_iter().filter_map(Result::err) {
+        ensure!(client::is_disconnect(&error) || error.to_string().contains("-OVERLOADED "), error);
+        shed += 1;
+    }
+    if shed > 0 {
+        println!("    {shed} of {clients} clients were shed");
+    }
+    Ok(())
 }
 
 /// Runs `step` at least once, and then until [`HOLD_TIME`] has passed. Unlike a timeout, this never abandons a command.

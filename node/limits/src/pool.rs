@@ -57,10 +57,10 @@ impl Pool {
         reservation.try_grow(amount, limit).then_some(reservation)
     }
 
-    /// Counts one item, without a limit.
-    pub fn count_one(&self) -> Reservation {
+    /// Reserves without a limit.
+    pub fn count(&self, amount: usize) -> Reservation {
         let mut reservation = self.empty();
-        reservation.try_grow(1, usize::MAX);
+        reservation.try_grow(amount, usize::MAX);
         reservation
     }
 

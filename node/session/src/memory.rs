@@ -196,7 +196,7 @@ impl InputReservation {
             let waiting = self.waiting.get_or_insert_with(|| {
                 let pool = self.memory.received.clone();
                 Waiting {
-                    _counted: self.memory.waiting.count_one(),
+                    _counted: self.memory.waiting.count(1),
                     overdraft: Box::pin(async move { pool.overdraft().await }),
                 }
             });

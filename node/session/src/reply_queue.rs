@@ -127,7 +127,7 @@ pub(crate) struct ReplyQueue {
     /// Estimated bytes of the replies that wait for earlier ones.
     waiting_bytes: usize,
     /// The sum of the entries' `partial_bytes`.
-    partial_bytes: usize,
+    pub(crate) partial_bytes: usize,
     /// Bytes of the replies that other members buffer.
     remote_bytes: u64,
     /// The partitions with unanswered requests (rule F2, order of commands).

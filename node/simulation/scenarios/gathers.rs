@@ -56,6 +56,50 @@ fn after_a_declined_list_the_commands_are_repeated_and_the_next_gather_is_skippe
     }
 }
 
+/// Returns a cluster whose first node has no room, and an `MGET` of 4 MB, all of which that node has to copy.
+fn without_room() -> (Cluster, String) {
+    let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [own, ..]) = with_keys(Cluster::seeded(spec, 4));
+    cluster.ask(0, &format!("SETRANGE {own} 4000 x"));
+    cluster.nodes.node(0).unwrap().memory().set_process_room(0);
+    (cluster, format!("MGET {}", [own.as_str(); 1000].join(" ")))
+}
+
+/// Sends a command from a client that doesn't read, and whose socket takes 64 KiB.
+fn send_and_stall(cluster: &mut Cluster, host: usize, command: &str) -> u64 {
+    let socket = cluster.open_socket(host, 64 << 10);
+    cluster.send_commands(socket, command);
+    cluster.run_for(300);
+    socket
+}
+
+/// Rule M1, long replies.
+#[test]
+fn a_long_read_waits_while_unread_replies_fill_their_account_and_the_process_has_no_room() {
+    let (mut cluster, mget) = without_room();
+    let sockets = [&mget, &mget, &mget, "MGET a b c"].map(|command| send_and_stall(&mut cluster, 0, command));
+    assert_eq!(sockets.map(|socket| cluster.read_bytes(socket).is_empty()), [false, false, true, false]);
+    cluster.close_socket(sockets[0]);
+    cluster.run_for(300);
+    assert!(cluster.read_bytes(sockets[2]).starts_with(b"*1000\r\n$4001\r\n"));
+}
+
+/// Rule M1, long replies. The simulation has no periodic check of the memory.
+#[test]
+fn a_process_without_room_drops_the_replies_that_it_has_copied_for_other_members() {
+    let (mut cluster, mget) = without_room();
+    let stalled = send_and_stall(&mut cluster, 1, &mget);
+    let socket = cluster.open_socket(1, usize::MAX);
+    cluster.send_commands(socket, &mget);
+    assert!(matches!(&cluster.replies(socket, 1)[..], [Reply::Array(values)] if values.len() == 1000));
+    // The client gets what its own node had fetched.
+    for _ in 0..10 {
+        cluster.read_bytes(stalled);
+        cluster.run_for(50);
+    }
+    assert!(cluster.sockets.get(stalled).kernel.is_closed_by_node);
+}
+
 #[test]
 fn while_unread_replies_fill_their_account_a_node_gathers_no_long_list_of_its_own() {
     let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };

@@ -12,11 +12,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use bytes::Buf;
+use mizuya_limits::Pool;
 use mizuya_store::{
     clock::Clock,
     commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
@@ -37,6 +38,7 @@ use crate::{
         origin::{Origin, WHOLE_REPLY},
     },
     replica::{PartitionCopy, ReadyReply},
+    requests::overloaded,
 };
 
 /// Maximum size of a reply that is not sent in pieces. It must fit into a frame.
@@ -52,6 +54,9 @@ pub(crate) struct Outboxes {
     pub(crate) relays: Mutex<Relays>,
     /// Whether any outbox may have a relayed path. Without one, senders need no lock to find that out.
     uses_relays: AtomicBool,
+    /// The bytes that buffered replies have copied from the store, and their limit.
+    pub(crate) copied: Pool,
+    pub(crate) max_copied: AtomicUsize,
 }
 
 impl Outboxes {
@@ -62,6 +67,8 @@ impl Outboxes {
             floor: Mutex::new(Floor::new(min_transfer_rate)),
             relays: Mutex::default(),
             uses_relays: AtomicBool::new(false),
+            copied: Pool::default(),
+            max_copied: AtomicUsize::new(usize::MAX),
         }
     }
 
@@ -231,8 +238,17 @@ impl Outboxes {
         let Origin::Peer { name, id, reply_credit, .. } = origin else { return };
         if reply.remaining() <= reply_credit as usize || mutant!("long_replies_are_pushed") {
             let outcome = Forwarded::Reply { bytes: reply.into_bytes(), near_cache_ms };
-            self.send(&name, Message::Forwarded { id, outcome }, effects);
-        } else if self.outbox(&name).buffer_reply(id, reply) {
+            return self.send(&name, Message::Forwarded { id, outcome }, effects);
+        }
+        // A burst of reads fills the memory before its periodic check has a turn.
+        let most = self.max_copied.load(Ordering::Relaxed);
+        if self.copied.reserved() > most && !mutant!("replies_are_buffered_without_room") {
+            self.drop_buffered_replies(Shedding::Any, most as u64 / 2, effects);
+        }
+        let copied = self.copied.count(reply.copied_bytes());
+        // Without a yield, the messages that announce the replies would pile up too.
+        effects.work += copied.amount();
+        if self.outbox(&name).buffer_reply(id, reply, copied) {
             effects.wake_peer(&name);
         }
     }
@@ -245,8 +261,8 @@ impl Outboxes {
     }
 
     /// Frees memory under pressure: see [`Outbox::drop_buffered_replies`].
-    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, instead: &Reply, effects: &mut Effects) {
-        let instead = instead.to_resp3();
+    pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, effects: &mut Effects) {
+        let instead = overloaded().to_resp3();
         let outboxes = self.by_peer.read();
         // However many peers there are, together they keep as much as two may.
         let peers = outboxes.values().filter(|outbox| outbox.has_buffered_replies()).count() as u64;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use mizuya_limits::Reservation;
 use mizuya_store::{
     clock::Millis,
     compression::{Dictionary, DictionaryId},
@@ -45,6 +46,7 @@ pub(crate) struct Outbox {
 
 struct BufferedReply {
     reply: OutputBuffer,
+    _copied: Reservation,
     /// The peer has fetched a part of the reply.
     is_begun: bool,
     /// The time of the first tick since the reply was buffered or last fetched.
@@ -238,12 +240,13 @@ impl Outbox {
     }
 
     /// Buffers a reply until the peer fetches it, and sends the peer its length. Returns false if no stream is open.
-    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
+    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer, copied: Reservation) -> bool {
         let mut inner = self.inner.lock();
         if inner.is_open() {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
-            inner.buffered.insert(id, BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false });
+            let reply = BufferedReply { reply, _copied: copied, is_begun: false, idle_since: None, is_stalled: false };
+            inner.buffered.insert(id, reply);
         }
         inner.is_open()
     }
@@ -253,7 +256,7 @@ impl Outbox {
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
-        let Some(BufferedReply { reply, is_begun, idle_since, is_stalled }) = buffered.get_mut(&id) else {
+        let Some(BufferedReply { reply, is_begun, idle_since, is_stalled, .. }) = buffered.get_mut(&id) else {
             return false;
         };
         *is_begun = true;

@@ -433,7 +433,7 @@ impl Requests {
     /// Drops a peer's buffered replies, if together they exceed the total reply credit.
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, shared: &Shared, effects: &mut Effects) {
         let total_reply_credit = self.forwards.lock().credits.capacity();
-        shared.outboxes.drop_buffered_replies(shedding, total_reply_credit, &overloaded(), effects);
+        shared.outboxes.drop_buffered_replies(shedding, total_reply_credit, effects);
     }
 
     pub(crate) fn set_total_reply_credit(&self, bytes: u64) {
@@ -476,7 +476,7 @@ impl Requests {
 /// The reply to a call or a list that can be neither executed nor forwarded now.
 const NOT_NOW: Reply = Declined::NotNow.reply();
 
-fn overloaded() -> Reply {
+pub(crate) fn overloaded() -> Reply {
     Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")
 }
 

@@ -60,7 +60,7 @@ mod tests {
         assert!(MemoryWait::new(Millis(0)).has_timed_out(&pool, Millis(30_000)));
         let mut wait = MemoryWait::new(Millis(0));
         for seconds in (20..=120).step_by(20) {
-            drop(pool.count_one());
+            drop(pool.count(1));
             assert_eq!(wait.has_timed_out(&pool, Millis(seconds * 1000)), seconds == 120);
         }
     }

@@ -153,7 +153,7 @@ impl Batch {
         let database = self.secret.clone().map_err(QueryError::Secret)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(&database, counters.connections.count_one()).await?,
+            None => Connection::open(&database, counters.connections.count(1)).await?,
         };
         let connection = self.connection.insert(connection);
         let statement = match self.statement.take() {

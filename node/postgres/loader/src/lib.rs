@@ -128,7 +128,7 @@ impl Loader {
         for key in keys {
             let memory = self.shared.cache.reserve_key(key)?;
             let (sender, receiver) = oneshot::channel();
-            let counted = self.shared.counters.waiting_keys.count_one();
+            let counted = self.shared.counters.waiting_keys.count(1);
             let waiter = Waiter { purpose, deadline, sender, _memory: memory, _counted: counted };
             pending.push(PendingKey::new(key.clone(), waiter));
             receivers.push(receiver);

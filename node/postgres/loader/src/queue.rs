@@ -130,13 +130,8 @@ mod tests {
     fn pending(key: usize, deadline: Instant) -> PendingKey {
         let pool = Pool::default();
         let (sender, _) = oneshot::channel();
-        let waiter = Waiter {
-            purpose: LoadReason::Read,
-            deadline,
-            sender,
-            _memory: pool.count_one(),
-            _counted: pool.count_one(),
-        };
+        let waiter =
+            Waiter { purpose: LoadReason::Read, deadline, sender, _memory: pool.count(1), _counted: pool.count(1) };
         PendingKey::new(key.to_string().into(), waiter)
     }
 

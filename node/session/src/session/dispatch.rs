@@ -11,12 +11,12 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        Access, Args, ResponsePolicy, Route, Split,
+        Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
         command_table::{Command, CommandId},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
-    entries::LookupHint,
+    entries::{LookupHint, MIN_SHARED_VALUE},
     mutant,
     partition::Partition,
     resp::{ProtocolError, Reply},
@@ -44,6 +44,9 @@ use crate::{
     reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
 };
 
+/// A reply copies at most 64 KiB of so many values.
+const FEW_VALUES: usize = 16;
+
 impl Session {
     /// Executes a command of a group, or defers it if it must wait.
     pub(super) fn execute_parsed(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
@@ -57,6 +60,7 @@ impl Session {
             ParsedKind::Valid { command, args, partition, hint } => {
                 let args = &group.args[args.clone()];
                 let dispatch = match partition {
+                    Some(_) if self.awaits_memory(command, args.len()) => Dispatch::MustWait,
                     Some(partition) => self.execute_on_partition(batch, command, *partition, *hint, args),
                     None => self.execute(batch, command, args),
                 };
@@ -145,6 +149,9 @@ impl Session {
 
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
+        if self.awaits_memory(command, args.len()) {
+            return Dispatch::MustWait;
+        }
         let is_short_mget = command.id == CommandId::Mget && !is_long_list(command, args);
         if is_short_mget && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
@@ -167,6 +174,19 @@ impl Session {
             Ok(Plan::Task(route)) => self.start(batch, Task::command(self.task_context(), command, args, route)),
         }
         Dispatch::Accepted
+    }
+
+    /// Whether a read of so many values has to wait. A connection may start a command however many replies are unread,
+    /// and all ready connections do so before the periodic check of the memory has its turn.
+    #[inline]
+    pub(super) fn awaits_memory(&self, command: &Command, values: usize) -> bool {
+        // Building a reply takes several times its size for a moment.
+        let bytes = || 3 * values.min(MAX_KEYS_AT_ONCE) * MIN_SHARED_VALUE;
+        values > FEW_VALUES
+            && command.access == Access::Read
+            && self.port.memory.replies.is_full()
+            && !self.port.backend.node().memory().take_process_room(bytes())
+            && !mutant!("long_read_starts_without_room")
     }
 
     pub(super) fn planner(&self) -> Planner<'_> {

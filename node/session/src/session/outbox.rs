@@ -183,8 +183,7 @@ impl Outbox {
     /// and unanswered requests. Replaces the previous charge, so it also releases memory.
     #[inline]
     pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
-        let unread = self.queue.unread_bytes();
-        memory.replies.charge(&mut self.charged_replies, unread);
+        memory.replies.charge(&mut self.charged_replies, self.queue.unread_bytes() + self.queue.partial_bytes);
         memory.requests.charge(&mut self.charged_requests, self.queue.request_bytes());
     }
 

@@ -12,7 +12,10 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     commands::{
-        Access, Args, ResponsePolicy, borrow_args, command_table, request::unexpected_reply, transaction::CommandQueue,
+        Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, borrow_args,
+        command_table::{self, CommandId},
+        request::unexpected_reply,
+        transaction::CommandQueue,
     },
     partition::Partition,
     resp::{Reply, ValueWriter},
@@ -148,7 +151,11 @@ impl Session {
                 Err(output) => (Wait::Output(output), None),
             },
             Err(Wait::List(_)) if self.outbox.discards => return true,
-            Err(Wait::List(list)) if self.may_emit(batch) && self.outbox.queue.is_empty() => {
+            Err(Wait::List(list))
+                if self.may_emit(batch)
+                    && self.outbox.queue.is_empty()
+                    && !self.awaits_memory(CommandId::Mget.row(), MAX_KEYS_AT_ONCE) =>
+            {
                 self.read_step(batch, list);
                 return true;
             }

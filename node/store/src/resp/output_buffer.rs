@@ -36,6 +36,8 @@ pub struct OutputBuffer {
     last: u32,
     /// The most bytes that were waiting before a read, since the buffer was last empty.
     peak: u32,
+    /// The bytes that have moved from `tail` to `queue`.
+    sealed: u32,
     /// The sum of the segments' `surplus`.
     surplus: usize,
     is_for_peer: bool,
@@ -82,6 +84,11 @@ impl OutputBuffer {
     #[inline]
     pub fn held_bytes(&self) -> usize {
         self.remaining().max(self.peak as usize) + self.surplus
+    }
+
+    /// Returns the bytes that are not shared with the store. Valid until the first read.
+    pub fn copied_bytes(&self) -> usize {
+        self.sealed as usize + self.tail.len()
     }
 
     /// Updates `peak` before `count` bytes are removed.
@@ -154,6 +161,7 @@ impl OutputBuffer {
 
     fn push(&mut self, bytes: usize, segment: Segment) {
         self.queued += self.tail.len() + bytes;
+        self.sealed = self.sealed.saturating_add(self.tail.len() as u32);
         if !self.tail.is_empty() {
             self.queue.push_back(Segment::Encoded(self.tail.split().freeze()));
         }
