@@ -4,7 +4,7 @@
 //! response is invalid as soon as one of them differs or is missing. So deleting one key invalidates any number of
 //! responses.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -54,14 +54,10 @@ pub(crate) async fn are_current(
     Ok(tags.iter().zip(current).all(|((_, version), current)| current.is_some_and(|value| value == version.as_bytes())))
 }
 
-fn names(headers: &HeaderMap) -> Vec<String> {
+fn names(headers: &HeaderMap) -> BTreeSet<String> {
     let values = HEADERS.iter().flat_map(|name| headers.get_all(*name)).map(HeaderValue::as_bytes);
     let names = values.flat_map(|value| value.split(|byte| matches!(byte, b',' | b' ')));
-    let mut names: Vec<String> =
-        names.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-    names.sort_unstable();
-    names.dedup();
-    names
+    names.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }
 
 #[cfg(test)]
@@ -74,6 +70,6 @@ mod tests {
         for (name, value) in [("cache-tag", "b, a,c"), ("cache-tag", "dü"), ("surrogate-key", "a e")] {
             headers.append(name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
-        assert_eq!(names(&headers), ["a", "b", "c", "dü", "e"]);
+        assert_eq!(Vec::from_iter(names(&headers)), ["a", "b", "c", "dü", "e"]);
     }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::{
 };
 use kube::{ResourceExt, api::ListParams};
 use mizuya_api::{CacheCluster, CacheClusterStatus};
-use mizuya_operator::logic::{names::CONTAINER, observed::pod::PodState, preview};
+use mizuya_operator::logic::{names::CONTAINER, observed::pod::PodState};
 use mizuya_wire::stats::Stats;
 
 use crate::{cache::Cache, output::error_line};
@@ -108,11 +108,6 @@ async fn events(cache: &Cache) -> Result<Vec<Event>> {
         }
     });
     Ok(events)
-}
-
-/// Returns the size of the largest value that a node accepts.
-pub(crate) fn max_value_bytes(stats: &Stats) -> u64 {
-    preview::max_value_bytes(stats.totals.max_bytes)
 }
 
 /// Shortens a member's DNS name to the name of its pod.

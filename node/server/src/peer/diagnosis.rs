@@ -241,10 +241,8 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 }
 
 async fn connect(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStream> {
-    match timeout(limit, TcpStream::connect(addresses)).await {
-        Ok(connected) => connected,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
-    }
+    let connected = timeout(limit, TcpStream::connect(addresses)).await;
+    connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer"))?
 }
 
 /// Whether only the peer's kernel responds. The kernel accepts a connection for a paused process, but only the process

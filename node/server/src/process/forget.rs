@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use mizuya_pki::{NODE_FILES, tls};
 use mizuya_settings::Settings;
 use mizuya_wire::admin::{
@@ -59,9 +59,7 @@ pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
                 Err(refused) => bail!("{asked}: {}", refused.message()),
             },
         };
-        if Instant::now() >= deadline {
-            bail!("{name} is still a member after {} s: {reason}", AGREED_WITHIN.as_secs());
-        }
+        ensure!(Instant::now() < deadline, "{name} is still a member after {} s: {reason}", AGREED_WITHIN.as_secs());
         sleep(ASK_AGAIN_AFTER).await;
     }
     let left = status(&mut client).await?;

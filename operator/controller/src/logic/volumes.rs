@@ -113,8 +113,7 @@ pub fn too_small(spec: &CacheClusterSpec, claims: &[Claim]) -> Option<TooSmall> 
     let given = spec.storage.as_ref().and_then(|storage| storage.size.clone());
     let given_bytes = given.as_ref().and_then(quantity::bytes).unwrap_or_default();
     let needs = entries.saturating_mul(2).saturating_add(RESERVE).max(given_bytes);
-    let is_small = |claim: &&Claim| claim.bytes().is_some_and(|bytes| bytes < needs);
-    let has = claims.iter().filter(is_small).filter_map(Claim::bytes).min()?;
+    let has = claims.iter().filter_map(Claim::bytes).filter(|bytes| *bytes < needs).min()?;
     let enough = given.into_iter().chain([size_for_memory(spec)]).max_by_key(quantity::bytes)?;
     Some(TooSmall { has, needs, enough })
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use mizuya_api::{Isolation, Mode, RuleEviction, SizingReason};
+use mizuya_operator::logic::preview::max_value_bytes;
 use mizuya_settings::memory::{COLLECTION, MAX_COLLECTION_BYTES, MAX_VALUE_BYTES};
 use mizuya_wire::{
     activity::{CLUSTER_COMMANDS, OTHER_COMMANDS, QUEUE_COMMANDS},
@@ -17,10 +18,7 @@ use super::{
     finding::{Finding, Severity},
     keys::misses_on_purpose,
 };
-use crate::{
-    output::units,
-    snapshot::{Snapshot, max_value_bytes},
-};
+use crate::{output::units, snapshot::Snapshot};
 
 const TARGET_HIT_RATIO: f64 = 0.8;
 /// Minimum number of reads in five minutes for judging the hit ratio.
@@ -104,7 +102,7 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
 
 fn oversized_values(readings: &Readings<'_>) -> Option<Finding> {
     let count = readings.count(|stats| stats.totals.oversized_values)?;
-    let string = readings.now.stats().map(max_value_bytes).min()?;
+    let string = readings.now.stats().map(|stats| max_value_bytes(stats.totals.max_bytes)).min()?;
     let collection = readings.now.stats().map(|stats| COLLECTION.of(stats.totals.max_bytes)).min()?;
     let values = if collection > MAX_VALUE_BYTES {
         format!("strings above {} and collections above {}", units::bytes(string), units::bytes(collection as u64))

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::try_join_all;
+use mizuya_operator::logic::preview::max_value_bytes;
 use redis::{
     Arg, Cmd, FromRedisValue, ProtocolVersion, PushInfo, Value, aio::MultiplexedConnection, cmd, from_redis_value,
 };
@@ -20,7 +21,7 @@ use super::{
     scope::{Role, Scope},
     server::{NoTracking, Server},
 };
-use crate::{cache::connection_config, replies, snapshot::max_value_bytes};
+use crate::{cache::connection_config, replies};
 
 /// Limits of one pipeline, so that a slow network transfers it within the response timeout.
 const PIPELINE_BYTES: usize = 4 << 20;
@@ -262,7 +263,7 @@ impl Side {
     /// Returns the length above which an argument makes the server close the connection.
     pub(super) async fn max_argument_bytes(&mut self, server: &Server) -> Result<u64> {
         if let Some(cache) = server.cache() {
-            return Ok(max_value_bytes(&cache.stats(&cache.ready_pod().await?).await?));
+            return Ok(max_value_bytes(cache.stats(&cache.ready_pod().await?).await?.totals.max_bytes));
         }
         let setting = vec![cmd("CONFIG").arg("GET").arg("proto-max-bulk-len").clone()];
         let setting = from_redis_value::<HashMap<String, u64>>(self.call_node(0, setting).await?.remove(0));

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use futures::{Stream, StreamExt, stream};
 use k8s_openapi::{api::core::v1::Pod, jiff::Timestamp};
@@ -132,9 +132,7 @@ async fn read(cache: &Cache, reader: &mut ActivityReader) -> Result<Reading> {
             None => activity.unreachable.push(pod.state.name),
         }
     }
-    if activity.nodes.is_empty() {
-        bail!(error);
-    }
+    ensure!(!activity.nodes.is_empty(), error);
     Ok(Reading { at: Timestamp::now(), activity, notice: Some(format!("keys and clients are not shown: {error}")) })
 }
 

@@ -68,10 +68,7 @@ impl Tls {
         failures: &TlsFailures,
     ) -> io::Result<Stream> {
         let mut first = [0];
-        let is_silent = match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
-            Ok(count) => count? == 0,
-            Err(_) => true,
-        };
+        let is_silent = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.unwrap_or(Ok(0))? == 0;
         if !is_silent && first[0] == HANDSHAKE {
             // Boxed, because the connection's future would otherwise keep this call's memory until it closes.
             let secured = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(stream, self.config.clone()))).await;

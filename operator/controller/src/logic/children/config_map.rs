@@ -103,11 +103,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         memory_limit: desired.memory_limit,
         eviction: spec.memory.eviction.into(),
         data_dir: spec.storage.as_ref().map(|_| DATA_FOLDER.to_owned()),
-        data_key: spec
-            .storage
-            .as_ref()
-            .and_then(|storage| storage.encryption_secret_name.as_ref())
-            .map(|_| format!("{}/{}", DATA_KEY.0, DATA_KEY.1)),
+        data_key: storage.encryption_secret_name.as_ref().map(|_| format!("{}/{}", DATA_KEY.0, DATA_KEY.1)),
         snapshot_interval: storage.snapshot_interval.into(),
         restore: storage.restore.into(),
         restore_timeout: storage.restore_timeout.into(),

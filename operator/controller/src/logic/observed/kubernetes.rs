@@ -20,7 +20,7 @@ use std::{
 
 use k8s_openapi::{
     api::{
-        apps::v1::{DaemonSet, StatefulSet, StatefulSetStatus},
+        apps::v1::{DaemonSet, StatefulSet},
         core::v1::{Container, PersistentVolumeClaimSpec, Pod, PodSpec, ResourceRequirements},
         policy::v1::PodDisruptionBudget,
     },
@@ -530,7 +530,9 @@ impl KubernetesState {
 
     /// Name of the newest template's revision. `None` until Kubernetes has processed that template.
     pub fn newest_revision(&self) -> Option<&String> {
-        self.up_to_date_status()?.update_revision.as_ref()
+        let set = self.stateful_set.as_ref()?;
+        let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
+        status.update_revision.as_ref()
     }
 
     /// Returns the revisions needed to decide whether outdated pods can be resized in place (rule O12).
@@ -538,11 +540,6 @@ impl KubernetesState {
         let outdated = self.outdated_pods().into_iter().flatten().filter_map(|ordinal| self.pods.get(&ordinal));
         let of_pods = outdated.filter(|pod| pod.is_serving() && !pod.revision.is_empty()).map(|pod| &pod.revision);
         of_pods.flat_map(|revision| [Some(revision), self.newest_revision()]).flatten().cloned().collect()
-    }
-
-    fn up_to_date_status(&self) -> Option<&StatefulSetStatus> {
-        let set = self.stateful_set.as_ref()?;
-        set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)
     }
 
     /// Pods that still exist although the `StatefulSet` no longer asks for them.

@@ -102,8 +102,8 @@ impl Removal<'_> {
             // Removing a pod that is already down endangers no data.
             return self.at(RemovalStage::RemoveDownNode, format!("removing {pod}, {why}"));
         }
-        if self.member().is_some_and(|member| is_leaving(member, Intent::Depart)) {
-            return self.continue_drain();
+        if let Some(member) = self.member().filter(|member| is_leaving(member, Intent::Depart)) {
+            return self.continue_drain(member);
         }
         if let Err(problem) = self.check_remaining_quorum().and_then(|()| self.check_remaining_memory()) {
             return Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ScaleInBlocked, problem));
@@ -174,7 +174,7 @@ impl Removal<'_> {
     /// Otherwise returns an empty string.
     fn remedy(&self) -> String {
         let away = (0..self.ordinal).find(|ordinal| !self.observed.kubernetes.is_serving(*ordinal));
-        let away = away.filter(|_| self.ordinal - 1 < self.replication_factor_after_removal());
+        let away = away.filter(|_| self.ordinal - 1 < capacity::copies(self.observed, self.ordinal));
         let Some(away) = away.map(|ordinal| self.observed.id().pod(ordinal)) else { return String::new() };
         let cause =
             format!(". Kubernetes can only remove the pod with the highest ordinal, so {away} has to come back first");
@@ -224,10 +224,9 @@ impl Removal<'_> {
 
     /// Plans the next stage for a member that is already being drained: waits, removes the pod once the drain is
     /// confirmed, or suspends the removal if the other nodes can't hold all copies.
-    fn continue_drain(&self) -> PlannedOperation {
+    fn continue_drain(&self, member: &MemberSummary) -> PlannedOperation {
         let observed = self.observed;
         let pod = &self.pod;
-        let Some(member) = self.member() else { return PlannedOperation::default() };
         if !self.others_can_hold_all_copies() {
             let text = format!(
                 "{pod} stays for now: another node is down, so this pod is needed for the replicas{}",
@@ -259,7 +258,7 @@ impl Removal<'_> {
 
     /// Whether enough nodes remain for the replication factor.
     fn others_can_hold_all_copies(&self) -> bool {
-        self.remaining_nodes().len() as u32 >= self.replication_factor_after_removal()
+        self.remaining_nodes().len() as u32 >= capacity::copies(self.observed, self.ordinal)
     }
 
     /// Returns the ordinals below this pod, except those whose member is down.
@@ -268,11 +267,6 @@ impl Removal<'_> {
             self.observed.nodes.member(*ordinal).is_some_and(|member| member.state() == MemberState::Down)
         };
         (0..self.ordinal).filter(|ordinal| !is_down(ordinal)).collect()
-    }
-
-    fn replication_factor_after_removal(&self) -> u32 {
-        let factor = self.observed.kubernetes.cluster.spec.replication.factor.max(1) as u32;
-        factor.min(self.ordinal).max(1)
     }
 
     /// The drain of this pod as the last reconcile reported it.

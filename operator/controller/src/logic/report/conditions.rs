@@ -469,8 +469,7 @@ fn zone_resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
             );
             return ConditionValue::no(KIND, Reason::PodsWithoutZone, message);
         }
-        let zones = observed.nodes.all_members().map(|member| member.zone.as_str());
-        return assigned(zones.filter(|zone| !zone.is_empty()).collect());
+        return assigned(observed.nodes.all_members().filter_map(failure_domains::zone_of).collect());
     }
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \

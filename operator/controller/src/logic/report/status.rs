@@ -78,7 +78,8 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
     let previous = &reconciled.previous.internal;
     let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied(reconciled) && is_complete && !plan.is_stopped());
-    let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
+    let ready_size = ClusterSize::of(observed, 0..plan.replicas).filter(|_| is_complete);
+    let ready_capacity = ready_size.and_then(|size| i64::try_from(size.capacity(observed)).ok());
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     InternalStatus {
         corrected_replicas: corrected_replicas(reconciled),
@@ -186,11 +187,6 @@ fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
     let written = reconciled.corrected_spec_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
     written.or(reconciled.previous.internal.corrected_replicas).filter(|_| is_unmanaged)
-}
-
-/// Returns the bytes of entries that the first `replicas` pods can hold, counting each key once.
-fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
-    ClusterSize::of(observed, 0..replicas)?.capacity(observed).try_into().ok()
 }
 
 fn firewall_ports(spec: &CacheClusterSpec) -> Vec<FirewallPort> {
