@@ -37,8 +37,7 @@ use crate::{
         message::{Forwarded, Message, Path, Relayed},
         origin::{Origin, WHOLE_REPLY},
     },
-    replica::{PartitionCopy, ReadyReply},
-    requests::overloaded,
+    replica::{PartitionCopy, ReadyReply, errors::overloaded},
 };
 
 /// Maximum size of a reply that is not sent in pieces. It must fit into a frame.

@@ -1,4 +1,4 @@
-//! Errors of requests that waited for copies or for a primary.
+//! Errors of requests that waited for copies, for a primary or for memory.
 
 use mizuya_store::{
     partition::Partition,
@@ -17,6 +17,10 @@ pub fn outcome_unknown(partition: Partition) -> Reply {
 /// The command was certainly not executed.
 pub fn not_begun(partition: Partition) -> Reply {
     Reply::not_executed(Obstacle::Unavailable, format!("partition {} has no available primary; try again", partition.0))
+}
+
+pub(crate) fn overloaded() -> Reply {
+    Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")
 }
 
 /// The command was certainly not executed (rule U3, last holders).

@@ -476,10 +476,6 @@ impl Requests {
 /// The reply to a call or a list that can be neither executed nor forwarded now.
 const NOT_NOW: Reply = Declined::NotNow.reply();
 
-pub(crate) fn overloaded() -> Reply {
-    Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")
-}
-
 /// Returns the error for a command that has timed out, if this member can't serve any partition now.
 pub(crate) fn quorum_error(cx: &CallContext<'_>) -> Option<Reply> {
     let routing = cx.shared.view.routing();

@@ -20,10 +20,10 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use super::{Envelope, NOT_NOW, overloaded};
+use super::{Envelope, NOT_NOW};
 use crate::{
     call::CallContext, membership::member::MemberName, peers::outbox::Outbox, protocol::origin::Origin,
-    topology::Routing,
+    replica::errors::overloaded, topology::Routing,
 };
 
 /// Maximum number of queued requests in all partitions.

@@ -11,14 +11,13 @@ use super::{
     Envelope, Execution, LATE_AFTER, NOT_NOW, Requests,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
-    overloaded,
     queue::{Lanes, Waiters},
     quorum_error,
 };
 use crate::{
     call::CallContext,
     protocol::origin::Origin,
-    replica::errors::{awaits_holder, copies_behind, not_begun, still_locked},
+    replica::errors::{awaits_holder, copies_behind, not_begun, overloaded, still_locked},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and

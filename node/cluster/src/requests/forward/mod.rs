@@ -24,7 +24,7 @@ use self::{
     fences::Fences,
     table::{Commands, Forwards, OpenForward},
 };
-use super::{Envelope, NOT_NOW, delayed::Delayed, near_cache::NearCache, overloaded, queue::Queues};
+use super::{Envelope, NOT_NOW, delayed::Delayed, near_cache::NearCache, queue::Queues};
 use crate::{
     call::CallContext,
     membership::member::MemberName,
@@ -33,6 +33,7 @@ use crate::{
         message::{Forward, Forwarded, Message},
         origin::{Origin, Sender, WHOLE_REPLY},
     },
+    replica::errors::overloaded,
     topology::Routing,
 };
 
