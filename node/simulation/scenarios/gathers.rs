@@ -56,7 +56,7 @@ fn after_a_declined_list_the_commands_are_repeated_and_the_next_gather_is_skippe
     }
 }
 
-/// Returns a cluster whose first node has no room, and an `MGET` of 4 MB, all of which that node has to copy.
+/// Returns a cluster whose first node is near its memory limit, and an `MGET` for which that node copies 4 MB.
 fn without_room() -> (Cluster, String) {
     let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
     let (mut cluster, [own, ..]) = with_keys(Cluster::seeded(spec, 4));
