@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Body as _, Incoming};
 use mizuya_limits::Pool;
@@ -128,22 +127,11 @@ impl Reservation {
     pub(crate) fn attach_to(mut self, body: Body) -> Body {
         let body = body.map_frame(move |frame| {
             frame.map_data(|data| match self.0.take() {
-                Some(reserved) => Bytes::from_owner(ReservedBytes { data, _reserved: reserved }),
+                Some(reserved) => reserved.attach_to(data),
                 None => data,
             })
         });
         body.boxed()
-    }
-}
-
-struct ReservedBytes {
-    data: Bytes,
-    _reserved: mizuya_limits::Reservation,
-}
-
-impl AsRef<[u8]> for ReservedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{
 };
 
 use async_lock::{Mutex, MutexGuardArc};
+use bytes::Bytes;
 
 /// The sum of some reservations. Clones share it.
 #[derive(Clone, Default)]
@@ -70,7 +71,20 @@ impl Pool {
     }
 }
 
+struct ReservedBytes(Bytes, #[expect(dead_code, reason = "only dropped")] Reservation);
+
+impl AsRef<[u8]> for ReservedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl Reservation {
+    /// Returns `bytes`, which keep the reservation until their last clone is dropped.
+    pub fn attach_to(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(ReservedBytes(bytes, self))
+    }
+
     /// Returns the reserved amount, without what an overdraft covers.
     pub fn amount(&self) -> usize {
         self.amount

@@ -49,17 +49,6 @@ pub(crate) struct Cache {
     large_read: Semaphore,
 }
 
-struct ChargedRow {
-    row: Bytes,
-    _memory: Reservation,
-}
-
-impl AsRef<[u8]> for ChargedRow {
-    fn as_ref(&self) -> &[u8] {
-        &self.row
-    }
-}
-
 impl Cache {
     pub(crate) fn new(host: Arc<dyn Host>) -> Self {
         Self { host, key_bytes: Pool::default(), row_bytes: Pool::default(), large_read: Semaphore::new(1) }
@@ -77,7 +66,7 @@ impl Cache {
         let all = LOADED_ROWS.of(self.host.max_memory());
         let limit = if row.len() > MAX_SMALL_ROW { all / 4 * 3 } else { all };
         let memory = self.row_bytes.reserve(row.len(), limit).ok_or_else(errors::out_of_memory)?;
-        Ok(Bytes::from_owner(ChargedRow { row, _memory: memory }))
+        Ok(memory.attach_to(row))
     }
 
     /// Runs one `FETCH` step. Returns [`LoaderReply::Wait`] if the primary doesn't answer in time.
