@@ -6,8 +6,7 @@ mod storage;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use mizuya_http_cache::{BodyMemory, Proxy, Resources, SOCKET_BUFFER, refuse_connection, serve_connection};
-use mizuya_settings::memory::HTTP_BODIES;
-use mizuya_settings::{DataPort, Origin, Settings};
+use mizuya_settings::{DataPort, Origin, Settings, memory::HTTP_BODIES};
 use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};

@@ -41,7 +41,6 @@ struct ClientPort {
     problem: Option<Problem>,
 }
 
-/// The results of one check of a peer.
 struct PeerCheckResult {
     peer: MemberName,
     problems: Vec<Problem>,

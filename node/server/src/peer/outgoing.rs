@@ -268,7 +268,9 @@ impl PeerStreams {
             if self.port.engine.node().peers().is_building_copies_for(&self.name) {
                 yield_now().await;
             }
-            let next = self.next_frames();
+            let clock = self.port.engine.clock();
+            let messages = self.port.engine.node().peers().take_messages(&self.name, FRAME_BYTES, clock);
+            let next = frames_of(messages, &self.name, clock.now);
             if next.is_empty() {
                 self.until_woken().await;
             }
@@ -318,11 +320,6 @@ impl PeerStreams {
                 break;
             }
         }
-    }
-
-    fn next_frames(&self) -> SmallVec<[Output; 1]> {
-        let clock = self.port.engine.clock();
-        frames_of(self.port.engine.node().peers().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
     }
 }
 

@@ -8,8 +8,7 @@ use mizuya_cluster::{
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
-use mizuya_settings::memory::REPLY_CREDIT;
-use mizuya_settings::{Mode, Settings, quorum::MemberQuorum};
+use mizuya_settings::{Mode, Settings, memory::REPLY_CREDIT, quorum::MemberQuorum};
 use mizuya_store::compression::Sampling;
 
 use crate::{memory::limit::MemoryLimits, threads::usable_cores};

@@ -16,7 +16,7 @@ use k8s_openapi::{
     ByteString, NamespaceResourceScope,
     api::{
         apps::v1::ControllerRevision,
-        core::v1::{Namespace, Node, Pod, Secret},
+        core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, Secret},
     },
     jiff::Timestamp,
 };
@@ -107,7 +107,6 @@ type Result<T> = std::result::Result<T, ObserveError>;
 /// Where the objects come from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// The watch caches.
     WatchCaches,
     /// Live reads for the objects that safety depends on (CacheCluster, `StatefulSet`, disruption budget and pods) and
     /// for the listed children.
@@ -491,7 +490,7 @@ impl Observer {
             || !objects.claims.is_empty()
             || self.caches.is_incomplete(&id.namespace);
         if may_have_claims {
-            let claims = self.list(id, &ours, kept_fields::of_claim).await.during(reading("the volume claims"))?;
+            let claims = self.list(id, &ours, kept_fields::stripped).await.during(reading("the volume claims"))?;
             objects.claims = claims.iter().map(Claim::of).collect();
         }
         Ok(())
@@ -501,7 +500,7 @@ impl Observer {
     async fn foreign_claim(&self, kubernetes: &KubernetesState) -> Result<Option<String>> {
         let id = kubernetes.id();
         for name in claims_to_create(kubernetes) {
-            let found = self.list(&id, &with_name(&name), kept_fields::of_claim).await;
+            let found = self.list::<PersistentVolumeClaim>(&id, &with_name(&name), kept_fields::stripped).await;
             let found = found.during(format!("read the volume claim {name}"))?;
             if found.iter().any(|claim| !id.has_labelled(&claim.metadata)) {
                 return Ok(Some(name));

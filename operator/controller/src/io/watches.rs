@@ -188,14 +188,14 @@ pub fn watch(
     let pods = follow(pods, kept_fields::of_pod, &incomplete, &mut changes);
     let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
     let claims = only_readable(with_health_tracking(health, "persistentvolumeclaims", claims));
-    let claims = follow(claims, kept_fields::of_claim, &incomplete, &mut changes);
+    let claims = follow(claims, kept_fields::stripped, &incomplete, &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
     let warnings = with_backoff(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
     let warnings = follow(only_readable(warnings), kept_fields::of_event, &incomplete, &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
         let nodes = with_health_tracking(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
         let (store, mut writer) = reflector::store();
-        let stored = nodes.map(move |event| writer.apply_watcher_event(&convert(event, only_labels)));
+        let stored = nodes.map(move |event| writer.apply_watcher_event(&convert(event, kept_fields::stripped)));
         // A change of a Kubernetes node triggers no reconcile; changes of its pods do.
         changes.push(stored.filter_map(|()| ready(None)).boxed());
         store
@@ -292,13 +292,6 @@ fn convert<K, L>(event: Event<K>, object: impl FnOnce(K) -> L) -> Event<L> {
         Event::Init => Event::Init,
         Event::InitDone => Event::InitDone,
     }
-}
-
-/// Strips annotations and managed fields, which are large and change constantly.
-fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
-    node.metadata.managed_fields = None;
-    node.metadata.annotations = None;
-    node
 }
 
 /// Feeds the `kept` parts of a watch's objects into a new store, and adds its relevant changes to `changes`.

@@ -3,7 +3,7 @@
 
 use k8s_openapi::{
     api::{
-        core::v1::{Container, ContainerStatus, PersistentVolumeClaim, Pod, PodSpec, PodStatus},
+        core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus},
         events::v1::Event,
     },
     apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, ObjectMeta},
@@ -82,11 +82,11 @@ pub fn pod_has_changed(before: &Pod, now: &Pod) -> bool {
     old.labels != new.labels || old.owner_references != new.owner_references || state(before) != state(now)
 }
 
-/// Drops `managedFields` and annotations.
-pub fn of_claim(mut claim: PersistentVolumeClaim) -> PersistentVolumeClaim {
-    claim.metadata.managed_fields = None;
-    claim.metadata.annotations = None;
-    claim
+/// Drops `managedFields` and annotations, which are large and change constantly.
+pub fn stripped<K: kube::Resource>(mut object: K) -> K {
+    object.meta_mut().managed_fields = None;
+    object.meta_mut().annotations = None;
+    object
 }
 
 /// Keeps the event's subject, reason, message and last timestamp.

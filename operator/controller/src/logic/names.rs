@@ -134,7 +134,6 @@ impl Child {
         Self::Invalidation,
     ];
 
-    /// Name of this child of `cluster`.
     pub fn name(self, cluster: &str) -> String {
         match self {
             Self::OperatorSecret => format!("{cluster}-operator"),
@@ -260,7 +259,6 @@ impl Identity {
         ClusterName { namespace: self.namespace.clone(), name: self.name.clone() }
     }
 
-    /// Name of the pod with this ordinal.
     pub fn pod(&self, ordinal: u32) -> String {
         format!("{}-{ordinal}", self.name)
     }
@@ -319,7 +317,6 @@ impl Identity {
         self.labels_of(CONTAINER)
     }
 
-    /// Returns the labels for one component of the cluster.
     pub fn labels_of(&self, component: &str) -> BTreeMap<String, String> {
         let label = |key: &str, value: &str| (format!("app.kubernetes.io/{key}"), value.to_owned());
         BTreeMap::from([

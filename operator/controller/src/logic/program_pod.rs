@@ -5,6 +5,10 @@ use serde_json::{Value, json};
 /// Mode of mounted Secrets. Their owner is root, and the process has no fixed user or group (rule O38, user IDs).
 pub const FILE_MODE: i32 = 0o444;
 
+pub fn container_security() -> Value {
+    json!({ "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] } })
+}
+
 /// Builds the base pod spec, which callers extend.
 pub fn spec(name: &str, image: &str, service_account: &str, http_port: i32) -> Value {
     let probe =
@@ -25,11 +29,7 @@ pub fn spec(name: &str, image: &str, service_account: &str, http_port: i32) -> V
             "livenessProbe": probe("/healthz"),
             "readinessProbe": probe("/readyz"),
             "resources": { "requests": { "cpu": "20m", "memory": "32Mi" }, "limits": { "memory": "256Mi" } },
-            "securityContext": {
-                "allowPrivilegeEscalation": false,
-                "readOnlyRootFilesystem": true,
-                "capabilities": { "drop": ["ALL"] },
-            },
+            "securityContext": container_security(),
         }],
     })
 }

@@ -35,7 +35,6 @@ pub struct Claim {
     pub owners: Vec<String>,
     /// The claim was deleted, and disappears once no pod uses it.
     pub terminating: bool,
-    /// The requested size.
     pub requested: Option<Quantity>,
     /// The actual size. Less than requested during an expansion, and `None` until the claim is bound.
     pub capacity: Option<Quantity>,

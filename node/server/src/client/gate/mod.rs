@@ -52,10 +52,7 @@ impl Gate {
 
     /// Returns `Ok` if clients can connect, or else the reason why they can't.
     pub(crate) fn ready(&self) -> Result<(), String> {
-        match &*self.closed.load() {
-            Some(reason) => Err(format!("clients can't connect: {reason}")),
-            None => Ok(()),
-        }
+        self.closed.load().as_deref().map_or(Ok(()), |reason| Err(format!("clients can't connect: {reason}")))
     }
 
     /// Adds the client port's fields to the node's status.

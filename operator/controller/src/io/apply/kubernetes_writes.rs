@@ -53,7 +53,6 @@ pub struct KubernetesWriter<'a> {
 }
 
 impl KubernetesWriter<'_> {
-    /// Executes one write step.
     pub async fn write(&self, write: &KubernetesWrite) -> Result<(), StepError> {
         let Identity { name: cluster, namespace, .. } = self.id;
         match write {

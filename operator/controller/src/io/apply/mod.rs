@@ -29,7 +29,6 @@ pub enum StepError {
          or delete it"
     )]
     EvictionRefused {
-        /// Name of the pod.
         pod: String,
         /// The API server's explanation, which names the budget.
         reason: String,

@@ -43,6 +43,7 @@ pub fn settings(desired: &DesiredState<'_>, postgres: &Postgres) -> Result<Strin
         })
     };
     let loads = loads::settings(&desired.cluster.spec)?.unwrap_or_default();
+    let loaded = |Rows { table, key, columns, .. }| LoadedTable { table, key: key.template().clone(), columns };
     let settings = Settings {
         version: FORMAT_VERSION,
         nodes: desired.id.peers_domain(),
@@ -52,14 +53,10 @@ pub fn settings(desired: &DesiredState<'_>, postgres: &Postgres) -> Result<Strin
         publication: publication(&desired.id.name, postgres),
         slot: postgres.slot_name.clone().unwrap_or_else(|| default_slot(&desired.id)),
         tables: postgres.invalidated_tables().iter().map(table).collect::<Result<_, RenderError>>()?,
-        loads: loads.rows.into_iter().map(loaded_table).collect(),
+        loads: loads.rows.into_iter().map(loaded).collect(),
         marks: !loads.max_age.is_zero(),
     };
     serde_yaml_ng::to_string(&settings).map_err(|e| RenderError(e.to_string()))
-}
-
-fn loaded_table(rows: Rows) -> LoadedTable {
-    LoadedTable { table: rows.table, key: rows.key.template().clone(), columns: rows.columns }
 }
 
 pub fn template(text: &str) -> Result<KeyTemplate, RenderError> {

@@ -19,7 +19,7 @@ use crate::{
             CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, SURGE_LABEL, ZONE_ANNOTATION,
             ZONE_LABEL,
         },
-        program_pod::FILE_MODE,
+        program_pod::{FILE_MODE, container_security},
         quantity,
     },
 };
@@ -103,11 +103,7 @@ fn container(desired: &DesiredState<'_>) -> Value {
         "livenessProbe": probe("/healthz", ports.http, 5, 6),
         "readinessProbe": probe("/readyz", ports.http, 1, 3),
         "resources": resources(desired),
-        "securityContext": {
-            "allowPrivilegeEscalation": false,
-            "readOnlyRootFilesystem": true,
-            "capabilities": { "drop": ["ALL"] },
-        },
+        "securityContext": container_security(),
         "volumeMounts": mounts(desired),
     })
 }

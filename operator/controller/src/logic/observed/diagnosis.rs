@@ -55,7 +55,6 @@ pub struct Warning {
 }
 
 impl Subject {
-    /// The `StatefulSet` of a cluster.
     pub fn stateful_set(cluster: &str) -> Self {
         Self { kind: "StatefulSet", name: Child::StatefulSet.name(cluster) }
     }

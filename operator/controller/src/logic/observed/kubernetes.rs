@@ -143,7 +143,6 @@ impl KubernetesState {
         metadata.annotations.as_ref()?.get(name).map(String::as_str)
     }
 
-    /// Name of the pod with this ordinal.
     pub fn pod_name(&self, ordinal: u32) -> String {
         self.pods.get(&ordinal).map_or_else(|| self.id().pod(ordinal), |pod| pod.name.clone())
     }

@@ -84,7 +84,6 @@ impl NodeReplies {
         self.replies.iter().filter_map(|(ordinal, reply)| Some((*ordinal, reply.as_ref().ok()?)))
     }
 
-    /// Whether no node replied.
     pub fn none_replied(&self) -> bool {
         self.successful().next().is_none()
     }

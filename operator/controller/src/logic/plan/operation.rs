@@ -155,10 +155,6 @@ impl Operation {
         }
     }
 
-    pub(super) fn evicts_drained_pod(&self) -> bool {
-        matches!(self, Self::Restart { stage: RestartStage::EvictDrained(..), .. })
-    }
-
     /// Returns the ready pod that is being handed over and replaced. The next restart waits for its replacement.
     pub(super) fn restarting_pod(&self) -> Option<u32> {
         let Self::Restart { ordinal, stage } = self else { return None };

@@ -3,7 +3,8 @@
 //! Example: a quota or the Kubernetes nodes have room for two pods, the `StatefulSet` asks for three, and pod 1 is
 //! evicted. Pods 1 and 2 then compete for one place. So the `StatefulSet` asks for two until pod 1 has been replaced.
 
-use super::{operation::Operation, pod_problems::is_stuck_terminating, refused_pods::QUOTA_EXCEEDED};
+use super::operation::{Operation, RestartStage};
+use super::{pod_problems::is_stuck_terminating, refused_pods::QUOTA_EXCEEDED};
 use crate::logic::observed::{Observed, PodState, diagnosis::Subject};
 
 /// Returns the size that the `StatefulSet` must not exceed now. `None` unless room is scarce, and Kubernetes is about
@@ -26,7 +27,8 @@ pub fn size_limit(observed: &Observed) -> Option<u32> {
 /// Returns the number of pods to which the `StatefulSet` is lowered now. An eviction by `operation` counts already,
 /// because a drained pod may be gone before the next reconcile.
 pub fn lowers_replicas_to(observed: &Observed, operation: &Operation) -> Option<u32> {
-    let limit = if operation.evicts_drained_pod() { size_without_pending_pods(observed) } else { size_limit(observed) };
+    let evicts_drained_pod = matches!(operation, Operation::Restart { stage: RestartStage::EvictDrained(..), .. });
+    let limit = if evicts_drained_pod { size_without_pending_pods(observed) } else { size_limit(observed) };
     limit.filter(|limit| *limit < observed.kubernetes.current_replicas())
 }
 

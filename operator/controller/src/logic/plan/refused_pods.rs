@@ -15,7 +15,6 @@ const KNOWN: [(&str, &str); 9] = [
     ("serviceaccount", "wait for the operator to recreate the ServiceAccount"),
 ];
 
-/// Returns the remedy for a message.
 pub fn remedy(message: &str) -> &'static str {
     let known = KNOWN.iter().find(|(part, _)| message.contains(part));
     known.map_or("change the quota or policy that rejects the pod", |(_, remedy)| remedy)

@@ -152,7 +152,6 @@ fn evict(pod: &PodState) -> KubernetesWrite {
     KubernetesWrite::EvictPod { pod: pod.name.clone(), uid: pod.uid.clone(), resource_version }
 }
 
-/// The restart of one pod.
 struct Restart<'a> {
     observed: &'a Observed,
     ordinal: u32,

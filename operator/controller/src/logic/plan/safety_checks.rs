@@ -192,10 +192,8 @@ fn members_are_active(
         }
     }
     let is_removed = |name: &str| id.ordinal_of_member(name).is_none_or(|ordinal| ordinal >= replicas);
-    match reply.members.iter().find(|member| is_removed(&member.name)) {
-        Some(member) => Err(format!("{} is still in the topology", member.name)),
-        None => Ok(()),
-    }
+    let removed = reply.members.iter().find(|member| is_removed(&member.name));
+    removed.map_or(Ok(()), |member| Err(format!("{} is still in the topology", member.name)))
 }
 
 /// Checks that every other needed member confirms that `leaver` has handed over all that `intent` requires.

@@ -77,7 +77,6 @@ pub fn members_without_pod(observed: &Observed, replicas: u32) -> BTreeSet<u32> 
     removed.filter(has_no_pod).collect()
 }
 
-/// The removal of one pod.
 struct Removal<'a> {
     observed: &'a Observed,
     ordinal: u32,

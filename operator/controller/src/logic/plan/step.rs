@@ -186,12 +186,7 @@ pub enum KubernetesWrite {
     /// Make a roll replace a pod whose node started before its zone was written (rule O13, zones).
     OutdateForZone { pod: String, uid: String },
     /// Change an annotation of a pod, so that the kubelet updates its mounted files immediately.
-    RefreshFiles {
-        pod: String,
-        uid: String,
-        /// Value of the annotation.
-        value: String,
-    },
+    RefreshFiles { pod: String, uid: String, value: String },
     /// Make the disruption budget protect a pod again: its eviction was cancelled.
     RemoveHandedOverLabel { pod: String, uid: String },
 }

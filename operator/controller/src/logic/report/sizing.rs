@@ -1,7 +1,6 @@
 //! Computes `status.sizing` and `status.unmatchedRules` from the nodes' statistics.
 
-use mizuya_settings::KeyRule;
-use mizuya_settings::memory::PINNED_PERCENT;
+use mizuya_settings::{KeyRule, memory::PINNED_PERCENT};
 use mizuya_wire::{
     admin::{MemberState, MemberSummary, StatusReply, Totals},
     sizing::verdict::Occupancy,
