@@ -19,6 +19,8 @@ use crate::{compression::Compressed, entries::MIN_SHARED_VALUE};
 const MIN_SHARED_BYTES: usize = 16 << 10;
 /// From this backlog on, in bytes, no value that the store can share is copied.
 const MUCH: usize = 64 << 10;
+/// A longer buffer becomes a segment. Growing it would copy it, and leave free blocks of every smaller size behind.
+const FULL: usize = MUCH - 2 * MIN_SHARED_VALUE;
 /// A larger buffer is freed when it is empty, so that an idle connection takes little memory.
 const KEPT_BYTES: usize = 128;
 /// The capacity of a new buffer: as much as was written last, within these limits.
@@ -68,7 +70,10 @@ impl OutputBuffer {
     }
 
     fn tail(&mut self) -> &mut BytesMut {
-        if self.tail.capacity() == 0 {
+        if self.tail.len() > FULL {
+            self.seal_tail();
+            self.tail = BytesMut::with_capacity(MUCH);
+        } else if self.tail.capacity() == 0 {
             self.tail = BytesMut::with_capacity((self.last as usize).clamp(*CAPACITY.start(), *CAPACITY.end()));
         }
         &mut self.tail
@@ -159,12 +164,17 @@ impl OutputBuffer {
         bytes >= if shares_all { MIN_SHARED_VALUE } else { MIN_SHARED_BYTES }
     }
 
-    fn push(&mut self, bytes: usize, segment: Segment) {
-        self.queued += self.tail.len() + bytes;
+    fn seal_tail(&mut self) {
+        self.queued += self.tail.len();
         self.sealed = self.sealed.saturating_add(self.tail.len() as u32);
         if !self.tail.is_empty() {
             self.queue.push_back(Segment::Encoded(self.tail.split().freeze()));
         }
+    }
+
+    fn push(&mut self, bytes: usize, segment: Segment) {
+        self.seal_tail();
+        self.queued += bytes;
         self.queue.push_back(segment);
         self.encode_front();
     }
@@ -322,6 +332,16 @@ mod tests {
     }
 
     #[test]
+    fn many_short_values_take_no_large_block() {
+        let mut output = OutputBuffer::for_peer(0);
+        (0..1000).for_each(|_| output.put_string(&[1; MIN_SHARED_VALUE - 1]));
+        assert_eq!(output.copied_bytes(), output.remaining());
+        while output.has_remaining() {
+            assert!(output.take_chunk(usize::MAX).len() <= MUCH);
+        }
+    }
+
+    #[test]
     fn long_values_are_not_copied() {
         let value = Bytes::from(vec![1; MIN_SHARED_BYTES]);
         let mut output = OutputBuffer::default();
@@ -336,7 +356,7 @@ mod tests {
         for _ in 0..MUCH {
             output.put_value(&Bytes::from_static(b"ab"));
         }
-        assert!(output.is_one_chunk());
+        assert_eq!((output.copied_bytes(), output.queue.len()), (2 * MUCH, 2));
     }
 
     #[test]
