@@ -85,8 +85,8 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| repeated_mget(target).boxed_local(),
     },
     Attack {
-        name: "150 clients read an MGET of 1,024 values of 4 KB late",
-        outcome: "each client gets its reply when it reads, or is shed",
+        name: "180 clients read 1,024 values of 4 KB late",
+        outcome: "each client gets its replies when it reads, or is shed",
         run: |target| copied_values(target).boxed_local(),
     },
     Attack {
@@ -457,21 +457,23 @@ async fn repeated_mget(target: &Target) -> Result<()> {
     delete(target, &keys).await
 }
 
-/// A reply copies such values instead of sharing them. Together, the replies don't fit even into small, empty pods.
+/// A reply copies such values instead of sharing them. Together, the replies don't fit even into empty pods.
 async fn copied_values(target: &Target) -> Result<()> {
     const SIZE: usize = 4000;
     for name in ["{copied}", "copied"] {
         let keys = store(target, name, 1024, SIZE).await?;
         let args: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(keys.iter().map(String::as_bytes)).collect();
-        let mget = command(&args);
-        let reply = format!("*1024\r\n{}", bulk(SIZE).repeat(keys.len()));
-        let clients = RawClient::open_many(&target.addresses, 150).await?;
-        let attacks = clients.into_iter().map(async |mut client| {
-            client.send(&mget).await?;
-            sleep(HOLD_TIME / 2).await;
-            client.receive(&reply).await
-        });
-        require_served_unless_shed(join_all(attacks).await)?;
+        let gets = keys.iter().flat_map(|key| command(&[b"GET", key.as_bytes()])).collect();
+        let values = bulk(SIZE).repeat(keys.len());
+        for (request, reply) in [(command(&args), format!("*1024\r\n{values}")), (gets, values)] {
+            let clients = RawClient::open_many(&target.addresses, 180).await?;
+            let attacks = clients.into_iter().map(async |mut client| {
+                client.send(&request).await?;
+                sleep(HOLD_TIME / 2).await;
+                client.receive(&reply).await
+            });
+            require_served_unless_shed(join_all(attacks).await)?;
+        }
         delete(target, &keys).await?;
     }
     Ok(())

@@ -35,8 +35,8 @@ const FLUSHED_NAME: &str = "flushed";
 const MIB: usize = 1 << 20;
 /// How long the attacking clients keep their connections and buffers.
 const HOLD_TIME: Duration = Duration::from_secs(5);
-/// An attack that takes longer has a command that never ends.
-const ATTACK_TIMEOUT: Duration = Duration::from_mins(3);
+/// An attack that takes longer has a command that never ends. The longest, with 2 GiB on a slow machine, takes three.
+const ATTACK_TIMEOUT: Duration = Duration::from_mins(10);
 /// The lowest priority.
 const ATTACK_NICENESS: i32 = 19;
 /// Writes of the load after each attack, so that a pod that dies late is noticed.

@@ -32,6 +32,11 @@ const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
 /// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
 /// hold requests from the clients of all others.
 const MAX_SENT_WHEN_FULL: usize = 4 << 10;
+/// Limit on the unanswered requests of all clients, in bytes. More would only lengthen queues, in which commands fail.
+const MAX_SENT: usize = 16 << 20;
+/// The number of requests in flight that fills their account, and the charge for each, by which 64 make a [`STEP`].
+const MAX_REQUESTS: usize = 16_384;
+pub(crate) const REQUEST_CHARGE: usize = STEP / 64;
 /// While the account is not full, one client may use 1/8 of it.
 const SENT_SHARE: usize = 8;
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
@@ -102,6 +107,10 @@ pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
+    /// The total of `replies` from which commands with long replies wait.
+    max_replies: AtomicUsize,
+    /// Counts the requests whose replies are not in the output yet, because each costs time in every tick.
+    pub(crate) in_flight: Account,
     /// Bytes received and not yet answered.
     received: Pool,
     /// Counts the connections that wait for `received`.
@@ -115,6 +124,8 @@ impl ClientMemory {
         let memory = Self {
             replies: Account::new(MAX_UNREAD_WHEN_FULL),
             requests: Account::new(MAX_SENT_WHEN_FULL),
+            max_replies: AtomicUsize::new(usize::MAX),
+            in_flight: Account::new(0),
             received: Pool::default(),
             waiting: Pool::default(),
             watched: Pool::default(),
@@ -127,7 +138,18 @@ impl ClientMemory {
     pub fn resize(&self, max_bytes: u64) {
         let limit = CLIENTS.of(max_bytes);
         self.replies.resize(limit, MAX_UNREAD);
-        self.requests.resize(limit, MAX_UNREAD.min(limit / SENT_SHARE));
+        self.requests.resize(limit.min(MAX_SENT), limit.min(MAX_SENT) / SENT_SHARE);
+        self.in_flight.resize(MAX_REQUESTS * REQUEST_CHARGE, 0);
+    }
+
+    /// Lets unread replies grow by `bytes`, or until their account is full (rule M1, long replies).
+    pub fn allow_replies(&self, bytes: usize) {
+        self.max_replies.store(self.limit().max(self.replies.bytes.load(Ordering::Relaxed) + bytes), Ordering::Relaxed);
+    }
+
+    /// Whether unread replies have used up what [`Self::allow_replies`] allows.
+    pub fn has_too_many_replies(&self) -> bool {
+        self.replies.bytes.load(Ordering::Relaxed) >= self.max_replies.load(Ordering::Relaxed)
     }
 
     /// Returns the limit that each of the accounts has.
@@ -270,6 +292,13 @@ mod tests {
         assert_eq!(memory.sent(), LIMIT);
         memory.requests.charge(&mut requests, 0);
         assert_eq!(memory.requests.limit(), LIMIT / SENT_SHARE);
+    }
+
+    #[test]
+    fn a_large_node_has_no_more_requests_in_flight_than_a_small_one() {
+        let memory = ClientMemory::new(16 << 30);
+        memory.requests.charge(&mut 0, MAX_SENT);
+        assert!(memory.requests.is_full());
     }
 
     #[test]

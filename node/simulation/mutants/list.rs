@@ -40,10 +40,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "long_read_starts_without_room",
         "scenarios::gathers::a_long_read_waits_while_unread_replies_fill_their_account_and_the_process_has_no_room",
     ),
-    mutant(
-        "replies_are_buffered_without_room",
-        "scenarios::gathers::a_process_without_room_drops_the_replies_that_it_has_copied_for_other_members",
-    ),
+    mutant("requests_in_flight_are_unlimited", "scenarios::sessions::many_deep_pipelines_take_turns"),
+    mutant("peers_starve_clients", "scenarios::sessions::a_full_log_delays_no_write_behind_later_ones_of_a_peer"),
     mutant(
         "task_that_has_written_says_not_executed",
         "scenarios::not_executed::a_script_without_isolation_is_not_executed_only_if_it_has_not_written",

@@ -61,7 +61,9 @@ fn without_room() -> (Cluster, String) {
     let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
     let (mut cluster, [own, ..]) = with_keys(Cluster::seeded(spec, 4));
     cluster.ask(0, &format!("SETRANGE {own} 4000 x"));
-    cluster.nodes.node(0).unwrap().memory().set_process_room(0);
+    let process = cluster.nodes.process(0).unwrap();
+    process.port.memory().allow_replies(0);
+    process.node.memory().allow_replies(0);
     (cluster, format!("MGET {}", [own.as_str(); 1000].join(" ")))
 }
 
@@ -77,27 +79,24 @@ fn send_and_stall(cluster: &mut Cluster, host: usize, command: &str) -> u64 {
 #[test]
 fn a_long_read_waits_while_unread_replies_fill_their_account_and_the_process_has_no_room() {
     let (mut cluster, mget) = without_room();
-    let sockets = [&mget, &mget, &mget, "MGET a b c"].map(|command| send_and_stall(&mut cluster, 0, command));
-    assert_eq!(sockets.map(|socket| cluster.read_bytes(socket).is_empty()), [false, false, true, false]);
+    let commands = [&mget, &mget, &mget, "MGET a b c", "HRANDFIELD h -1000", "EVAL return(1) 0"];
+    let sockets = commands.map(|command| send_and_stall(&mut cluster, 0, command));
+    assert_eq!(sockets.map(|socket| cluster.read_bytes(socket).is_empty()), [false, false, true, false, true, true]);
     cluster.close_socket(sockets[0]);
     cluster.run_for(300);
     assert!(cluster.read_bytes(sockets[2]).starts_with(b"*1000\r\n$4001\r\n"));
 }
 
-/// Rule M1, long replies. The simulation has no periodic check of the memory.
+/// Rule M1, long replies. The server makes the stream wait.
 #[test]
-fn a_process_without_room_drops_the_replies_that_it_has_copied_for_other_members() {
+fn a_reply_for_another_member_counts_against_the_allowance_until_it_is_fetched_or_dropped() {
     let (mut cluster, mget) = without_room();
+    let has_too_many = |cluster: &Cluster| cluster.nodes.node(0).unwrap().memory().has_too_many_replies();
     let stalled = send_and_stall(&mut cluster, 1, &mget);
-    let socket = cluster.open_socket(1, usize::MAX);
-    cluster.send_commands(socket, &mget);
-    assert!(matches!(&cluster.replies(socket, 1)[..], [Reply::Array(values)] if values.len() == 1000));
-    // The client gets what its own node had fetched.
-    for _ in 0..10 {
-        cluster.read_bytes(stalled);
-        cluster.run_for(50);
-    }
-    assert!(cluster.sockets.get(stalled).kernel.is_closed_by_node);
+    assert!(has_too_many(&cluster));
+    cluster.close_socket(stalled);
+    cluster.run_for(300);
+    assert!(!has_too_many(&cluster));
 }
 
 #[test]

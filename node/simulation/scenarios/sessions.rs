@@ -208,6 +208,45 @@ fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once
     assert_eq!(reply, Reply::Array(vec![Reply::OK, Reply::Integer(1), Reply::Integer(1), values]));
 }
 
+/// Otherwise they fill the tables and streams that other clients need too.
+#[test]
+fn many_deep_pipelines_take_turns() {
+    let (mut cluster, [_, key, _]) = with_keys(Cluster::seeded(ClusterSpec::THREE_NODES, 6));
+    cluster.world.network.extra_delay[1][0] += 30;
+    for _ in 0..32 {
+        let socket = cluster.open_socket(0, usize::MAX);
+        cluster.send_bytes(socket, format!("INCR {key}\n").repeat(MAX_IN_FLIGHT).as_bytes());
+    }
+    cluster.run_for(20);
+    let in_flight = cluster.nodes.node(0).unwrap().reports().backlog().requests;
+    assert!((16 * MAX_IN_FLIGHT..18 * MAX_IN_FLIGHT).contains(&in_flight), "{in_flight}");
+    cluster.run_for(2000);
+    assert_eq!(cluster.ask(0, &format!("DECRBY {key} {}", 32 * MAX_IN_FLIGHT)), Reply::Integer(0));
+}
+
+/// Rule F2, order of commands.
+#[test]
+fn a_full_log_delays_no_write_behind_later_ones_of_a_peer() {
+    let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [key, ..]) = with_keys(Cluster::seeded(spec, 6));
+    cluster.world.network.extra_delay[0][1] += 80;
+    cluster.world.network.extra_delay[0][2] += 80;
+    let writes = [
+        (0, format!("SETRANGE {{{key}}} 3000000 x")),
+        (0, format!("RPUSH {key} own")),
+        (1, format!("RPUSH {key} peer")),
+    ];
+    for (host, write) in writes {
+        let socket = cluster.open_socket(host, usize::MAX);
+        cluster.send_bytes(socket, format!("{write}\n").as_bytes());
+        cluster.run_for(20);
+    }
+    let backlog = cluster.nodes.node(0).unwrap().reports().backlog();
+    assert_eq!((backlog.requests, backlog.changes), (3, 1));
+    cluster.run_for(1000);
+    assert_eq!(cluster.ask(0, &format!("LINDEX {key} 0")), Reply::text("own"));
+}
+
 /// Rule M1, long replies. The list waits behind a long value while one of its parts is lost.
 #[test]
 fn no_member_keeps_its_part_of_a_list_that_has_failed() {

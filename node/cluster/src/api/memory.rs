@@ -2,13 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use mizuya_settings::memory::CLIENTS;
 use mizuya_store::{
     entries::{DefragCursor, PageUsage},
     partition::Partition,
 };
 
-use crate::{Node, budget::headroom::Shedding, call::Shared, effects::Effects};
+use crate::{Node, budget::headroom::Shedding, effects::Effects};
 
 /// A view of a [`Node`], returned by [`Node::memory`].
 #[derive(Clone, Copy)]
@@ -37,21 +36,21 @@ impl MemoryApi<'_> {
         self.node.shared.partitions.set_budget(bytes);
     }
 
-    /// Sets the bytes by which the process may grow until it is near its limit (rules M1 and M4).
+    /// Sets the bytes by which the process may grow until it is near its limit (rule M4, growth).
     pub fn set_process_room(self, bytes: u64) {
-        let Shared { partitions, task_resources, outboxes, .. } = &self.node.shared;
-        partitions.process_room.store(bytes as i64, Ordering::Relaxed);
-        task_resources.set_short_of_memory(bytes == 0);
-        // Until the next call, this node's own clients may fill their account and exceed it.
-        let share = CLIENTS.of(self.max_bytes());
-        let most = (outboxes.copied.reserved() + bytes as usize).saturating_sub(2 * share);
-        outboxes.max_copied.store(most.max(share / 2), Ordering::Relaxed);
+        self.node.shared.partitions.process_room.store(bytes as i64, Ordering::Relaxed);
+        self.node.shared.task_resources.set_short_of_memory(bytes == 0);
     }
 
-    /// Deducts `bytes` from the room of the process. Returns false, and deducts nothing, if they don't fit.
-    pub fn take_process_room(self, bytes: usize) -> bool {
-        let rest = |room: i64| Some(room - bytes as i64).filter(|rest| *rest > 0);
-        self.node.shared.partitions.process_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
+    /// Lets the replies for other members copy this many bytes more than they hold now (rule M1, long replies).
+    pub fn allow_replies(self, bytes: usize) {
+        let outboxes = &self.node.shared.outboxes;
+        outboxes.max_copied.store(outboxes.copied.reserved() + bytes, Ordering::Relaxed);
+    }
+
+    /// Whether the messages of other members must wait for the next [`Self::allow_replies`].
+    pub fn has_too_many_replies(self) -> bool {
+        self.node.shared.outboxes.has_copied_too_much()
     }
 
     /// Returns the current `max_memory`, in bytes.

@@ -30,7 +30,7 @@ use smallvec::SmallVec;
 use self::{outbox::Outbox, pacing::Floor, relays::Relays};
 use crate::{
     budget::headroom::Shedding,
-    effects::Effects,
+    effects::{Effects, MAX_WORK_AT_ONCE},
     membership::member::MemberName,
     protocol::{
         forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
@@ -239,17 +239,16 @@ impl Outboxes {
             let outcome = Forwarded::Reply { bytes: reply.into_bytes(), near_cache_ms };
             return self.send(&name, Message::Forwarded { id, outcome }, effects);
         }
-        // A burst of reads fills the memory before its periodic check has a turn.
-        let most = self.max_copied.load(Ordering::Relaxed);
-        if self.copied.reserved() > most && !mutant!("replies_are_buffered_without_room") {
-            self.drop_buffered_replies(Shedding::Any, most as u64 / 2, effects);
-        }
         let copied = self.copied.count(reply.copied_bytes());
-        // Without a yield, the messages that announce the replies would pile up too.
-        effects.work += copied.amount();
+        // Above the limit the time slice ends, so that the stream can wait.
+        effects.work += copied.amount() + if self.has_copied_too_much() { MAX_WORK_AT_ONCE } else { 0 };
         if self.outbox(&name).buffer_reply(id, reply, copied) {
             effects.wake_peer(&name);
         }
+    }
+
+    pub(crate) fn has_copied_too_much(&self) -> bool {
+        self.copied.reserved() > self.max_copied.load(Ordering::Relaxed)
     }
 
     /// Handles a peer's request for the next `bytes` of a buffered reply.

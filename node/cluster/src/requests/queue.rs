@@ -2,8 +2,8 @@
 //! order of commands; rule T2, commits).
 //!
 //! A request for a partition with a non-empty queue joins that queue, so a connection's requests for one partition are
-//! never reordered. Requests that another member has forwarded go first: one of them may be the request that the queue
-//! waits for, returning from a former primary.
+//! never reordered. Requests that another member has forwarded have their own lane: one of them may be the request that
+//! the queue waits for, returning from a former primary.
 //!
 //! Requests that wait for a locked key have their own lane. They block only their connection, and new locks on their
 //! keys (rule X6, waiters).
@@ -131,6 +131,14 @@ impl Lanes {
     /// Whether no request in the two ordinary lanes would be served before this one.
     pub(super) fn is_next(&self, request: &Envelope) -> bool {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(request))
+    }
+
+    /// Returns the [`Envelope::order`] below which clients' requests go before those of peers. A request that a peer
+    /// has passed on may be the earlier one of such a client.
+    pub(super) fn turn_of_peers(&self) -> u64 {
+        let is_direct = |request: &Envelope| matches!(request.origin, Origin::Peer { hops: 1, .. });
+        let may_wait = self.from_peers.iter().all(is_direct) && !mutant!("peers_starve_clients");
+        self.from_peers.front().filter(|_| may_wait).map_or(0, |first| first.order)
     }
 
     /// Whether the request is a call that may bypass the queued requests (rule X5, lock holders). A call must not

@@ -212,10 +212,13 @@ impl Requests {
         let overdue = self.queues.change(partition, |lanes| {
             // Serve before checking deadlines: a request may be late only because this process was paused.
             self.serve_waiters(lanes, cx);
+            // Peers that keep the queue busy must not starve this member's own clients.
+            let turn = lanes.turn_of_peers();
             let Lanes { from_peers, from_clients, for_locks } = lanes;
-            for lane in [from_peers, from_clients] {
+            for (is_peer, before) in [(false, turn), (true, u64::MAX), (false, u64::MAX)] {
+                let lane = if is_peer { &mut *from_peers } else { &mut *from_clients };
                 while cx.effects.work <= MAX_WORK_PER_CALL
-                    && let Some(first) = lane.pop_front()
+                    && let Some(first) = lane.pop_front_if(|request| request.order < before)
                 {
                     match self.serve(first, for_locks, cx) {
                         Ok(()) => {}

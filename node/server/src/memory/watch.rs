@@ -115,6 +115,8 @@ impl Watch {
         self.throttle_clients(resident, now);
         self.adjust_budget(resident, now);
         let shedding = self.headroom.shedding(resident, self.engine.node().memory().bytes());
+        // Clients that don't read must not keep the others waiting.
+        let shedding = shedding.or(self.clients.has_too_many_replies().then_some(Shedding::Stalled));
         if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \
@@ -152,6 +154,8 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         self.engine.node().memory().set_process_room(self.headroom.room(resident));
         self.throttle.allow(self.headroom.read_allowance(resident));
+        self.clients.allow_replies(self.headroom.room(resident) as usize / 2);
+        self.engine.node().memory().allow_replies(self.headroom.peer_reply_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use futures::{SinkExt, StreamExt};
@@ -25,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::yield_now,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -168,6 +169,9 @@ async fn apply_messages(
             if effects.exceeds_time_slice() {
                 engine.apply(std::mem::take(&mut effects));
                 yield_now().await;
+                while engine.node().memory().has_too_many_replies() {
+                    sleep(Duration::from_millis(1)).await;
+                }
                 clock = engine.clock();
             }
         }

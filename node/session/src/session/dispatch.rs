@@ -11,12 +11,12 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
-        command_table::{Command, CommandId},
+        Access, Args, ResponsePolicy, Route, Split,
+        command_table::{Command, CommandId, Cost},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
-    entries::{LookupHint, MIN_SHARED_VALUE},
+    entries::LookupHint,
     mutant,
     partition::Partition,
     resp::{ProtocolError, Reply},
@@ -176,16 +176,12 @@ impl Session {
         Dispatch::Accepted
     }
 
-    /// Whether a read of so many values has to wait. A connection may start a command however many replies are unread,
-    /// and all ready connections do so before the periodic check of the memory has its turn.
+    /// Whether a command with so many arguments has to wait, because its reply may copy megabytes (rule M1, long
+    /// replies). All ready connections would start one before the periodic check of the memory has its turn.
     #[inline]
-    pub(super) fn awaits_memory(&self, command: &Command, values: usize) -> bool {
-        // Building a reply takes several times its size for a moment.
-        let bytes = || 3 * values.min(MAX_KEYS_AT_ONCE) * MIN_SHARED_VALUE;
-        values > FEW_VALUES
-            && command.access == Access::Read
-            && self.port.memory.replies.is_full()
-            && !self.port.backend.node().memory().take_process_room(bytes())
+    pub(super) fn awaits_memory(&self, command: &Command, args: usize) -> bool {
+        (args > FEW_VALUES && command.access == Access::Read || command.cost == Cost::Large)
+            && self.port.memory.has_too_many_replies()
             && !mutant!("long_read_starts_without_room")
     }
 

@@ -11,11 +11,17 @@ use mizuya_store::{
 };
 
 use crate::{
-    access::Login, long_reply::WriteProgress, memory::ClientMemory, port::Port, pushes::Push, reply_queue::ReplyQueue,
+    access::Login,
+    long_reply::WriteProgress,
+    memory::{ClientMemory, REQUEST_CHARGE},
+    port::Port,
+    pushes::Push,
+    reply_queue::ReplyQueue,
 };
 
 /// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
 pub const MAX_IN_FLIGHT: usize = 1024;
+const MAX_IN_FLIGHT_WHEN_FULL: usize = 16;
 
 /// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
 /// long.
@@ -59,6 +65,7 @@ pub(crate) struct Outbox {
     /// Bytes of this connection that are charged to the accounts of all connections.
     charged_replies: u32,
     charged_requests: u32,
+    charged_in_flight: u32,
 }
 
 impl Outbox {
@@ -173,7 +180,8 @@ impl Outbox {
     #[inline]
     pub(super) fn is_within_limits(&self, memory: &ClientMemory, login: &Login) -> bool {
         let unread = self.queue.unread_bytes();
-        self.queue.in_flight() < MAX_IN_FLIGHT
+        let in_flight = self.queue.in_flight();
+        (in_flight < MAX_IN_FLIGHT_WHEN_FULL || in_flight < MAX_IN_FLIGHT && !memory.in_flight.is_full())
             && unread + self.queue.remote_bytes() < memory.replies.limit()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || login.is_authenticated())
             && self.queue.request_bytes() < memory.requests.limit()
@@ -185,11 +193,14 @@ impl Outbox {
     pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
         memory.replies.charge(&mut self.charged_replies, self.queue.unread_bytes() + self.queue.partial_bytes);
         memory.requests.charge(&mut self.charged_requests, self.queue.request_bytes());
+        let in_flight = mutant!("requests_in_flight_are_unlimited", self.queue.in_flight(), 0);
+        memory.in_flight.charge(&mut self.charged_in_flight, in_flight * REQUEST_CHARGE);
     }
 
     /// Releases the memory charges of a closing connection.
     pub(super) fn release_memory(&mut self, memory: &ClientMemory) {
         memory.replies.charge(&mut self.charged_replies, 0);
         memory.requests.charge(&mut self.charged_requests, 0);
+        memory.in_flight.charge(&mut self.charged_in_flight, 0);
     }
 }
