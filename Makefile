@@ -197,7 +197,7 @@ loads: install ## Test that spec.postgres.loads respects maxAge and its connecti
 chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, and compresses if it is odd; ONLY=part of a fault's name.
 	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
 
-attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
+attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY="part of a name|another".
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
 monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name; PICTURES=1 takes the screenshots, of a release build.

@@ -106,7 +106,7 @@ enum Fullness {
 /// Which attacks to run.
 #[derive(Clone, Copy, Debug)]
 pub enum Selection<'a> {
-    /// The attacks whose name contains this text.
+    /// The attacks whose name contains this text, or one of several that `|` separates.
     Named(&'a str),
     /// One attack, chosen by this number, on an empty cache only.
     One(usize),
@@ -115,7 +115,9 @@ pub enum Selection<'a> {
 /// Runs attacks against pods with this memory limit, such as `256Mi`.
 pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
     let attacks: Vec<&Attack> = match selection {
-        Selection::Named(only) => kinds::ALL.iter().filter(|attack| attack.name.contains(only)).collect(),
+        Selection::Named(only) => {
+            kinds::ALL.iter().filter(|attack| only.split('|').any(|part| attack.name.contains(part))).collect()
+        }
         Selection::One(number) => {
             let index = number % kinds::ALL.len();
             let attack = &kinds::ALL[index];

@@ -180,7 +180,9 @@ impl Headroom {
     /// Returns how many bytes the replies for other members may grow before the next measurement. A stream can't wait
     /// for their clients, whose fetches it carries too. So the allowance lasts until such replies are dropped.
     pub fn peer_reply_allowance(&self, resident: u64) -> usize {
-        (self.ceiling().at(DROP_ABOVE).saturating_sub(resident) / 2) as usize
+        // Other clients' commands wait in the same stream, behind thousands of reads.
+        const LEAST: u64 = 1 << 20;
+        (self.ceiling().at(DROP_ABOVE).saturating_sub(resident) / 2).max(LEAST) as usize
     }
 
     /// Returns the clients that must be shed to avoid an OOM kill. The fewer entries there are, the less eviction can
@@ -283,6 +285,12 @@ mod tests {
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
         let small = Headroom::new(256 << 20, 160 << 20);
         assert_eq!([38, 39].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
+    }
+
+    #[test]
+    fn the_streams_of_other_members_keep_moving_at_the_limit() {
+        let headroom = Headroom::new(2000 << 20, 1700 << 20);
+        assert_eq!([1860, 1960, 2000].map(|mib| headroom.peer_reply_allowance(mib << 20) >> 20), [50, 1, 1]);
     }
 
     #[test]
