@@ -12,7 +12,7 @@ struct Arguments {
     /// Memory limit of the pods.
     #[arg(long, default_value = "256Mi")]
     memory: String,
-    /// Only attacks whose name contains this.
+    /// Only attacks whose name contains this, or one of several texts that `|` separates.
     #[arg(long)]
     only: Option<String>,
     /// Run only the attack with this index (modulo the number of attacks), on an empty cache.
