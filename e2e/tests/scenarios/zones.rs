@@ -111,9 +111,15 @@ fn zones_keep_new_connections_for_as_long_as_the_service_has_a_traffic_distribut
             Wait::new("the endpoints' hints to follow the Service", READY_LIMIT).by_polling(has_hints).await?;
             if scenario.kubernetes.has_routes {
                 let expected = if value.is_some() { 1 } else { 3 };
-                let is_routed = async || Ok((nodes_behind_service(&cache).await? == expected).then_some(()));
+                let mut reached = 0;
+                let is_routed = async || {
+                    reached = nodes_behind_service(&cache).await?;
+                    Ok((reached == expected).then_some(()))
+                };
                 let what = format!("new connections to reach {expected} of the pods");
-                Wait::new(&what, READY_LIMIT).by_polling(is_routed).await?;
+                let routed = Wait::new(&what, READY_LIMIT).by_polling(is_routed).await;
+                let zones = zones_of_pods(&cache).await?;
+                routed.with_context(|| format!("connections reach {reached} of the pods, which are in {zones:?}"))?;
             }
         }
         ensure!(cache.incarnations().await? == incarnations, "a node was restarted");

@@ -5,9 +5,11 @@
 pub(crate) struct Node {
     /// Starts at 1, because subnet 0 belongs to the control plane.
     index: u8,
-    /// Value of the node's `topology.kubernetes.io/zone` label.
+    /// Value of the node's [`ZONE_LABEL`].
     pub(crate) zone: &'static str,
 }
+
+pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 pub(crate) const NODES: [Node; 3] =
     [Node { index: 1, zone: "a" }, Node { index: 2, zone: "b" }, Node { index: 3, zone: "c" }];

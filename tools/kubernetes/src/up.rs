@@ -124,5 +124,7 @@ fn start(state: &StateFolder, archives: &[PathBuf]) -> Result<()> {
         health::wait_for_nodes(state)
     })?;
     step("cluster DNS", || health::wait_for_dns(state))?;
+    // CoreDNS has reached the API server through its Service.
+    kube_proxy::repeat_zone(&Kubectl::new(state))?;
     health::note_complete(state)
 }

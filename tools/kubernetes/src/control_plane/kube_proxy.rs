@@ -2,9 +2,10 @@
 //! the first node's name, so a Service with `internalTrafficPolicy: Local` only reaches that node's pods.
 
 use super::ControlPlane;
-use crate::addresses::{CONTROL_PLANE, NODES, POD_RANGE};
+use crate::addresses::{CONTROL_PLANE, NODES, POD_RANGE, ZONE_LABEL};
 use crate::artifacts::go_modules::KUBERNETES;
 use crate::host::daemon::Daemon;
+use crate::kubectl::Kubectl;
 use anyhow::Result;
 use serde_json::json;
 use std::process::Command;
@@ -34,4 +35,15 @@ pub(crate) fn start(control_plane: &ControlPlane<'_>) -> Result<()> {
     let mut proxy = Command::new(KUBERNETES.programs()?.join(NAME));
     proxy.arg("--config").arg(settings);
     Daemon::new(state, NAME).start(&proxy)
+}
+
+/// Removes the zone label of kube-proxy's node and sets it again. Call this once Services work.
+///
+/// kube-proxy 1.34 watches the label before it registers the handler for it. If the first event arrives in between,
+/// kube-proxy ignores `trafficDistribution` until the label changes.
+pub(crate) fn repeat_zone(kubectl: &Kubectl<'_>) -> Result<()> {
+    for change in [format!("{ZONE_LABEL}-"), format!("{ZONE_LABEL}={}", NODES[0].zone)] {
+        kubectl.output(&["label", "node", &NODES[0].name(), &change])?;
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! A node's kubelet.
 
-use crate::addresses::{CLUSTER_DOMAIN, DNS_SERVICE, Node};
+use crate::addresses::{CLUSTER_DOMAIN, DNS_SERVICE, Node, ZONE_LABEL};
 use crate::artifacts::go_modules::KUBERNETES;
 use crate::control_plane::certificates::{Authority, User};
 use crate::control_plane::kubeconfig;
@@ -66,7 +66,7 @@ impl<'a> Kubelet<'a> {
             .args([
                 format!("--hostname-override={}", node.name()),
                 format!("--node-ip={}", node.address()),
-                format!("--node-labels=topology.kubernetes.io/zone={}", node.zone),
+                format!("--node-labels={ZONE_LABEL}={}", node.zone),
             ]);
         // The socket is missing before the first kubelet starts.
         let _ = std::fs::remove_file(SHARED_SOCKET);
