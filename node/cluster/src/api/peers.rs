@@ -214,19 +214,15 @@ impl PeersApi<'_> {
 
     /// Reports that the failure detector considers a member alive.
     pub fn member_up(self, name: &MemberName, generation: Generation, clock: Clock, effects: &mut Effects) {
-        self.node.control.lock().detected(
-            Sender { name, generation },
-            Verdict::Up,
-            &mut self.node.call(clock, 0, effects),
-        );
+        self.report(Sender { name, generation }, Verdict::Up, clock, effects);
     }
 
     /// Reports that the failure detector has declared a member down.
     pub fn member_down(self, name: &MemberName, generation: Generation, clock: Clock, effects: &mut Effects) {
-        self.node.control.lock().detected(
-            Sender { name, generation },
-            Verdict::Down,
-            &mut self.node.call(clock, 0, effects),
-        );
+        self.report(Sender { name, generation }, Verdict::Down, clock, effects);
+    }
+
+    fn report(self, member: Sender<'_>, verdict: Verdict, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().detected(member, verdict, &mut self.node.call(clock, 0, effects));
     }
 }

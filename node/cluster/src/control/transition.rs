@@ -108,12 +108,5 @@ impl Transition<'_> {
 }
 
 fn word(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Joining => "joining",
-        MemberState::Active => "active",
-        MemberState::Cordoned => "cordoned",
-        MemberState::Leaving(_) => "leaving",
-        MemberState::Away => "away for a restart",
-        MemberState::Down => "down",
-    }
+    if state == MemberState::Away { "away for a restart" } else { state.name() }
 }

@@ -101,6 +101,17 @@ impl MemberState {
     pub fn is_live(self) -> bool {
         matches!(self, Self::Joining | Self::Active | Self::Cordoned | Self::Leaving(_))
     }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Active => "active",
+            Self::Cordoned => "cordoned",
+            Self::Leaving(_) => "leaving",
+            Self::Away => "away",
+            Self::Down => "down",
+        }
+    }
 }
 
 /// One entry in the topology's list of members.

@@ -27,7 +27,7 @@ impl Announcer<'_> {
             self.announce_key(key, Database::of_map(map, &self.events.default_map), writer);
         } else if is_automatic && is_refills(map) {
             // A client must not cache a missing row for longer than the cache does.
-            self.announce_key(key, Database::all().find(|database| database.refills() == map), 0);
+            self.announce_key(key, Database::all().find(|database| database.refills() == *map), 0);
         }
         if cause == Some(Cause::Evicted) {
             self.announce_removal(change, [keyspace_events::EVICTED]);
@@ -62,7 +62,7 @@ impl Announcer<'_> {
         // A client may have cached a row that has no entry, or a missing row (rule I4, invalidations without changes).
         if matches!(command.id, CommandId::Invalidate | CommandId::Del | CommandId::Unlink) {
             let entries = changes.iter().filter_map(Change::entry);
-            let changed: BTreeSet<&[u8]> = entries.filter(|(map, _)| !is_hidden(map)).map(|(_, key)| key).collect();
+            let changed: BTreeSet<&[u8]> = entries.filter(|(map, _)| !is_hidden(map)).map(|(_, key)| &**key).collect();
             let is_row = |key: &[u8]| command.id == CommandId::Invalidate || context.rules.loads().contains(key);
             for key in args[1..].iter().filter(|key| !changed.contains(**key) && is_row(key)) {
                 self.announce_key(key, Some(context.database), 0);

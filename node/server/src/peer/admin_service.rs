@@ -257,15 +257,7 @@ impl Admin for AdminService {
 }
 
 fn wrong_state(member: &str, state: MemberState, rule: &str) -> Status {
-    let state = match state {
-        MemberState::Joining => "joining",
-        MemberState::Active => "active",
-        MemberState::Cordoned => "cordoned",
-        MemberState::Leaving(_) => "leaving",
-        MemberState::Away => "away",
-        MemberState::Down => "down",
-    };
-    Status::failed_precondition(format!("'{member}' is {state}: {rule}"))
+    Status::failed_precondition(format!("'{member}' is {}: {rule}", state.name()))
 }
 
 fn check_settings(live: &LiveSettings) -> Result<(), String> {

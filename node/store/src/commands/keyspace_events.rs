@@ -53,7 +53,7 @@ pub fn of_command(
     let Some((map, key)) = change.entry() else { return events };
     let is_removal = matches!(change, Change::Remove { cause: Cause::Deleted, .. });
     let id = step_of(command, args).unwrap_or(command.id);
-    if store.peek(map, key, now).is_none() {
+    if store.peek(map, &key[..], now).is_none() {
         // The command replaces an expired value before active expiry finds it, so the `expired` event is emitted here.
         events.extend(store.stored_version(map, key).map(|_| EXPIRED));
         if is_removal {

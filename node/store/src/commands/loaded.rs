@@ -103,7 +103,7 @@ pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCal
     let reply = handler(call)?;
     let stores_row = |change: &Change<'_>| {
         !matches!(change, Change::Remove { .. })
-            && change.entry().is_some_and(|(map, key)| map == default_map && loads.contains(key))
+            && change.entry().is_some_and(|(map, key)| *map == default_map && loads.contains(key))
     };
     // `FILL` needs a token, which only loaders get. `INVALIDATE` rewrites a row as expired.
     if !matches!(command.id, CommandId::Fill | CommandId::Invalidate) && call.outcome.changes.iter().any(stores_row) {

@@ -153,10 +153,10 @@ pub(crate) fn overwritten(mut value: Vec<u8>, offset: usize, bytes: &[u8]) -> By
     value.into()
 }
 
-impl<'a> Change<'a> {
-    /// As [`Change::entry`], to give the key a lookup hint.
+impl<M, K, V> ChangeOf<M, K, V> {
+    /// Returns the map and key of the changed entry, or `None` for `Clear`.
     #[inline]
-    pub fn entry_mut(&mut self) -> Option<(&'a [u8], &mut Key<'a>)> {
+    pub fn entry(&self) -> Option<(&M, &K)> {
         match self {
             Self::Put { map, key, .. }
             | Self::Edit { map, key, .. }
@@ -165,10 +165,12 @@ impl<'a> Change<'a> {
             Self::Clear { .. } => None,
         }
     }
+}
 
-    /// Returns the map and key of the changed entry, or `None` for `Clear`.
+impl<'a> Change<'a> {
+    /// As [`ChangeOf::entry`], to give the key a lookup hint.
     #[inline]
-    pub fn entry(&self) -> Option<(&[u8], &[u8])> {
+    pub fn entry_mut(&mut self) -> Option<(&'a [u8], &mut Key<'a>)> {
         match self {
             Self::Put { map, key, .. }
             | Self::Edit { map, key, .. }
@@ -234,17 +236,6 @@ impl Op {
             Self::Patch { map, key, patch, .. } => map.len() + key.len() + patch.bytes.len(),
             Self::Remove { map, key, .. } => map.len() + key.len(),
             Self::Clear { map } => map.as_ref().map_or(0, Bytes::len),
-        }
-    }
-
-    /// Returns the map and key of the changed entry, or `None` for `Clear`.
-    pub fn entry(&self) -> Option<(&Bytes, &Bytes)> {
-        match self {
-            Self::Put { map, key, .. }
-            | Self::Edit { map, key, .. }
-            | Self::Patch { map, key, .. }
-            | Self::Remove { map, key, .. } => Some((map, key)),
-            Self::Clear { .. } => None,
         }
     }
 

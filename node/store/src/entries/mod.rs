@@ -246,7 +246,7 @@ impl Store {
             field_deadlines: FieldDeadlines::default(),
             evictions: Evictions::default(),
             invalidated: Invalidated::default(),
-            accounting: Accounting::new(),
+            accounting: Accounting::default(),
             statistics: Statistics::default(),
             digest: 0,
             discarded: Vec::new(),

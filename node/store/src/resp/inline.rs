@@ -72,10 +72,7 @@ fn is_space(byte: u8) -> bool {
 }
 
 fn hex(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        other => (other | 0x20) - b'a' + 10,
-    }
+    char::from(digit).to_digit(16).unwrap_or(0) as u8
 }
 
 #[cfg(test)]

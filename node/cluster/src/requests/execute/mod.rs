@@ -314,7 +314,7 @@ fn check_locks(copy: &PartitionCopy, routed: RoutedCommand<'_>, outcome: &Comman
     let keys = KeySet::of(routed.command, routed.args);
     if copy.is_private() {
         let mut changed = outcome.changes.iter().filter_map(Change::entry).filter(|(map, _)| !is_hidden(map));
-        let are_locked = changed.all(|(_, key)| keys.keys.get(key) == Some(&LockMode::Exclusive));
+        let are_locked = changed.all(|(_, key)| keys.keys.get(&key[..]) == Some(&LockMode::Exclusive));
         debug_assert!(are_locked, "rule X1: {name} changes a key without an exclusive lock");
     } else {
         debug_assert!(!copy.is_locked(&keys), "rule X6: {name} ignores a lock in {:?}", routed.partition);

@@ -173,21 +173,24 @@ pub(super) struct MultiPop<'a, E> {
 impl<'a, E> MultiPop<'a, E> {
     /// `end_of` parses the `end` argument, which it receives in lower case.
     pub(crate) fn parse(args: &'a Args<'a>, end_of: impl Fn(&[u8]) -> Option<E>) -> Result<Self, Reply> {
-        let positive = |arg: &[u8], name| {
-            let number = integer::parse(arg).and_then(|number| usize::try_from(number).ok());
-            let error = || Reply::error(format!("ERR {name} should be greater than 0"));
-            number.filter(|number| *number > 0).ok_or_else(error)
-        };
-        let keys = positive(args[1], "numkeys")?;
+        let keys = parse_count(args[1], 1, "ERR numkeys should be greater than 0")?;
         let (keys, rest) = args[2..].split_at_checked(keys).ok_or_else(errors::syntax)?;
         let (end, options) = rest.split_first().ok_or_else(errors::syntax)?;
         let end = end_of(&end.to_ascii_lowercase()).ok_or_else(errors::syntax)?;
         let (count, rest) = match options {
-            [name, count, rest @ ..] if name.eq_ignore_ascii_case(b"count") => (positive(count, "count")?, rest),
+            [name, count, rest @ ..] if name.eq_ignore_ascii_case(b"count") => {
+                (parse_count(count, 1, "ERR count should be greater than 0")?, rest)
+            }
             rest => (1, rest),
         };
         if rest.is_empty() { Ok(Self { keys, end, count }) } else { Err(errors::syntax()) }
     }
+}
+
+/// Parses a count of at least `min`. Commands differ in their `error` for anything else.
+pub(super) fn parse_count(arg: &[u8], min: usize, error: &str) -> Result<usize, Reply> {
+    let count = integer::parse(arg).and_then(|count| usize::try_from(count).ok());
+    count.filter(|count| *count >= min).ok_or_else(|| Reply::error(error))
 }
 
 /// Parses the count in the arguments of a pop: `key [count]`.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    elements::parse_count,
     expiry::Conditions,
     hashes::values_of,
     set_options::{Condition, TimeForm},
@@ -223,7 +224,8 @@ impl<'a> SetFields<'a> {
                 }
                 (b"FIELDS", _) if args.len() < 3 => break,
                 (b"FIELDS", _) => {
-                    let count = parse_count(args.next(), "ERR invalid number of fields")?;
+                    let count =
+                        parse_count(args.next().copied().unwrap_or_default(), 1, "ERR invalid number of fields")?;
                     match args.as_slice().as_chunks() {
                         (pairs, []) if pairs.len() == count => return Ok(Self { condition, life, pairs }),
                         _ => break,
@@ -258,13 +260,8 @@ fn parse_fields<'r, 'a>(args: &'r Args<'a>, wrong_count: &str) -> Result<&'r Arg
     if !args.first().is_some_and(|word| word.eq_ignore_ascii_case(b"fields")) {
         return Err(Reply::error("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
-    if parse_count(args.get(1), wrong_count)? != args.len() - 2 {
+    if parse_count(args.get(1).copied().unwrap_or_default(), 1, wrong_count)? != args.len() - 2 {
         return Err(Reply::error("ERR The `numfields` parameter must match the number of arguments"));
     }
     Ok(&args[2..])
-}
-
-fn parse_count(arg: Option<&&[u8]>, error: &str) -> Result<usize, Reply> {
-    let count = arg.and_then(|arg| usize::try_from(integer::parse(arg)?).ok());
-    count.filter(|count| *count > 0).ok_or_else(|| Reply::error(error))
 }

@@ -30,10 +30,7 @@ pub(crate) fn hmset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// Returns how many fields are new.
 fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, Reply> {
     let key = call.arg(1);
-    let (pairs, rest) = call.args[2..].as_chunks();
-    if !rest.is_empty() {
-        return Err(errors::arity(call.name));
-    }
+    let (pairs, []) = call.args[2..].as_chunks() else { return Err(errors::arity(call.name)) };
     let edits = pack(pairs.iter().map(|[name, value]| Edit::Put(field(name, value))));
     let fields = distinct(pairs.iter().map(|[name, _]| *name));
     let found = call.collection_to_change(key, Kind::Hash)?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use either::Either;
 
-use super::elements::{MultiPop, parse_pop_count, parse_signed_count};
+use super::elements::{MultiPop, parse_count, parse_pop_count, parse_signed_count};
 use crate::{
     commands::{
         call::{
@@ -312,21 +312,16 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
             return Err(errors::syntax());
         }
         let text = options.next().ok_or_else(errors::syntax)?;
-        let value = integer::parse(text);
-        let not_negative = |name| {
-            let number = value.and_then(|value| usize::try_from(value).ok());
-            number.ok_or_else(|| Reply::error(format!("ERR {name} can't be negative")))
-        };
         match &name[..] {
-            b"rank" if value == Some(0) => {
+            b"rank" if integer::parse(text) == Some(0) => {
                 return Err(Reply::error(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative \
                      to start from the end of the list",
                 ));
             }
             b"rank" => rank = parse_signed_count(text)?,
-            b"count" => count = Some(not_negative("COUNT")?),
-            _ => most = not_negative("MAXLEN")?,
+            b"count" => count = Some(parse_count(text, 0, "ERR COUNT can't be negative")?),
+            _ => most = parse_count(text, 0, "ERR MAXLEN can't be negative")?,
         }
     }
     call.count_search_of(call.arg(1));

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::elements::{bulk, distinct, parse_pop_count, parse_signed_count, random_elements, scan};
+use super::elements::{bulk, distinct, parse_count, parse_pop_count, parse_signed_count, random_elements, scan};
 use crate::{
     commands::{
         call::{CommandCall, CommandResult, check_elements_at_once},
         errors,
     },
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
-    resp::{Reply, integer},
+    resp::Reply,
 };
 
 /// Bytes of members that one command hashes or compares, at most.
@@ -111,18 +111,17 @@ impl Combination {
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(crate) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let count = integer::parse(call.arg(1)).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
-    let count = count.ok_or_else(|| Reply::error("ERR numkeys should be greater than 0"))?;
+    let count = parse_count(call.arg(1), 1, "ERR numkeys should be greater than 0")?;
     let too_many = || Reply::error("ERR Number of keys can't be greater than number of args");
     let (keys, options) = call.args[2..].split_at_checked(count).ok_or_else(too_many)?;
     let mut limit = 0;
     for option in options.chunks(2) {
-        let number = match option {
-            [name, number] if name.eq_ignore_ascii_case(b"limit") => integer::parse(number),
+        limit = match option {
+            [name, count] if name.eq_ignore_ascii_case(b"limit") => {
+                parse_count(count, 0, "ERR LIMIT can't be negative")?
+            }
             _ => return Err(errors::syntax()),
         };
-        let number = number.and_then(|number| usize::try_from(number).ok());
-        limit = number.ok_or_else(|| Reply::error("ERR LIMIT can't be negative"))?;
     }
     let common = combined(call, keys, Combination::Intersection)?.len();
     Ok(Reply::Integer(if limit == 0 { common } else { common.min(limit) } as i64))

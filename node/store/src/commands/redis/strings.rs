@@ -176,10 +176,7 @@ pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `MSET key value [key value ...]`
 pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (pairs, rest) = call.args[1..].as_chunks();
-    if !rest.is_empty() {
-        return Err(errors::arity(call.name));
-    }
+    let (pairs, []) = call.args[1..].as_chunks() else { return Err(errors::arity(call.name)) };
     for [key, value] in pairs {
         call.set(key, *value, None);
     }

@@ -9,6 +9,7 @@ use super::{
 use crate::{entries::entry::uses::Protection, version::Version};
 
 /// Accounted bytes of a store's entries. Names of maps are counted elsewhere.
+#[derive(Default)]
 pub struct Accounting {
     pub(in crate::entries) bytes: u64,
     protected_bytes: u64,
@@ -20,18 +21,6 @@ pub struct Accounting {
 }
 
 impl Accounting {
-    pub(in crate::entries) fn new() -> Self {
-        Self {
-            bytes: 0,
-            protected_bytes: 0,
-            pinned_bytes: 0,
-            pinned_entries: 0,
-            window: Window::new(Version::default(), Version::default()),
-            groups: Arc::default(),
-            group_bytes: Vec::new(),
-        }
-    }
-
     /// Bytes of the entries that are evicted last or never.
     pub fn protected_bytes(&self) -> u64 {
         self.protected_bytes

@@ -44,6 +44,12 @@ impl Generation {
     }
 }
 
+impl Default for Window {
+    fn default() -> Self {
+        Self::new(Version::default(), Version::default())
+    }
+}
+
 impl Window {
     /// Entries up to `start` are old. Entries up to `newest` were written earlier, and are only being copied.
     pub(crate) fn new(start: Version, newest: Version) -> Self {
