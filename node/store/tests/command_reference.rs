@@ -45,6 +45,9 @@ fn note(command: &Command) -> &'static str {
             "Not in Redis: see [invalidation](invalidation.md). For all databases."
         }
         "keys" => "Replies with up to 32 MiB. Other clients get their turn meanwhile.",
+        "memory" => {
+            "`USAGE key ELEMENTS` counts a collection's elements. For `PLAIN`, see [compression](compression.md)."
+        }
         "prefetch" => "Not in Redis: loads up to 1,000 rows, and replies how many exist. See [loads](loads.md).",
         _ if command.categories("").any(|category| category == "pubsub") => "See [pub/sub](pubsub.md).",
         _ if command.spans_slots_in_steps() => "See [several keys](#several-keys).",

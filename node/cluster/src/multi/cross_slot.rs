@@ -22,7 +22,7 @@ use mizuya_store::{
     commands::{
         Args, CopyOptions, Database, MultiSet, borrow_args,
         command_table::{Command, CommandId, CrossSlot},
-        copy_args, dumped_elements, key_exists,
+        copy_args, key_exists,
         keyspace_events::STEP_OF,
         partition,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
@@ -129,7 +129,8 @@ impl Steps<'_> {
         let destination = keys.iter().find(|(_, access)| access.writes).map(|(key, _)| *key);
         let sources = keys.iter().filter(|(_, access)| access.reads || !access.writes).map(|(key, _)| *key);
         let sources: Vec<&[u8]> = sources.collect::<BTreeSet<_>>().into_iter().collect();
-        let bytes = self.reserve_for(&sources).await?;
+        let work = COMBINE_WORK + if destination.is_some() { STORE_WORK } else { 0 };
+        let bytes = self.reserve_for(&sources, work).await?;
         let reads = sources.iter().flat_map(|key| [vec![&b"pttl"[..], key], vec![b"dump", key]]);
         let mut replies = self.call_all(reads.collect()).await?.into_iter();
         let mut dump = |key: &&[u8]| {
@@ -146,7 +147,7 @@ impl Steps<'_> {
         const AT_ONCE: usize = 1000;
         let [_, destination, source, range @ ..] = self.args else { return Err(unexpected_reply()) };
         let limit = if self.router.attempt.is_some() { MAX_PROCESSED_BYTES } else { MAX_VALUE_BYTES };
-        if self.size_of(&[source]).await? <= limit {
+        if self.measure(&[source], b"plain").await? <= limit {
             return self.combine().await;
         }
         self.check_syntax()?;
@@ -174,10 +175,6 @@ impl Steps<'_> {
     /// Runs a combination of about this many bytes, and writes the result to its destination.
     async fn store(&mut self, combination: Combination, bytes: usize) -> CommandResult {
         let destination = combination.destination.clone();
-        // Estimated in advance, because the computation can't be interrupted, and its locks would expire meanwhile.
-        if self.router.attempt.is_some() && combination.work() > MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
-            self.router.exceed(Limit::Time)?;
-        }
         let (reply, result) =
             if bytes <= SMALL_BYTES { combination.run()? } else { self.router.compute(|| combination.run()).await?? };
         match (destination.as_deref(), result) {
@@ -194,7 +191,7 @@ impl Steps<'_> {
         let replaces = self.command.id == CommandId::Rename;
         let done = if replaces { Reply::OK } else { Reply::Integer(1) };
         self.commit_last(source)?;
-        self.reserve_for(&[source]).await?;
+        self.reserve_for(&[source], 0).await?;
         for attempt in 0..MAX_RENAME_ATTEMPTS {
             let Some((dump, watched)) = self.dump(source).await? else {
                 // If another client has deleted the source since the last attempt, the target already has its value.
@@ -217,7 +214,7 @@ impl Steps<'_> {
     async fn copy(&mut self) -> CommandResult {
         let [_, source, target, options @ ..] = self.args else { return Err(unexpected_reply()) };
         let options = CopyOptions::parse(options, self.database)?;
-        self.reserve_for(&[source]).await?;
+        self.reserve_for(&[source], 0).await?;
         let Some((dump, _)) = self.dump(source).await? else { return Ok(Reply::Integer(0)) };
         Ok(Reply::Integer(self.write_copy(target, &dump, options).await?.into()))
     }
@@ -312,16 +309,16 @@ impl Steps<'_> {
         }
     }
 
-    async fn size_of(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
-        let sizes =
-            self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key, b"plain"]).collect()).await?;
-        Ok(sizes.iter().map(|size| if let Reply::Integer(bytes) = size { *bytes as usize } else { 0 }).sum())
+    /// Returns the sum of `MEMORY USAGE key option` over the keys.
+    async fn measure(&mut self, keys: &[&[u8]], option: &[u8]) -> Result<usize, Reply> {
+        let sizes = self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key, option]).collect()).await?;
+        Ok(sizes.iter().map(|size| if let Reply::Integer(size) = size { *size as usize } else { 0 }).sum())
     }
 
     /// Reserves memory for the values of these keys, and returns their total size. Fails if the values are too large to
-    /// combine, or too large for the current attempt.
-    async fn reserve_for(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
-        let bytes = self.size_of(keys).await?;
+    /// combine, or too large for the current attempt, in which each of their elements takes `work` nanoseconds.
+    async fn reserve_for(&mut self, keys: &[&[u8]], work: usize) -> Result<usize, Reply> {
+        let bytes = self.measure(keys, b"plain").await?;
         let limit = self.router.task_resources.max_value();
         if bytes > limit && keys.len() > 1 {
             return Err(Reply::error(format!(
@@ -331,6 +328,12 @@ impl Steps<'_> {
         }
         if bytes > MAX_PROCESSED_BYTES {
             self.router.exceed(Limit::Bytes)?;
+        }
+        // Estimated before the values are read, because other commands wait for the locks meanwhile. An element takes
+        // at least a byte.
+        let is_slow = |elements: usize| elements * work > MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize;
+        if self.router.attempt.is_some() && is_slow(bytes) && is_slow(self.measure(keys, b"elements").await?) {
+            self.router.exceed(Limit::Time)?;
         }
         self.router.reserve(bytes * COPIES).await?;
         if bytes > MAX_PROCESSED_BYTES.max(limit / COPIES) {
@@ -457,12 +460,6 @@ struct Combination {
 }
 
 impl Combination {
-    /// Estimates the CPU time in nanoseconds until the result is stored.
-    fn work(&self) -> usize {
-        let elements: usize = self.sources.iter().map(|(_, dump)| dumped_elements(&dump.payload)).sum();
-        elements * (COMBINE_WORK + if self.destination.is_some() { STORE_WORK } else { 0 })
-    }
-
     /// Runs the command. Returns its reply, and the destination's new value if there is one.
     fn run(self) -> Result<(Reply, Option<Dump>), Reply> {
         let Self { mut scratch, sources, args, destination } = self;

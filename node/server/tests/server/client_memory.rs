@@ -83,7 +83,7 @@ fn a_union_of_many_elements_is_too_slow_for_isolation() {
     let mut client = cluster.client(1);
     add_elements(&mut client, "ZADD", "few", 10_000);
     add_elements(&mut client, "ZADD", "many", 100_000);
-    client.expect(&[("ZUNIONSTORE union 2 few missing", ":10000")]);
+    client.expect(&[("MEMORY USAGE few ELEMENTS", ":10000"), ("ZUNIONSTORE union 2 few missing", ":10000")]);
     let reply = client.ask("ZUNIONSTORE union 2 many missing");
     assert!(reply.starts_with("-CROSSSLOT") && reply.contains("more than 100 ms"), "{reply}");
 }

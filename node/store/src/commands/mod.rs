@@ -58,7 +58,6 @@ pub use self::{
     },
     merge::{ReplyMerge, ResponsePolicy},
     redis::{
-        dump::dumped_elements,
         keys::{CopyOptions, parse_database},
         strings::MultiSet,
     },

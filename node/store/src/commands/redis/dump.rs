@@ -53,13 +53,6 @@ pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Bulk(payload.freeze()))
 }
 
-/// Counts the elements in a reply to `DUMP`. A string has none.
-pub fn dumped_elements(payload: &[u8]) -> usize {
-    let Some([kind, high, low, rest @ .., _, _, _, _]) = payload.strip_prefix(MAGIC) else { return 0 };
-    let data = rest.get(u16::from_be_bytes([*high, *low]).into()..).filter(|_| *kind != STRING);
-    data.map_or(0, |data| Elements::new(data).count())
-}
-
 /// Recognizes the footer of Redis and Valkey: an RDB version of 16 bits in little-endian order, and a CRC-64.
 fn is_redis_payload(payload: &[u8]) -> bool {
     !payload.starts_with(MAGIC) && matches!(payload.last_chunk::<10>(), Some([1..=u8::MAX, 0, ..]))

@@ -133,24 +133,27 @@ fn copy_to<'a>(call: &mut CommandCall<'a, '_>, target: &'a [u8], options: CopyOp
     Ok(true)
 }
 
-/// `MEMORY USAGE key [SAMPLES count | PLAIN]` and `MEMORY HELP`. Sizes are known exactly, so nothing is sampled. With
-/// `PLAIN`, a compressed value counts with the length that a reader gets.
+/// `MEMORY USAGE key [SAMPLES count | PLAIN | ELEMENTS]` and `MEMORY HELP`. Sizes are known exactly, so nothing is
+/// sampled. With `PLAIN`, a compressed value counts with the length that a reader gets. `ELEMENTS` counts a
+/// collection's elements instead of its bytes, and none for a string.
 pub(crate) fn memory(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(options) = call.args.get(3..) else {
         let lines = ["MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", "USAGE <key>", "HELP"];
         return Ok(Reply::Array(lines.map(Reply::Simple).into()));
     };
-    let is_plain = matches!(options, [option] if option.eq_ignore_ascii_case(b"plain"));
-    for option in options.chunks(2).filter(|_| !is_plain) {
+    let has = |name: &[u8]| matches!(options, [option] if option.eq_ignore_ascii_case(name));
+    for option in options.chunks(2).filter(|_| !has(b"plain") && !has(b"elements")) {
         let [name, count] = option else { return Err(errors::syntax()) };
         if !name.eq_ignore_ascii_case(b"samples") || integer::parse(count).ok_or_else(errors::not_an_integer)? < 0 {
             return Err(errors::syntax());
         }
     }
     let entry = call.store.peek(call.map, call.arg(2), call.now());
-    Ok(entry.map_or(Reply::Nil, |entry| {
-        let plain = entry.string_len().filter(|_| is_plain).unwrap_or(0);
-        Reply::Integer(entry.bytes().max(plain as u64) as i64)
+    let Some(entry) = entry else { return Ok(Reply::Nil) };
+    Ok(Reply::Integer(match entry.value() {
+        Value::Collection(collection) if has(b"elements") => collection.len() as i64,
+        _ if has(b"elements") => 0,
+        _ => entry.bytes().max(entry.string_len().filter(|_| has(b"plain")).unwrap_or(0) as u64) as i64,
     }))
 }
 
