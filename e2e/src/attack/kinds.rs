@@ -34,6 +34,7 @@ pub(super) struct Attack {
 const ALL_SUCCEED: &str = "every command succeeds";
 const ALL_DELIVERED: &str = "every PUBLISH succeeds, and every subscriber gets every message";
 const SERVED_OR_SHED: &str = "each client gets its replies when it reads, unless a full node has shed the client";
+const SHED_EVEN_IF_EMPTY: &str = "each client gets its replies when it reads, or is shed";
 const REFUSED: &str = "each client gets a protocol error and is disconnected";
 const CLOSED: &str = "the node closes every connection";
 const NO_EFFECT: &str = "nothing is written, and every pod accepts a large value afterwards";
@@ -86,8 +87,18 @@ pub(super) const ALL: &[Attack] = &[
     },
     Attack {
         name: "180 clients read 1,024 values of 4 KB late",
-        outcome: "each client gets its replies when it reads, or is shed",
+        outcome: SHED_EVEN_IF_EMPTY,
         run: |target| copied_values(target).boxed_local(),
+    },
+    Attack {
+        name: "30 clients of one pod list 8 MB of KEYS",
+        outcome: SERVED_OR_SHED,
+        run: |target| listed_keys(target).boxed_local(),
+    },
+    Attack {
+        name: "60 scripts on one key return 4 MB each",
+        outcome: SHED_EVEN_IF_EMPTY,
+        run: |target| long_script_results(target).boxed_local(),
     },
     Attack {
         name: "64 clients don't read values that others overwrite",
@@ -457,7 +468,7 @@ async fn repeated_mget(target: &Target) -> Result<()> {
     delete(target, &keys).await
 }
 
-/// A reply copies such values instead of sharing them. Together, the replies don't fit even into empty pods.
+/// A reply copies such values instead of sharing them. Together, the replies don't fit even into small, empty pods.
 async fn copied_values(target: &Target) -> Result<()> {
     const SIZE: usize = 4000;
     for name in ["{copied}", "copied"] {
@@ -477,6 +488,31 @@ async fn copied_values(target: &Target) -> Result<()> {
         delete(target, &keys).await?;
     }
     Ok(())
+}
+
+/// The client's node collects the keys of all partitions before it replies.
+async fn listed_keys(target: &Target) -> Result<()> {
+    const NUMBERS: Range<usize> = 10_000..50_000;
+    let name = "listed".repeat(32);
+    write_all(RawClient::open(target.addresses[0]).await?, &name, NUMBERS, 1).await?;
+    let keys: Vec<String> = NUMBERS.map(|number| format!("{name}:{number}")).collect();
+    let clients = RawClient::open_many(&target.addresses[..1], 30).await?;
+    let attacks = clients.into_iter().map(async |mut client| {
+        client.expect(&command(&[b"KEYS", b"listed*"]), &format!("*{}\r\n", keys.len())).await?;
+        client.skip(keys.len() * bulk(keys[0].len()).len()).await?;
+        client.expect(b"PING\r\n", "+PONG\r\n").await
+    });
+    target.require_served_or_shed(join_all(attacks).await)?;
+    delete(target, &keys).await
+}
+
+/// The size of a script's result is known only after the script has run.
+async fn long_script_results(target: &Target) -> Result<()> {
+    let script = command(&[b"EVAL", b"return string.rep('x', 4000000)", b"1", b"result"]);
+    let reply = bulk(4_000_000);
+    let clients = RawClient::open_many(&target.addresses, 60).await?;
+    let attacks = clients.into_iter().map(async |mut client| client.expect(&script, &reply).await);
+    require_served_unless_shed(join_all(attacks).await)
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.

@@ -450,6 +450,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "large_values_are_written_without_waiting",
         "scenarios::transactions::scripts_that_create_large_values_wait_for_eviction",
     ),
+    mutant(
+        "costly_command_runs_without_room",
+        "scenarios::transactions::commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process",
+    ),
+    // M5: memory of tasks
+    mutant(
+        "listed_keys_are_not_reserved",
+        "scenarios::transactions::long_lists_of_keys_are_collected_one_after_another",
+    ),
     // R: refills
     mutant("miss_is_answered_before_a_copy_knows_of_it", "scenarios::refills::a_new_primary_knows_who_renews_a_value"),
     mutant(

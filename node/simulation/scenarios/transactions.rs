@@ -200,6 +200,14 @@ fn scripts_that_create_large_values_wait_for_eviction() {
     assert!(cluster.answers.iter().all(|reply| *reply == Reply::Integer(1_000_001)), "{:?}", cluster.answers);
 }
 
+/// Runs while a node finds its process near the limit in a check every 20 ms, as the server's would.
+fn run_without_room(cluster: &mut Cluster, host: usize, millis: u64) {
+    for _ in 0..millis / 20 {
+        cluster.run_for(20);
+        cluster.nodes.node(host).unwrap().memory().set_process_room(0);
+    }
+}
+
 /// Rule M4, growth. The entries are far below their budget here.
 #[test]
 fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_process() {
@@ -216,9 +224,59 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
             socket
         });
         let finished_within = |cluster: &mut Cluster, millis| {
-            cluster.run_for(millis);
+            run_without_room(cluster, primary, millis);
             sockets.into_iter().filter(|socket| cluster.read_bytes(*socket).ends_with(b"+PONG\r\n")).count()
         };
         assert_eq!([200, 1000].map(|millis| finished_within(&mut cluster, millis)), [1, 1], "{commands}");
     }
+}
+
+/// Rule M4, growth.
+#[test]
+fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
+    let mget = format!("MGET {}", ["{t}"; 100].join(" "));
+    for command in ["EVAL return(string.rep('x',400000)) 1 {t}", &mget] {
+        for through_replica in [false, true] {
+            let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 742);
+            let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+            let host = if through_replica { replica } else { primary };
+            cluster.ask(primary, "SETRANGE {t} 3999 x");
+            cluster.run_for(500);
+            cluster.nodes.node(primary).unwrap().memory().set_process_room(1);
+            let sockets = [command, command, "STRLEN {t}"].map(|command| {
+                let socket = cluster.open_socket(host, usize::MAX);
+                cluster.send_bytes(socket, format!("{command}\n").as_bytes());
+                run_without_room(&mut cluster, primary, 100);
+                socket
+            });
+            let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket).len());
+            assert_eq!((first > 400_000, second, short), (true, 0, ":4000\r\n".len()), "{command} on {host}");
+
+            cluster.nodes.node(primary).unwrap().memory().set_process_room(1 << 30);
+            cluster.run_for(300);
+            assert!(cluster.read_bytes(sockets[1]).len() > 400_000, "{command} on {host}");
+        }
+    }
+}
+
+/// Rule M5, memory of tasks. The pool has 1 MiB here.
+#[test]
+fn long_lists_of_keys_are_collected_one_after_another() {
+    const KEYS: usize = 2000;
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 743);
+    for key in 0..KEYS {
+        cluster.begin(0, &words(&format!("SET {key:0400} x")));
+        cluster.run_for(1);
+    }
+    cluster.run_for(500);
+    cluster.answers.clear();
+    cluster.world.network.extra_delay[1][0] += 20;
+    for _ in 0..8 {
+        cluster.begin(0, &words("KEYS *"));
+    }
+    cluster.wait_until("the first list", |cluster| !cluster.answers.is_empty());
+    cluster.run_for(15);
+    assert!(cluster.answers.len() <= 2, "{} lists were in memory at once", cluster.answers.len());
+    cluster.wait_until("all lists", |cluster| cluster.answers.len() == 8);
+    assert!(cluster.answers.iter().all(|reply| matches!(reply, Reply::Array(keys) if keys.len() == KEYS)));
 }

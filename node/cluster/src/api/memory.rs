@@ -38,7 +38,7 @@ impl MemoryApi<'_> {
 
     /// Sets the bytes by which the process may grow until it is near its limit (rule M4, growth).
     pub fn set_process_room(self, bytes: u64) {
-        self.node.shared.partitions.process_room.store(bytes as i64, Ordering::Relaxed);
+        self.node.shared.partitions.set_process_room(bytes);
         self.node.shared.task_resources.set_short_of_memory(bytes == 0);
     }
 

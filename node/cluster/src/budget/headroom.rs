@@ -177,6 +177,12 @@ impl Headroom {
         if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
+    /// Returns how many bytes the replies for the node's own clients may grow before the next measurement. These
+    /// clients can wait, so the allowance ends where entries would be evicted for them.
+    pub fn reply_allowance(&self, resident: u64) -> usize {
+        (self.ceiling().at(CUT_ABOVE).saturating_sub(resident) / 2) as usize
+    }
+
     /// Returns how many bytes the replies for other members may grow before the next measurement. A stream can't wait
     /// for their clients, whose fetches it carries too. So the allowance lasts until such replies are dropped.
     pub fn peer_reply_allowance(&self, resident: u64) -> usize {

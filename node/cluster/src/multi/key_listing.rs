@@ -64,6 +64,11 @@ async fn run(
         if let Some(reply) = scan.on_replies(router.scatter(parts).await, &is_visible) {
             return reply;
         }
+        if !mutant!("listed_keys_are_not_reserved")
+            && let Err(error) = router.reserve(scan.expected_bytes()).await
+        {
+            return error;
+        }
         if scan.pauses() {
             router.pause().await;
         }

@@ -99,8 +99,8 @@ pub(crate) struct Partitions {
     /// Bytes that costly commands have allocated since memory was last within its limits (rule M4, growth).
     growth: AtomicUsize,
     /// Bytes by which the process may grow until it is near its limit. Evicting short values frees no whole pages for a
-    /// long one, so the accounted bytes don't tell.
-    pub(crate) process_room: AtomicI64,
+    /// long one, so the accounted bytes don't tell. Negative if commands have allocated more since it was set.
+    process_room: AtomicI64,
     /// Bytes of large changes that wait for their commit (rule X2, private copies).
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
@@ -394,6 +394,26 @@ impl Partitions {
             self.process_room.fetch_sub(bytes as i64, Ordering::Relaxed);
             self.growth.fetch_add(bytes, Ordering::Relaxed);
         }
+    }
+
+    /// Records that a reply has copied this many bytes. They exist twice while the reply is encoded.
+    pub(crate) fn count_reply(&self, bytes: usize) {
+        if bytes > MIN_GROWTH {
+            self.process_room.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the room of the process. Without any, what commands have taken beyond it is forgiven only step by step.
+    pub(crate) fn set_process_room(&self, bytes: u64) {
+        let step = (self.max_value() / SLOW_GROWTH_TICKS) as i64;
+        let room = if bytes > 0 { bytes as i64 } else { self.process_room.load(Ordering::Relaxed).min(-step) + step };
+        self.process_room.store(room, Ordering::Relaxed);
+    }
+
+    /// Whether costly commands must wait for [`Self::set_process_room`] (rule M4, growth).
+    #[inline]
+    pub(crate) fn is_out_of_room(&self) -> bool {
+        self.process_room.load(Ordering::Relaxed) < 0 && !mutant!("costly_command_runs_without_room")
     }
 
     /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).

@@ -16,7 +16,7 @@ pub fn outcome_unknown(partition: Partition) -> Reply {
 
 /// The command was certainly not executed.
 pub fn not_begun(partition: Partition) -> Reply {
-    Reply::not_executed(Obstacle::Unavailable, format!("partition {} has no available primary; try again", partition.0))
+    unavailable(format!("partition {} has no available primary; try again", partition.0))
 }
 
 pub(crate) fn overloaded() -> Reply {
@@ -25,10 +25,7 @@ pub(crate) fn overloaded() -> Reply {
 
 /// The command was certainly not executed (rule U3, last holders).
 pub(crate) fn awaits_holder(partition: Partition) -> Reply {
-    Reply::not_executed(
-        Obstacle::Unavailable,
-        format!("partition {} waits for the node that has its keys; try again later", partition.0),
-    )
+    unavailable(format!("partition {} waits for the node that has its keys; try again later", partition.0))
 }
 
 /// The command was certainly not executed.
@@ -41,10 +38,7 @@ pub(crate) fn copies_behind(partition: Partition) -> Reply {
 
 /// A read has waited in vain for a replica to confirm its value (rule H3, dirty reads).
 pub(super) fn unconfirmed_value(partition: Partition) -> Reply {
-    Reply::not_executed(
-        Obstacle::Unavailable,
-        format!("a replica of partition {} does not answer; try again", partition.0),
-    )
+    unavailable(format!("a replica of partition {} does not answer; try again", partition.0))
 }
 
 pub(super) fn read_quorum_missed(partition: Partition, quorum: usize) -> Reply {
@@ -56,21 +50,26 @@ pub(super) fn read_quorum_missed(partition: Partition, quorum: usize) -> Reply {
 
 /// The command was certainly not executed.
 pub(crate) fn still_locked(partition: Partition) -> Reply {
-    Reply::not_executed(
-        Obstacle::Unavailable,
-        format!("keys in partition {} are locked by other commands; try again", partition.0),
-    )
+    unavailable(format!("keys in partition {} are locked by other commands; try again", partition.0))
 }
 
 /// The command was certainly not executed.
 pub(crate) fn stream_broke(partition: Partition) -> Reply {
-    Reply::not_executed(
-        Obstacle::Unavailable,
-        format!("lost the connection to the primary of partition {}; try again", partition.0),
-    )
+    unavailable(format!("lost the connection to the primary of partition {}; try again", partition.0))
 }
 
 /// The error of a node that no committed topology names.
 pub fn not_a_member() -> Reply {
     Reply::not_executed(Obstacle::Loading, "the node is not a member of a cluster yet; see /readyz for the reason")
+}
+
+pub(crate) fn growing_too_fast() -> Reply {
+    Reply::not_executed(
+        Obstacle::Overloaded,
+        "values are written or copied faster than memory is freed; try again later",
+    )
+}
+
+fn unavailable(reason: String) -> Reply {
+    Reply::not_executed(Obstacle::Unavailable, reason)
 }

@@ -249,7 +249,8 @@ enum Execution {
     AwaitsCopies,
     /// The command was not executed, and may be retried until this time.
     RetryUntil(Millis),
-    /// The command was not executed, and waits for locks on these keys (rule X6, waiters).
+    /// The command was not executed, and waits for locks on these keys (rule X6, waiters), or for memory if there are
+    /// none. Other connections overtake it.
     Locked(KeySet),
 }
 

@@ -4,7 +4,7 @@
 use mizuya_store::{
     commands::request::{KeySet, Request},
     partition::Partition,
-    resp::{Declined, Obstacle, Reply},
+    resp::{Declined, Reply},
 };
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     call::CallContext,
     protocol::origin::Origin,
-    replica::errors::{awaits_holder, copies_behind, not_begun, overloaded, still_locked},
+    replica::errors::{awaits_holder, copies_behind, growing_too_fast, not_begun, overloaded, still_locked},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -28,8 +28,8 @@ const MAX_WORK_PER_CALL: usize = 20_000_000;
 enum NotServed {
     /// No request of its partition can be served now.
     Later(Envelope),
-    /// The request waits for locks on these keys. With an empty set, it waits behind an earlier request of its
-    /// connection.
+    /// The request waits for locks on these keys. With an empty set, it waits for memory, or behind an earlier
+    /// request of its connection.
     Locked(Envelope, KeySet),
 }
 
@@ -153,9 +153,12 @@ impl Requests {
             };
             match result {
                 Ok(()) => {}
-                Err(NotServed::Locked(request, _)) if cx.now() >= request.deadline => {
-                    let is_call = request.call().is_some();
-                    let reply = if is_call { Declined::Conflict.reply() } else { still_locked(request.partition) };
+                Err(NotServed::Locked(request, keys)) if cx.now() >= request.deadline => {
+                    let reply = match request.call() {
+                        Some(_) => Declined::Conflict.reply(),
+                        None if keys.is_empty() && cx.shared.partitions.is_out_of_room() => growing_too_fast(),
+                        None => still_locked(request.partition),
+                    };
                     cx.reply(request.origin, reply);
                 }
                 Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),
@@ -245,10 +248,7 @@ fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
         return error;
     }
     if cx.shared.partitions.is_growing_too_fast() {
-        return Reply::not_executed(
-            Obstacle::Overloaded,
-            "large values are written faster than memory is freed; try again later",
-        );
+        return growing_too_fast();
     }
     let is_behind = cx.shared.partitions.are_replicas_behind(&mut cx.shared.partitions.lock(partition));
     if is_behind { copies_behind(partition) } else { not_begun(partition) }

@@ -154,7 +154,7 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         self.engine.node().memory().set_process_room(self.headroom.room(resident));
         self.throttle.allow(self.headroom.read_allowance(resident));
-        self.clients.allow_replies(self.headroom.room(resident) as usize / 2);
+        self.clients.allow_replies(self.headroom.reply_allowance(resident));
         self.engine.node().memory().allow_replies(self.headroom.peer_reply_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(

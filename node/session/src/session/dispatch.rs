@@ -12,7 +12,7 @@ use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         Access, Args, ResponsePolicy, Route, Split,
-        command_table::{Command, CommandId, Cost},
+        command_table::{Command, CommandId},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
@@ -43,9 +43,6 @@ use crate::{
     long_reply::PartReply,
     reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
 };
-
-/// A reply copies at most 64 KiB of so many values.
-const FEW_VALUES: usize = 16;
 
 impl Session {
     /// Executes a command of a group, or defers it if it must wait.
@@ -180,7 +177,7 @@ impl Session {
     /// replies). All ready connections would start one before the periodic check of the memory has its turn.
     #[inline]
     pub(super) fn awaits_memory(&self, command: &Command, args: usize) -> bool {
-        (args > FEW_VALUES && command.access == Access::Read || command.cost == Cost::Large)
+        command.may_copy_much(args)
             && self.port.memory.has_too_many_replies()
             && !mutant!("long_read_starts_without_room")
     }

@@ -3,7 +3,7 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::{Access, Args},
+    commands::{Access, Args, request::KeySet},
     partition::Partition,
     resp::Reply,
 };
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct Requirements<'a> {
     pub(crate) access: Access,
-    /// The request may store much more than its own size (rule M4, growth).
+    /// The request may store or copy much more than its own size (rule M4, growth).
     pub(super) may_grow: bool,
     pub(crate) args: &'a Args<'a>,
 }
@@ -40,6 +40,9 @@ impl Requirements<'_> {
         let writes = self.access == Access::Write;
         if writes && (!evict_if_needed(self.args, cx) || self.may_grow && partitions.is_growing_too_fast()) {
             return Err(Execution::RetryUntil(deadline));
+        }
+        if self.may_grow && partitions.is_out_of_room() {
+            return Err(Execution::Locked(KeySet::default()));
         }
         let mut copy = partitions.lock(partition);
         if !can_serve(&mut copy, now, cx.shared) {

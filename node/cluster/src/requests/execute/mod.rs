@@ -26,7 +26,7 @@ use mizuya_store::{
         loaded::is_unusable_row,
         request::{KeySet, LockMode, size_of_args},
     },
-    entries::{Change, Key, MIN_ADOPTED_VALUE, Value, is_hidden},
+    entries::{Change, Key, MIN_ADOPTED_VALUE, MIN_SHARED_VALUE, Value, is_hidden},
     resp::Reply,
 };
 
@@ -88,7 +88,7 @@ pub(super) fn execute(
     if command.id == CommandId::Dump && cx.shared.partitions.is_growing_too_fast() {
         return Execution::RetryUntil(deadline);
     }
-    let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
+    let requirements = Requirements { access: command.access, may_grow: command.may_copy_much(args.len()), args };
     let mut copy = match requirements.admit(partition, deadline, cx) {
         Ok(copy) => copy,
         Err(execution) => return execution,
@@ -246,6 +246,9 @@ pub(super) fn execute_on_store(
     if outcome.changes.is_empty() {
         if command.id == CommandId::Dump {
             partitions.count_growth(reply.size_hint());
+        } else if command.may_copy_much(args.len()) {
+            let max_copied = if command.cost == Cost::Large { usize::MAX } else { args.len() * MIN_SHARED_VALUE };
+            partitions.count_reply(reply.size_hint().min(max_copied));
         }
         return Executed::unchanged(reply);
     }

@@ -134,6 +134,7 @@ impl Invocation<'_> {
         }
         if let Ok(reply) = &ran.result {
             task_resources.report.count_caught_refusals(calls.caught_refusals(reply));
+            cx.shared.partitions.count_reply(reply.size_hint());
         }
         ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))
     }

@@ -225,6 +225,13 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
+    /// Whether a call with so many arguments may copy megabytes. A reply copies values below 4 KiB, so a read with 16
+    /// arguments copies at most 64 KiB.
+    #[inline]
+    pub fn may_copy_much(&self, args: usize) -> bool {
+        args > 16 && self.access == Access::Read || self.cost == Cost::Large
+    }
+
     /// Whether Redis refuses the command when its memory is full.
     pub fn needs_memory(&self) -> bool {
         self.access == Access::Write && self.flags.contains(&"denyoom")

@@ -170,7 +170,7 @@ impl ClusterScan {
     pub(crate) fn of_all_keys(pattern: &[u8], partitions: u16) -> Result<Self, Reply> {
         let count = itoa::Buffer::new().format(MAX_COUNT).to_owned();
         let args: [&[u8]; 6] = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", count.as_bytes()];
-        Ok(Self { purpose: ScanMode::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
+        Ok(Self { purpose: ScanMode::AllKeys { bytes: 0 }, ..Self::begin(&args, partitions)? })
     }
 
     /// Returns two scans that together cover all keys, and each end at their first keys: one from a random cursor to
@@ -283,6 +283,12 @@ impl ClusterScan {
             ScanMode::FirstKeys => !self.keys.is_empty(),
         };
         (end || is_enough).then(|| self.reply())
+    }
+
+    /// Estimates the bytes that a `KEYS` holds after its next step, which queries at most one partition more than all
+    /// steps before it.
+    pub fn expected_bytes(&self) -> usize {
+        if let ScanMode::AllKeys { bytes } = self.purpose { 2 * bytes } else { 0 }
     }
 
     /// Whether the caller should yield to other clients before the next step. Returning true resets the count.
