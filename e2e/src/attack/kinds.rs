@@ -508,11 +508,13 @@ async fn listed_keys(target: &Target) -> Result<()> {
 
 /// The size of a script's result is known only after the script has run.
 async fn long_script_results(target: &Target) -> Result<()> {
-    let script = command(&[b"EVAL", b"return string.rep('x', 4000000)", b"1", b"result"]);
+    let keys = store(target, "result", 1, 4_000_000).await?;
+    let script = command(&[b"EVAL", b"return redis.call('GET', KEYS[1])", b"1", keys[0].as_bytes()]);
     let reply = bulk(4_000_000);
     let clients = RawClient::open_many(&target.addresses, 60).await?;
     let attacks = clients.into_iter().map(async |mut client| client.expect(&script, &reply).await);
-    require_served_unless_shed(join_all(attacks).await)
+    require_served_unless_shed(join_all(attacks).await)?;
+    delete(target, &keys).await
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.

@@ -200,14 +200,6 @@ fn scripts_that_create_large_values_wait_for_eviction() {
     assert!(cluster.answers.iter().all(|reply| *reply == Reply::Integer(1_000_001)), "{:?}", cluster.answers);
 }
 
-/// Runs while a node finds its process near the limit in a check every 20 ms, as the server's would.
-fn run_without_room(cluster: &mut Cluster, host: usize, millis: u64) {
-    for _ in 0..millis / 20 {
-        cluster.run_for(20);
-        cluster.nodes.node(host).unwrap().memory().set_process_room(0);
-    }
-}
-
 /// Rule M4, growth. The entries are far below their budget here.
 #[test]
 fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_process() {
@@ -224,7 +216,11 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
             socket
         });
         let finished_within = |cluster: &mut Cluster, millis| {
-            run_without_room(cluster, primary, millis);
+            // With so many checks, the debt of the process is forgiven long before the sum of the growth.
+            for _ in 0..millis {
+                cluster.run_for(1);
+                cluster.nodes.node(primary).unwrap().memory().set_process_room(0);
+            }
             sockets.into_iter().filter(|socket| cluster.read_bytes(*socket).ends_with(b"+PONG\r\n")).count()
         };
         assert_eq!([200, 1000].map(|millis| finished_within(&mut cluster, millis)), [1, 1], "{commands}");
@@ -235,7 +231,7 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
 #[test]
 fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
     let mget = format!("MGET {}", ["{t}"; 100].join(" "));
-    for command in ["EVAL return(string.rep('x',400000)) 1 {t}", &mget] {
+    for command in ["EVAL \"return string.rep('x', 400000)\" 1 {t}", &mget] {
         for through_replica in [false, true] {
             let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 742);
             let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
@@ -246,11 +242,12 @@ fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
             let sockets = [command, command, "STRLEN {t}"].map(|command| {
                 let socket = cluster.open_socket(host, usize::MAX);
                 cluster.send_bytes(socket, format!("{command}\n").as_bytes());
-                run_without_room(&mut cluster, primary, 100);
+                cluster.run_for(300);
                 socket
             });
-            let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket).len());
-            assert_eq!((first > 400_000, second, short), (true, 0, ":4000\r\n".len()), "{command} on {host}");
+            let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket));
+            assert!(first.len() > 400_000, "{command} on {host}: {first:?}");
+            assert!(second.is_empty() && short == b":4000\r\n"[..], "{command} on {host}: {second:?}, {short:?}");
 
             cluster.nodes.node(primary).unwrap().memory().set_process_room(1 << 30);
             cluster.run_for(300);
