@@ -103,10 +103,7 @@ enum Part {
 impl KeyTemplate {
     /// Returns the literal text before the first column. Never empty.
     pub fn prefix(&self) -> &str {
-        match self.parts.first() {
-            Some(Part::Text(text)) => text,
-            _ => "",
-        }
+        if let Some(Part::Text(text)) = self.parts.first() { text } else { "" }
     }
 
     /// Returns the names of the columns in the template.

@@ -5,8 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use mizuya_settings::loads::Rows;
-use mizuya_settings::memory::VALUE;
+use mizuya_settings::{loads::Rows, memory::VALUE};
 use mizuya_store::{
     commands::loaded::{LoaderReply, LoaderStep},
     resp::Reply,

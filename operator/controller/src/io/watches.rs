@@ -208,10 +208,7 @@ fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<Bounded<K>>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
 {
-    match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
-    }
+    namespace.map_or_else(|| Api::all(client.clone()), |namespace| Api::namespaced(client.clone(), namespace))
 }
 
 /// Returns a watch configuration without selectors, whose initial list is paginated.

@@ -57,10 +57,7 @@ impl Tone {
 
 /// Prints a verb's result: as `text` for people, unless `--output` asks for a format.
 pub(crate) fn print<T: Serialize>(format: Option<Format>, value: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
-    match format {
-        Some(format) => write(&format.encode(value)?),
-        None => write(&text(value)),
-    }
+    write(&if let Some(format) = format { format.encode(value)? } else { text(value) })
 }
 
 /// Writes to standard output. Keeps colours only on a terminal, and only if `NO_COLOR` is unset. Ignores a broken pipe,

@@ -128,10 +128,7 @@ fn unknown_field(given: &Value, known: &Value, path: &str) -> Option<String> {
         (Value::Object(given), Value::Object(known)) => {
             given.iter().filter(|(_, value)| !value.is_null()).find_map(|(name, value)| {
                 let path = format!("{path}.{name}");
-                match known.get(name) {
-                    Some(known) => unknown_field(value, known, &path),
-                    None => Some(path),
-                }
+                if let Some(known) = known.get(name) { unknown_field(value, known, &path) } else { Some(path) }
             })
         }
         (Value::Array(given), Value::Array(known)) => {

@@ -4,14 +4,13 @@
 //! 160Mi each and 2 copies of each key have a capacity of 240Mi.
 
 use mizuya_settings::memory::PINNED_PERCENT;
-use mizuya_wire::{Reason, admin::Totals, wording::counted};
+use mizuya_wire::{Reason, admin::Totals, sizing::curve::Curve, wording::counted};
 
 use super::{newest_files::are_loaded, progress::ClusterProgress};
 use crate::{
     crd::RuleEviction,
     logic::{observed::Observed, quantity::human_readable},
 };
-use mizuya_wire::sizing::curve::Curve;
 
 /// Utilization at which a cache counts as full. Some nodes evict before all are full, because partitions differ in
 /// size.
