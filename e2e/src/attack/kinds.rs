@@ -101,6 +101,11 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| long_script_results(target).boxed_local(),
     },
     Attack {
+        name: "60 transactions and scripts read 1,000 values of 4 KB",
+        outcome: SHED_EVEN_IF_EMPTY,
+        run: |target| atomic_reads(target).boxed_local(),
+    },
+    Attack {
         name: "64 clients don't read values that others overwrite",
         outcome: SERVED_OR_SHED,
         run: |target| unread_versions(target).boxed_local(),
@@ -515,6 +520,25 @@ async fn long_script_results(target: &Target) -> Result<()> {
     let attacks = clients.into_iter().map(async |mut client| client.expect(&script, &reply).await);
     require_served_unless_shed(join_all(attacks).await)?;
     delete(target, &keys).await
+}
+
+/// Such a reply is built in one piece: on the primary, or on the client's node for keys of many partitions.
+async fn atomic_reads(target: &Target) -> Result<()> {
+    const KEYS: usize = 1000;
+    let (tagged, spread) = (store(target, "{atomic}", KEYS, 4000).await?, store(target, "atomic", KEYS, 4000).await?);
+    let values = bulk(4000).repeat(KEYS);
+    let gets: String = tagged.iter().map(|key| format!("GET {key}\r\n")).collect();
+    let queued = "+QUEUED\r\n".repeat(KEYS + 1);
+    let script = format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" {KEYS} {}\r\n", spread.join(" "));
+    for (request, reply) in [
+        (format!("MULTI\r\nSET {{atomic}} x\r\n{gets}EXEC\r\n"), format!("+OK\r\n{queued}*1001\r\n+OK\r\n{values}")),
+        (script, format!("*1000\r\n{values}")),
+    ] {
+        let clients = RawClient::open_many(&target.addresses, 60).await?;
+        let attacks = clients.into_iter().map(async |mut client| client.expect(request.as_bytes(), &reply).await);
+        require_served_unless_shed(join_all(attacks).await)?;
+    }
+    delete(target, &[tagged, spread, vec!["{atomic}".to_owned()]].concat()).await
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.

@@ -456,6 +456,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     // M5: memory of tasks
     mutant(
+        "reads_are_not_reserved",
+        "scenarios::transactions::scripts_and_transactions_that_read_many_keys_take_turns",
+    ),
+    mutant(
         "listed_keys_are_not_reserved",
         "scenarios::transactions::long_lists_of_keys_are_collected_one_after_another",
     ),

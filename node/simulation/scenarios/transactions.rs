@@ -227,32 +227,54 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
     }
 }
 
-/// Rule M4, growth.
+/// Rule M4, growth. A primary's own clients read lists under another limit (rule M1, long replies).
 #[test]
 fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
     let mget = format!("MGET {}", ["{t}"; 100].join(" "));
-    for command in ["EVAL \"return string.rep('x', 400000)\" 1 {t}", &mget] {
-        for through_replica in [false, true] {
-            let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 742);
-            let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
-            let host = if through_replica { replica } else { primary };
-            cluster.ask(primary, "SETRANGE {t} 3999 x");
-            cluster.run_for(500);
-            cluster.nodes.node(primary).unwrap().memory().set_process_room(1);
-            let sockets = [command, command, "STRLEN {t}"].map(|command| {
-                let socket = cluster.open_socket(host, usize::MAX);
-                cluster.send_bytes(socket, format!("{command}\n").as_bytes());
-                cluster.run_for(300);
-                socket
-            });
-            let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket));
-            assert!(first.len() > 400_000, "{command} on {host}: {first:?}");
-            assert!(second.is_empty() && short == b":4000\r\n"[..], "{command} on {host}: {second:?}, {short:?}");
-
-            cluster.nodes.node(primary).unwrap().memory().set_process_room(1 << 30);
+    let with_write = format!("MULTI\nINCR {{t}}count\n{}EXEC", "GET {t}\n".repeat(100));
+    let isolated = format!("WATCH other\nMULTI\n{mget}\nEXEC");
+    for command in ["EVAL \"return string.rep('x', 400000)\" 1 {t}", &mget, &with_write, &isolated] {
+        let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 742);
+        let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+        cluster.ask(primary, "SETRANGE {t} 3999 x");
+        cluster.run_for(500);
+        cluster.nodes.node(primary).unwrap().memory().set_process_room(1);
+        let sockets = [command, command, "STRLEN {t}"].map(|command| {
+            let socket = cluster.open_socket(replica, usize::MAX);
+            cluster.send_bytes(socket, format!("{command}\n").as_bytes());
             cluster.run_for(300);
-            assert!(cluster.read_bytes(sockets[1]).len() > 400_000, "{command} on {host}");
+            socket
+        });
+        let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket).len());
+        assert_eq!((first > 400_000, second > 4000, short), (true, false, ":4000\r\n".len()), "{command:.20}");
+
+        cluster.nodes.node(primary).unwrap().memory().set_process_room(1 << 30);
+        cluster.run_for(300);
+        assert!(cluster.read_bytes(sockets[1]).len() > 400_000, "{command:.20}");
+    }
+}
+
+/// Rule M5, memory of tasks. Each command may copy more than the pool of 1 MiB, although its keys are missing.
+#[test]
+fn scripts_and_transactions_that_read_many_keys_take_turns() {
+    let keys: Vec<_> = (0..300).map(|key| format!("key{key}")).collect();
+    let gets: String = keys.iter().map(|key| format!("GET {key}\n")).collect();
+    for command in [
+        format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" 300 {}\n", keys.join(" ")),
+        format!("MULTI\n{gets}EXEC\n"),
+        format!("WATCH other\nMULTI\n{gets}EXEC\n"),
+    ] {
+        let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 744);
+        cluster.world.network.extra_delay[1][0] += 40;
+        let sockets = [(); 4].map(|()| cluster.open_socket(0, usize::MAX));
+        sockets.iter().for_each(|socket| cluster.send_bytes(*socket, command.as_bytes()));
+        let mut ends = Vec::new();
+        for millis in 0..2000 {
+            cluster.run_for(1);
+            let has_ended = |socket: &&u64| cluster.read_bytes(**socket).ends_with(b"$-1\r\n");
+            ends.extend(sockets.iter().filter(has_ended).map(|_| millis));
         }
+        assert!(ends.len() == 4 && ends[3] >= ends[0] + 3 * 40, "{command:.20}: {ends:?}");
     }
 }
 

@@ -39,7 +39,7 @@ use super::{
 use crate::task_resources::MAX_ATOMIC_SCRIPT_TIME;
 
 /// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
-const COPIES: usize = 4;
+pub(super) const COPIES: usize = 4;
 /// Values up to this size are combined on the client's thread.
 const SMALL_BYTES: usize = 16 << 10;
 /// Estimated CPU time in nanoseconds to unpack and combine an element, and to store it in the destination.

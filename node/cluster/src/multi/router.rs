@@ -8,19 +8,18 @@ use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Pol
 
 use bytes::{Bytes, BytesMut};
 use mizuya_limits::Reservation;
-use mizuya_settings::Isolation;
-use mizuya_settings::memory::TASKS;
+use mizuya_settings::{Isolation, memory::TASKS};
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
         Access, Args, Database, borrow_args,
-        command_table::{self, Command},
+        command_table::{self, Command, FEW_ARGS},
         copy_args, partition,
         readable_keys::ReadableKeys,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
         scratch::Scratch,
     },
-    entries::mix,
+    entries::{MIN_SHARED_VALUE, mix},
     partition::Partition,
     resp::{Declined, Obstacle, Reply, count_replies},
     rules::Rules,
@@ -228,6 +227,8 @@ impl Router {
     /// Sends these `Run`s of the attempt, and returns the replies to their commands. Sends nothing and returns no
     /// replies if the attempt has already failed.
     pub(super) async fn run(&mut self, runs: Vec<(Partition, Transaction)>) -> Vec<Reply> {
+        let reads = runs.iter().map(|(_, run)| run.read_args()).sum();
+        let Ok(()) = self.reserve_for_reads(reads, 1).await else { return Vec::new() };
         let sent = self.clock().now;
         let Some(calls) = self.attempt.as_mut().and_then(|it| it.prepare(runs, sent)) else { return Vec::new() };
         let (calls, keys): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
@@ -422,6 +423,12 @@ impl Router {
             self.sleep_until(now + MEMORY_POLL).await;
         }
         Ok(())
+    }
+
+    /// Reserves in advance what the replies to reads with so many arguments may copy (rule M5, memory of tasks).
+    pub(super) async fn reserve_for_reads(&mut self, args: usize, copies: usize) -> Result<(), Reply> {
+        let is_long = args > FEW_ARGS && !mutant!("reads_are_not_reserved");
+        self.reserve(if is_long { args * MIN_SHARED_VALUE * copies } else { 0 }).await
     }
 
     pub(super) async fn sleep_until(&self, time: Millis) {

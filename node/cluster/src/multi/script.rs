@@ -19,6 +19,7 @@ use mizuya_store::{
 
 use super::{
     attempt::{Failure, Limit, Read},
+    cross_slot::COPIES,
     keys::{self, Scatter},
     prefetch::Prefetched,
     router::{ABORTED, CommandResult, Router},
@@ -158,6 +159,8 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                             slow.will_write();
                         }
                         check_killed(slow.as_deref())?;
+                        let reads = if command.access == Access::Read { args.len() } else { 0 };
+                        router.reserve_for_reads(reads, COPIES).await?;
                         let may_earn_reserve =
                             !router.uses_reserve && router.takes_from_pinned(calls.database, command, &args);
                         let reply_use = if may_earn_reserve { ReplyUse::Used } else { reply_use };

@@ -245,6 +245,12 @@ impl Transaction {
         set
     }
 
+    /// Counts the arguments of the commands that read. The reply may copy a value for each.
+    pub fn read_args(&self) -> usize {
+        let reads = self.steps.iter().filter(|step| step.access() == Access::Read);
+        reads.map(|step| if let Step::Command(_, args) = step { args.len().saturating_sub(1) } else { 0 }).sum()
+    }
+
     fn cost(&self) -> Cost {
         let is_small = |step: &Step| step.command().is_some_and(|command| command.cost == Cost::Small);
         if self.steps.iter().all(is_small) { Cost::Small } else { Cost::Large }

@@ -87,19 +87,19 @@ impl CommandQueue {
         })
     }
 
-    /// Returns the partition of all commands, if they share one, at least one writes, and all are fast. Such a
-    /// transaction doesn't delay later commands of a pipeline.
+    /// Returns the partition of all commands, if they share one, at least one writes, few read, and all are fast.
+    /// Such a transaction doesn't delay later commands of a pipeline.
     pub fn partition_of_short_writes(&self, partitions: u16) -> Option<Partition> {
-        let mut common = None;
-        let mut writes = false;
+        let (mut common, mut writes, mut reads) = (None, false, 0);
         for (command, args) in self.iter() {
             let partition = only_partition(command, &args, partitions)?;
             if self.is_too_long() || command.may_take_long() || *common.get_or_insert(partition) != partition {
                 return None;
             }
             writes |= command.access == Access::Write;
+            reads += if command.access == Access::Read { args.len() - 1 } else { 0 };
         }
-        common.filter(|_| writes)
+        common.filter(|_| writes && reads <= command_table::FEW_ARGS)
     }
 }
 

@@ -8,6 +8,7 @@ use mizuya_settings::memory::UNCOMMITTED;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
+        command_table::FEW_ARGS,
         request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction},
         transaction::MAX_PROCESSED_BYTES,
     },
@@ -208,10 +209,12 @@ fn keep(copy: &mut PartitionCopy, id: AttemptId, attempt: Attempt) {
 /// Checks up front the conditions that an ordinary write would wait for or fail on, because a commit must neither wait
 /// nor fail.
 fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
-    if commands.access() == Access::Read {
+    let partitions = &cx.shared.partitions;
+    if partitions.is_out_of_room() && commands.read_args() > FEW_ARGS {
+        return Some(Declined::NotNow.reply());
+    } else if commands.access() == Access::Read {
         return copy.read_quorum_error();
     }
-    let partitions = &cx.shared.partitions;
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());

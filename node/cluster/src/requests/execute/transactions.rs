@@ -4,10 +4,11 @@
 use mizuya_store::{
     commands::{
         Access, borrow_args,
-        command_table::{self, Cost},
+        command_table::{self, Cost, FEW_ARGS},
         request::{AtLimit, Request, Step, Transaction, WatchedKey, size_of_args},
         transaction::MAX_READ_BYTES,
     },
+    entries::MIN_SHARED_VALUE,
     resp::{Declined, Reply},
     version,
 };
@@ -28,7 +29,8 @@ use crate::{
 pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> Execution {
     let body = &request.body;
     let words = body.words();
-    let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
+    let may_grow = body.cost() == Cost::Large || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
+    let requirements = Requirements { access: body.access(), may_grow, args: &words };
     let scope = Scope::of(request);
     scope.execute_atomically(requirements, request.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
@@ -94,6 +96,7 @@ pub(super) fn execute_steps(
             _ => break,
         }
     }
+    cx.shared.partitions.count_reply(budget.reply_bytes.min(transaction.read_args() * MIN_SHARED_VALUE));
     replies.resize(steps.len(), Declined::TooLarge.reply());
     Ok(Reply::Array(replies))
 }

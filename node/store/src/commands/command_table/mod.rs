@@ -37,6 +37,9 @@ use crate::{
     resp::{Reply, Shape, integer},
 };
 
+/// A reply copies values below 4 KiB, so reads with this many arguments copy at most 64 KiB.
+pub const FEW_ARGS: usize = 16;
+
 /// A row of the command table.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent columns of the table")]
@@ -225,11 +228,10 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
-    /// Whether a call with so many arguments may copy megabytes. A reply copies values below 4 KiB, so a read with 16
-    /// arguments copies at most 64 KiB.
+    /// Whether a call with so many arguments may copy megabytes.
     #[inline]
     pub fn may_copy_much(&self, args: usize) -> bool {
-        args > 16 && self.access == Access::Read || self.cost == Cost::Large
+        args > FEW_ARGS && self.access == Access::Read || self.cost == Cost::Large
     }
 
     /// Whether Redis refuses the command when its memory is full.
