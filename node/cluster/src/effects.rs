@@ -106,7 +106,7 @@ pub enum LongReply {
 impl LongReply {
     /// Returns the error for a request with this access whose reply is lost.
     pub fn lost(access: Access) -> Reply {
-        const REASON: &str = "the node that held the reply is no longer reachable";
+        const REASON: &str = "the node that held the reply has dropped it, or is unreachable";
         match access {
             Access::Read => Reply::not_executed(Obstacle::Unavailable, format!("{REASON}; try again")),
             Access::Write => Reply::outcome_unknown(REASON),

@@ -262,6 +262,7 @@ fn scripts_and_transactions_that_read_many_keys_take_turns() {
     for command in [
         format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" 300 {}\n", keys.join(" ")),
         format!("MULTI\n{gets}EXEC\n"),
+        format!("MULTI\n{}EXEC\n", gets.replace("GET", "SET").replace('\n', " x XX GET\n")),
         format!("WATCH other\nMULTI\n{gets}EXEC\n"),
     ] {
         let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 744);
@@ -276,6 +277,21 @@ fn scripts_and_transactions_that_read_many_keys_take_turns() {
         }
         assert!(ends.len() == 4 && ends[3] >= ends[0] + 3 * 40, "{command:.20}: {ends:?}");
     }
+}
+
+/// Rule M5, memory of tasks.
+#[test]
+fn a_long_script_keeps_no_memory_for_its_earlier_reads() {
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 745);
+    let keys: String = (0..300).map(|key| format!(" key{key}")).collect();
+    let script = "redis.call('MGET', unpack(KEYS)) for i = 1, 1e6 do redis.call('INCR', 'n' .. i % 99) end";
+    let long = cluster.open_socket(0, usize::MAX);
+    cluster.send_bytes(long, format!("EVAL \"{script}\" 300{keys}\n").as_bytes());
+    cluster.run_for(2500);
+    let short = cluster.open_socket(0, usize::MAX);
+    cluster.send_bytes(short, format!("MULTI\nMGET{keys}\nEXEC\n").as_bytes());
+    cluster.run_for(500);
+    assert!(cluster.read_bytes(short).ends_with(b"$-1\r\n") && cluster.read_bytes(long).is_empty());
 }
 
 /// Rule M5, memory of tasks. The pool has 1 MiB here.

@@ -88,7 +88,7 @@ pub(super) struct Router {
     pub(super) has_keyspace_events: bool,
     pub(super) rules: Arc<Rules>,
     pub(super) permissions: Option<Bytes>,
-    memory: Reservation,
+    pub(super) memory: Reservation,
     stepwise: Option<StepwiseOperation>,
     id: RequestId,
     random: u64,

@@ -8,7 +8,7 @@ use mizuya_settings::memory::EVAL_SCRIPTS;
 use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
-        command_table::{Command, CommandId},
+        command_table::{Command, CommandId, FEW_ARGS},
         copy_args,
         request::{Script, size_of_args},
         route,
@@ -159,7 +159,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                             slow.will_write();
                         }
                         check_killed(slow.as_deref())?;
-                        let reads = if command.access == Access::Read { args.len() } else { 0 };
+                        let reads = command.read_args(&args);
                         router.reserve_for_reads(reads, COPIES).await?;
                         let may_earn_reserve =
                             !router.uses_reserve && router.takes_from_pinned(calls.database, command, &args);
@@ -169,6 +169,10 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                             Some(reply) => reply,
                             None => call.execute_or_delay(router, reply_use, &mut pending).await?,
                         };
+                        // The script may go on for a minute, in which only its own memory counts.
+                        if reads > FEW_ARGS && !is_isolated {
+                            router.memory.shrink(0);
+                        }
                         router.uses_reserve |= may_earn_reserve && !has_found_nothing(&reply);
                         reply
                     }

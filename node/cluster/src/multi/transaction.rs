@@ -66,10 +66,9 @@ pub(super) async fn exec(
         return Ok(None);
     }
     let steps = steps::plan(router, queue, database).await?;
-    let reads = steps.iter().filter(|step| step.command.access == Access::Read).map(|step| step.args.len() - 1);
     // Such a reply is built in one piece, and may wait for replicas beside those for the other members.
     let copies = if writes(&steps).next().is_some() || !watched.is_empty() { COPIES } else { 1 };
-    router.reserve_for_reads(reads.sum(), copies).await?;
+    router.reserve_for_reads(steps.iter().map(|step| step.command.read_args(&step.args)).sum(), copies).await?;
     let replies = match atomically(router, &steps, &watched).await {
         Ok(Reply::Array(replies)) => {
             if pipeline == Pipeline::Waits && replies.contains(&TOO_LARGE) {

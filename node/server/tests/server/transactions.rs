@@ -82,9 +82,12 @@ fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_stops()
     // A read-only transaction streams its replies as fast as the client reads them.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1"]);
     assert_eq!(reply.len(), "*2\r\n".len() + 2 * (format!("${}\r\n\r\n", value.len()).len() + value.len()));
-    let names = " {t}0".repeat(1000);
+    let names = " {t}0".repeat(16);
     let reply = transaction(&mut client, &["INCR {t}n", &format!("MGET{names}")]);
     assert!(reply.starts_with("*2\r\n:1\r\n-ERR this command was skipped"), "{} bytes", reply.len());
+    // With more reads, a transaction goes on step by step.
+    let reply = transaction(&mut client, &["INCR {t}n", &format!("MGET {{t}}0 {{t}}1{}", " {t}none".repeat(15))]);
+    assert!(reply.starts_with("*2\r\n:2\r\n*17\r\n") && reply.len() > 2 * value.len(), "{} bytes", reply.len());
     // The size of the request is limited already, but a short `COPY` can write much more.
     let reply = transaction(&mut client, &["COPY {t}0 {t}1 REPLACE"; 10]);
     assert_eq!([":1", "was skipped"].map(|part| reply.matches(part).count()), [2, 8], "{reply}");

@@ -245,10 +245,11 @@ impl Transaction {
         set
     }
 
-    /// Counts the arguments of the commands that read. The reply may copy a value for each.
+    /// Returns the sum of [`Command::read_args`], without scripts.
     pub fn read_args(&self) -> usize {
-        let reads = self.steps.iter().filter(|step| step.access() == Access::Read);
-        reads.map(|step| if let Step::Command(_, args) = step { args.len().saturating_sub(1) } else { 0 }).sum()
+        let args =
+            self.steps.iter().filter_map(|step| if let Step::Command(_, args) = step { Some(args) } else { None });
+        args.filter_map(|args| Some(command_of(args)?.read_args(args))).sum()
     }
 
     fn cost(&self) -> Cost {

@@ -97,7 +97,7 @@ impl CommandQueue {
                 return None;
             }
             writes |= command.access == Access::Write;
-            reads += if command.access == Access::Read { args.len() - 1 } else { 0 };
+            reads += command.read_args(&args);
         }
         common.filter(|_| writes && reads <= command_table::FEW_ARGS)
     }

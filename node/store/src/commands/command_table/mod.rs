@@ -228,6 +228,13 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
+    /// Counts the arguments for which the reply may copy a value. Writes such as `GETEX` and `SET … GET` read too.
+    pub fn read_args(&self, args: &[impl AsRef<[u8]>]) -> usize {
+        let gets =
+            self.id == CommandId::Set && args.iter().skip(3).any(|arg| arg.as_ref().eq_ignore_ascii_case(b"get"));
+        if self.access == Access::Read || gets || self.name.contains("get") { args.len().saturating_sub(1) } else { 0 }
+    }
+
     /// Whether a call with so many arguments may copy megabytes.
     #[inline]
     pub fn may_copy_much(&self, args: usize) -> bool {
