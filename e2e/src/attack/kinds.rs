@@ -91,7 +91,7 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| copied_values(target).boxed_local(),
     },
     Attack {
-        name: "30 clients of one pod list 8 MB of KEYS",
+        name: "10 clients of one pod list 8 MB of KEYS",
         outcome: SERVED_OR_SHED,
         run: |target| listed_keys(target).boxed_local(),
     },
@@ -501,7 +501,8 @@ async fn listed_keys(target: &Target) -> Result<()> {
     let name = "listed".repeat(32);
     write_all(RawClient::open(target.addresses[0]).await?, &name, NUMBERS, 1).await?;
     let keys: Vec<String> = NUMBERS.map(|number| format!("{name}:{number}")).collect();
-    let clients = RawClient::open_many(&target.addresses[..1], 30).await?;
+    // Each call examines all keys, which takes 2 s in full pods of 2 GiB.
+    let clients = RawClient::open_many(&target.addresses[..1], 10).await?;
     let attacks = clients.into_iter().map(async |mut client| {
         client.expect(&command(&[b"KEYS", b"listed*"]), &format!("*{}\r\n", keys.len())).await?;
         client.skip(keys.len() * bulk(keys[0].len()).len()).await?;
