@@ -528,7 +528,7 @@ async fn atomic_reads(target: &Target) -> Result<()> {
     const KEYS: usize = 1000;
     let (tagged, spread) = (store(target, "{atomic}", KEYS, 4000).await?, store(target, "atomic", KEYS, 4000).await?);
     let values = bulk(4000).repeat(KEYS);
-    let gets: String = tagged.iter().map(|key| format!("GET {key}\r\n")).collect();
+    let gets = tagged.iter().map(|key| format!("GET {key}\r\n")).collect::<Vec<_>>().concat();
     let queued = "+QUEUED\r\n".repeat(KEYS + 1);
     let script = format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" {KEYS} {}\r\n", spread.join(" "));
     for (request, reply) in [

@@ -258,7 +258,7 @@ fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
 #[test]
 fn scripts_and_transactions_that_read_many_keys_take_turns() {
     let keys: Vec<_> = (0..300).map(|key| format!("key{key}")).collect();
-    let gets: String = keys.iter().map(|key| format!("GET {key}\n")).collect();
+    let gets = keys.iter().map(|key| format!("GET {key}\n")).collect::<Vec<_>>().concat();
     for command in [
         format!("EVAL \"return redis.call('MGET', unpack(KEYS))\" 300 {}\n", keys.join(" ")),
         format!("MULTI\n{gets}EXEC\n"),
@@ -268,7 +268,9 @@ fn scripts_and_transactions_that_read_many_keys_take_turns() {
         let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 744);
         cluster.world.network.extra_delay[1][0] += 40;
         let sockets = [(); 4].map(|()| cluster.open_socket(0, usize::MAX));
-        sockets.iter().for_each(|socket| cluster.send_bytes(*socket, command.as_bytes()));
+        for socket in sockets {
+            cluster.send_bytes(socket, command.as_bytes());
+        }
         let mut ends = Vec::new();
         for millis in 0..2000 {
             cluster.run_for(1);
@@ -283,7 +285,7 @@ fn scripts_and_transactions_that_read_many_keys_take_turns() {
 #[test]
 fn a_long_script_keeps_no_memory_for_its_earlier_reads() {
     let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 745);
-    let keys: String = (0..300).map(|key| format!(" key{key}")).collect();
+    let keys = (0..300).map(|key| format!(" key{key}")).collect::<Vec<_>>().concat();
     let script = "redis.call('MGET', unpack(KEYS)) for i = 1, 1e6 do redis.call('INCR', 'n' .. i % 99) end";
     let long = cluster.open_socket(0, usize::MAX);
     cluster.send_bytes(long, format!("EVAL \"{script}\" 300{keys}\n").as_bytes());
