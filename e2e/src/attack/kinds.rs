@@ -526,7 +526,8 @@ async fn long_script_results(target: &Target) -> Result<()> {
 /// Such a reply is built in one piece: on the primary, or on the client's node for keys of many partitions.
 async fn atomic_reads(target: &Target) -> Result<()> {
     const KEYS: usize = 1000;
-    let (tagged, spread) = (store(target, "{atomic}", KEYS, 4000).await?, store(target, "atomic", KEYS, 4000).await?);
+    let tagged = store(target, "{atomic}", KEYS, 4000).await?;
+    let spread = store(target, "atomic", KEYS, 4000).await?;
     let values = bulk(4000).repeat(KEYS);
     let gets = tagged.iter().map(|key| format!("GET {key}\r\n")).collect::<Vec<_>>().concat();
     let queued = "+QUEUED\r\n".repeat(KEYS + 1);
