@@ -1,7 +1,7 @@
 //! A raw client with full control over what it sends and when it reads.
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::future::try_join_all;
+use futures::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,6 +26,14 @@ impl RawClient {
     /// Opens `count` connections in total, round-robin over the addresses.
     pub(super) async fn open_many(addresses: &[SocketAddr], count: usize) -> Result<Vec<Self>> {
         try_join_all(addresses.iter().cycle().take(count).map(|address| Self::open(*address))).await
+    }
+
+    /// Waits until each client has input. Commands that run one at a time take long together, so only the time between
+    /// two replies is limited.
+    pub(super) async fn await_each(clients: &mut [Self]) -> Result<()> {
+        let mut waiting: FuturesUnordered<_> = clients.iter_mut().map(|client| client.0.fill_buf()).collect();
+        while timeout(REPLY_TIMEOUT, waiting.try_next()).await.context("no client gets a reply")??.is_some() {}
+        Ok(())
     }
 
     /// Completes a TLS handshake and disconnects.

@@ -8,7 +8,7 @@ use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use mizuya_settings::memory::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES};
 use std::{ops::Range, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Elements of a huge collection. Pods with 256 MiB accept about three times as many.
 const HUGE: usize = 100_000;
@@ -124,7 +124,11 @@ pub(super) async fn copies(target: &Target) -> Result<()> {
 /// All clients send the same command, and all must succeed.
 async fn send_concurrently(target: &Target, count: usize, command: &[u8], reply: &str) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, count).await?;
-    let results = join_all(clients.iter_mut().map(|client| client.expect(command, reply))).await;
+    let started = Instant::now();
+    try_join_all(clients.iter_mut().map(|client| client.send(command))).await?;
+    RawClient::await_each(&mut clients).await?;
+    println!("    {count} replies in {:.0?}", started.elapsed());
+    let results = join_all(clients.iter_mut().map(|client| client.receive(reply))).await;
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     ensure!(errors.is_empty(), "{} of {count} commands failed: {:#}", errors.len(), errors[0]);
     Ok(())
