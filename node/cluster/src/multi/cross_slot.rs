@@ -36,7 +36,7 @@ use super::{
     attempt::Limit,
     router::{CommandResult, Router},
 };
-use crate::task_resources::MAX_ATOMIC_SCRIPT_TIME;
+use crate::{replica::MAX_LOG_BYTES, task_resources::MAX_ATOMIC_SCRIPT_TIME};
 
 /// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
 pub(super) const COPIES: usize = 4;
@@ -49,6 +49,8 @@ const STORE_WORK: usize = 1500;
 const MAX_RENAME_ATTEMPTS: u32 = 100;
 /// The key that exists while a command has the cluster's turn. The names of scripts, beside it, are in lower case.
 const TURN: &[u8] = b"TURN";
+/// Larger values take the turn. Two of them fill a partition's log, for which all its writers wait.
+const TURN_BYTES: usize = MAX_LOG_BYTES / 2;
 /// The TTL of the turn, and the longest wait for it.
 const MAX_TURN: Duration = Duration::from_secs(10);
 const TURN_POLL: Duration = Duration::from_millis(10);
@@ -336,7 +338,7 @@ impl Steps<'_> {
             self.router.exceed(Limit::Time)?;
         }
         self.router.reserve(bytes * COPIES).await?;
-        if bytes > MAX_PROCESSED_BYTES.max(limit / COPIES) {
+        if bytes > TURN_BYTES && self.router.attempt.is_none() {
             self.take_turn().await;
         }
         Ok(bytes)
