@@ -243,13 +243,13 @@ pub(super) fn execute_on_store(
         copy.events.writer = origin.connection(cx.shared.config.identity.generation);
         copy.announcer().announce_command(command, args, &outcome.changes, &context);
     }
+    if command.id == CommandId::Dump {
+        partitions.count_growth(reply.size_hint());
+    } else if command.may_copy_much(args.len()) {
+        let max_copied = if command.cost == Cost::Large { usize::MAX } else { args.len() * MIN_SHARED_VALUE };
+        partitions.count_reply(reply.size_hint().min(max_copied));
+    }
     if outcome.changes.is_empty() {
-        if command.id == CommandId::Dump {
-            partitions.count_growth(reply.size_hint());
-        } else if command.may_copy_much(args.len()) {
-            let max_copied = if command.cost == Cost::Large { usize::MAX } else { args.len() * MIN_SHARED_VALUE };
-            partitions.count_reply(reply.size_hint().min(max_copied));
-        }
         return Executed::unchanged(reply);
     }
     let written = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();

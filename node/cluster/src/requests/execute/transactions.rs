@@ -29,7 +29,8 @@ use crate::{
 pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> Execution {
     let body = &request.body;
     let words = body.words();
-    let may_grow = body.cost() == Cost::Large || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
+    let reads_much = || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
+    let may_grow = body.cost() == Cost::Large || cx.shared.partitions.is_out_of_room() && reads_much();
     let requirements = Requirements { access: body.access(), may_grow, args: &words };
     let scope = Scope::of(request);
     scope.execute_atomically(requirements, request.deadline, cx, |copy, cx| match body {
@@ -73,12 +74,13 @@ pub(super) fn execute_steps(
     if *uses_reserve {
         budget.allowance = Allowance::Reserve;
     }
-    let mut replies = Vec::with_capacity(steps.len());
+    let (mut replies, mut reads) = (Vec::with_capacity(steps.len()), 0);
     for step in steps {
         let result = match step {
             Step::Command(database, args) => {
                 let args = &borrow_args(args);
                 command_table::lookup(args).map_or_else(Ok, |command| {
+                    reads += command.read_args(args);
                     budget.execute_step(copy, scope.origin, scope.in_database(*database).route(command, args), cx)
                 })
             }
@@ -96,7 +98,7 @@ pub(super) fn execute_steps(
             _ => break,
         }
     }
-    cx.shared.partitions.count_reply(budget.reply_bytes.min(transaction.read_args() * MIN_SHARED_VALUE));
+    cx.shared.partitions.count_reply(budget.reply_bytes.min(reads * MIN_SHARED_VALUE));
     replies.resize(steps.len(), Declined::TooLarge.reply());
     Ok(Reply::Array(replies))
 }

@@ -65,6 +65,8 @@ pub struct Command {
     dialect: Dialect,
     /// The reply or the effect depends on state that only the primary has, such as exact deadlines.
     needs_primary: bool,
+    /// The reply has stored values, as those of all reads and of writes such as `GETEX` do.
+    returns_values: bool,
     /// The command stores in one key what it removes from another.
     pub moves_data: bool,
     /// The client's node runs the command in several steps, however its keys are routed.
@@ -228,17 +230,17 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
-    /// Counts the arguments for which the reply may copy a value. Writes such as `GETEX` and `SET … GET` read too.
+    /// Counts the arguments for which the reply may copy a value.
     pub fn read_args(&self, args: &[impl AsRef<[u8]>]) -> usize {
         let gets =
             self.id == CommandId::Set && args.iter().skip(3).any(|arg| arg.as_ref().eq_ignore_ascii_case(b"get"));
-        if self.access == Access::Read || gets || self.name.contains("get") { args.len().saturating_sub(1) } else { 0 }
+        if self.returns_values || gets { args.len().saturating_sub(1) } else { 0 }
     }
 
     /// Whether a call with so many arguments may copy megabytes.
     #[inline]
     pub fn may_copy_much(&self, args: usize) -> bool {
-        args > FEW_ARGS && self.access == Access::Read || self.cost == Cost::Large
+        args > FEW_ARGS && self.returns_values || self.cost == Cost::Large
     }
 
     /// Whether Redis refuses the command when its memory is full.
@@ -548,6 +550,7 @@ const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'sta
         key_use: KeyUse { first: each_key, others: each_key, also_reads_if: None },
         dialect: Dialect::Redis,
         needs_primary: false,
+        returns_values: matches!(access(flags), Access::Read),
         moves_data: false,
         needs_task: false,
         is_always_split: false,
@@ -568,6 +571,10 @@ impl Command {
 
     const fn on_primary(self) -> Self {
         Self { needs_primary: true, ..self }
+    }
+
+    const fn reading(self) -> Self {
+        Self { returns_values: true, ..self }
     }
 
     const fn moving(self) -> Self {
@@ -810,7 +817,7 @@ commands![
         olric_key("dm.expire", 4, WRITE_FAST, "keyspace", |call| olric::entries::expire(call, TimeUnit::Seconds))
             .uses(WRITES),
     DmGet = olric_key("dm.get", -3, READ_FAST, "string", olric::entries::get),
-    DmGetput = olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put),
+    DmGetput = olric_key("dm.getput", -4, WRITE_MEMORY_FAST, "string", olric::entries::get_put).reading(),
     DmIncr = olric_key("dm.incr", 4, WRITE_MEMORY_FAST, "string", |call| olric::counters::add(call, 1)),
     DmIncrbyfloat = olric_key("dm.incrbyfloat", 4, WRITE_MEMORY_FAST, "string", olric::counters::incr_by_float),
     // Not `SingleKey`, because the client's node retries this command while the lock is busy.
@@ -847,10 +854,10 @@ commands![
     Flushdb = key("flushdb", -1, WRITE, NO_KEYS, AllPartitions(keys::flushdb, AllOk)).dangerous(),
     Get = of_key("get", 2, READ_FAST, "string", strings::get),
     Getbit = of_key("getbit", 3, READ_FAST, "bitmap", bits::getbit),
-    Getdel = of_key("getdel", 2, WRITE_FAST, "string", strings::getdel),
-    Getex = of_key("getex", -2, WRITE_FAST, "string", strings::getex),
+    Getdel = of_key("getdel", 2, WRITE_FAST, "string", strings::getdel).reading(),
+    Getex = of_key("getex", -2, WRITE_FAST, "string", strings::getex).reading(),
     Getrange = of_key("getrange", 4, READ, "string", strings::getrange),
-    Getset = of_key("getset", 3, WRITE_MEMORY_FAST, "string", strings::getset),
+    Getset = of_key("getset", 3, WRITE_MEMORY_FAST, "string", strings::getset).reading(),
     Hdel = of_key("hdel", -3, WRITE_FAST, "hash", |call| elements::remove(call, Kind::Hash)).uses(WRITES),
     Hello = connection("hello", -1, HANDSHAKE, "connection"),
     Hexists = of_key("hexists", 3, READ_FAST, "hash", |call| elements::contains(call, Kind::Hash)).uses(METADATA),
@@ -860,8 +867,8 @@ commands![
     Hexpiretime = of_key("hexpiretime", -5, READ_FAST, "hash", |call| field_expiry::ttl(call, UnixSeconds)),
     Hget = of_key("hget", 3, READ_FAST, "hash", hashes::hget),
     Hgetall = of_key("hgetall", 2, READ, "hash", |call| call.reply_all_elements(Kind::Hash, Shape::Fields)),
-    Hgetdel = of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel),
-    Hgetex = of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex),
+    Hgetdel = of_key("hgetdel", -5, WRITE_FAST, "hash", field_expiry::hgetdel).reading(),
+    Hgetex = of_key("hgetex", -5, WRITE_FAST, "hash", field_expiry::hgetex).reading(),
     Hincrby = of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrby),
     Hincrbyfloat = of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::hincrbyfloat),
     Hkeys = of_key("hkeys", 2, READ, "hash", |call| call.reply_all_elements(Kind::Hash, Shape::Names)),
