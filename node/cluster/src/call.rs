@@ -99,7 +99,7 @@ impl Shared {
             stored: self.counters.snapshot_stored.load(Ordering::Relaxed),
             is_ready_to_close: self.task_resources.stepwise.is_ready_to_close(),
             matched_rules: self.partitions.protection.quotas().matched_rules(),
-            miniatures: self.partitions.miniature_counts(),
+            miniatures: self.partitions.miniatures.lock().counts(),
         }
     }
 

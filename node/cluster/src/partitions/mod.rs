@@ -30,7 +30,7 @@ use mizuya_store::{
         Discarded, HashOrder, Key, LookupHint, Victims,
         statistics::{
             activity::{KeyStatistics, ReportScope},
-            miniatures::{Capacity, Counts, Miniatures, Scale},
+            miniatures::{Capacity, Miniatures, Scale},
         },
     },
     partition::Partition,
@@ -88,7 +88,7 @@ pub(crate) struct Partitions {
     /// The part of the account for collections whose pieces are still arriving.
     incoming: AtomicU64,
     /// Locked before a partition, never after one.
-    miniatures: Mutex<Miniatures>,
+    pub(crate) miniatures: Mutex<Miniatures>,
     /// Locked after `miniatures` and before a partition.
     key_statistics: Mutex<KeyStatistics>,
     expiry: expiry::ExpiryState,
@@ -505,10 +505,6 @@ impl Partitions {
         drop(key_statistics);
         miniatures.replay(now);
         self.eviction.set_policy(miniatures.policy());
-    }
-
-    pub(crate) fn miniature_counts(&self) -> Counts {
-        self.miniatures.lock().counts()
     }
 
     /// Counts `weight` reads of a key of the default map that the near cache has answered with `bytes` each.

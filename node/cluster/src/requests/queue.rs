@@ -34,7 +34,7 @@ const RELAY: u32 = 0;
 /// The requests that wait for locks, in the order of arrival.
 #[derive(Default)]
 pub(super) struct Waiters {
-    requests: Vec<(Envelope, KeySet)>,
+    pub(super) requests: Vec<(Envelope, KeySet)>,
     /// The keys of all waiters.
     keys: KeySet,
     connections: BTreeSet<u64>,
@@ -68,10 +68,6 @@ impl Waiters {
     pub(super) fn remove(&mut self, attempt: AttemptId) -> Option<Envelope> {
         let is_of_it = |(request, _): &(Envelope, _)| request.call().is_some_and(|call| call.attempt == attempt);
         Some(self.requests.remove(self.requests.iter().position(is_of_it)?).0)
-    }
-
-    pub(super) fn into_requests(self) -> impl Iterator<Item = (Envelope, KeySet)> {
-        self.requests.into_iter()
     }
 }
 

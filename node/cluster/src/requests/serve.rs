@@ -141,7 +141,7 @@ impl Requests {
 
     /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
-        let mut former = std::mem::take(&mut lanes.for_locks).into_requests();
+        let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
         for (request, keys) in former.by_ref() {
             // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
             // retried, so that it notices a handover.

@@ -191,10 +191,7 @@ impl PeerStreams {
         if let Ok(socket) = self.connect_to_one_of(&earlier).await {
             return Ok(socket);
         }
-        let addresses = match found {
-            Some(failed) => failed?,
-            None => lookup.await?,
-        };
+        let addresses = if let Some(failed) = found { failed? } else { lookup.await? };
         self.connect_to_one_of(&addresses).await
     }
 

@@ -817,10 +817,6 @@ impl Store {
         }
     }
 
-    fn invalidations_len(&self) -> usize {
-        self.map_len(INVALIDATIONS) + self.map_len(INVALIDATED_TAGS)
-    }
-
     fn remove(&mut self, map: &[u8], key: Key<'_>, cause: Cause) {
         let Some((hash, Some(location))) = self.find(map, key) else { return };
         let buckets = self.table.buckets();

@@ -55,7 +55,7 @@ pub(super) struct Faults {
     listed: BTreeMap<Location, Fault>,
     bytes: usize,
     /// Faults beyond `MAX_BYTES`. They can't be cleared one by one.
-    unlisted: u64,
+    pub(super) unlisted: u64,
 }
 
 impl Faults {
@@ -85,10 +85,6 @@ impl Faults {
 
     pub(super) fn listed(&self) -> impl Iterator<Item = (&Location, &Fault)> {
         self.listed.iter()
-    }
-
-    pub(super) fn has_unlisted(&self) -> bool {
-        self.unlisted > 0
     }
 
     pub(super) fn count(&self) -> u64 {

@@ -211,7 +211,7 @@ impl<'a> Migration<'a> {
     }
 
     fn begin_pause(&mut self) {
-        let overflow = self.comparison.differences.has_unlisted().then(|| "too many keys have differed".to_owned());
+        let overflow = (self.comparison.differences.unlisted > 0).then(|| "too many keys have differed".to_owned());
         if let Some(why) = self.blind_spot().or(overflow) {
             self.void_comparison(&why);
         }

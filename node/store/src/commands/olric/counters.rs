@@ -24,10 +24,7 @@ pub(in crate::commands) fn add(call: &mut CommandCall<'_, '_>, sign: i64) -> Com
 pub(in crate::commands) fn incr_by_float(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = select_key(call)?;
     let delta = parse_float(call.arg(3))?;
-    let number = match call.lookup_write(key) {
-        Some(old) => parse_float(old.string()?)?,
-        None => 0.0,
-    };
+    let number = call.lookup_write(key).map_or(Ok(0.0), |old| parse_float(old.string()?))?;
     let sum = number + delta;
     if !sum.is_finite() {
         return Err(Reply::error("ERR increment would produce NaN or Infinity"));

@@ -141,10 +141,9 @@ pub(crate) fn getdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let old = call.lookup_read(call.arg(1));
     let value = value_or_nil(old.as_ref())?;
     call.begin_fill_window(call.arg(1), DELETED);
-    if old.is_some() {
-        call.delete(call.arg(1))
-    } else {
-        call.delete_expired(call.arg(1))
+    match old {
+        Some(_) => call.delete(call.arg(1)),
+        None => call.delete_expired(call.arg(1)),
     }
     Ok(value)
 }

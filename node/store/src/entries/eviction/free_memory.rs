@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{Policy, Victims, accounting::Accounting, window::Window};
 use crate::{
     entries::{
-        Cause, Store, Value, collection::Kind, entry::EntryBox, hash::mix, hash_table::Location,
-        map_names::is_invalidation,
+        Cause, INVALIDATED_TAGS, INVALIDATIONS, Store, Value, collection::Kind, entry::EntryBox, hash::mix,
+        hash_table::Location, map_names::is_invalidation,
     },
     version::Version,
 };
@@ -42,10 +42,11 @@ impl Store {
     /// Accounted bytes of the entries that `victims` allows to evict.
     pub fn evictable_bytes(&self, victims: Victims) -> u64 {
         let counts = &self.accounting;
+        let invalidations = || self.map_len(INVALIDATIONS) + self.map_len(INVALIDATED_TAGS);
         match victims {
             Victims::Old => counts.bytes - counts.protected_bytes() - counts.window.bytes(),
             Victims::Unprotected => counts.bytes - counts.protected_bytes(),
-            Victims::Any if self.len() == self.invalidations_len() + counts.pinned_entries => 0,
+            Victims::Any if self.len() == invalidations() + counts.pinned_entries => 0,
             Victims::Any => counts.bytes - counts.pinned_bytes(),
         }
     }
