@@ -463,6 +463,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "listed_keys_are_not_reserved",
         "scenarios::transactions::long_lists_of_keys_are_collected_one_after_another",
     ),
+    mutant("large_values_take_no_turn", "scenarios::transactions::large_unions_run_through_one_node_at_a_time"),
     // R: refills
     mutant("miss_is_answered_before_a_copy_knows_of_it", "scenarios::refills::a_new_primary_knows_who_renews_a_value"),
     mutant(

@@ -296,6 +296,30 @@ fn a_long_script_keeps_no_memory_for_its_earlier_reads() {
     assert!(cluster.read_bytes(short).ends_with(b"$-1\r\n") && cluster.read_bytes(long).is_empty());
 }
 
+/// Rule M5, memory of tasks. Each union of 5 MB is too slow for isolation, and far below the maximum value size.
+#[test]
+fn large_unions_run_through_one_node_at_a_time() {
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 1 << 30, ..ClusterSpec::THREE_NODES }, 746);
+    for batch in 0..75 {
+        let members: Vec<_> = (0..1000).map(|member| format!("1 {batch:08}{member:08}")).collect();
+        cluster.ask(0, &format!("ZADD scores {}", members.join(" ")));
+    }
+    cluster.answers.clear();
+    for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        cluster.world.network.extra_delay[from][to] += 20;
+    }
+    for host in 0..3 {
+        cluster.begin(host, &words(&format!("ZUNIONSTORE union{host} 1 scores")));
+    }
+    let mut ends = Vec::new();
+    for millis in 0..5000 {
+        cluster.run_for(1);
+        ends.resize(cluster.answers.len(), millis);
+    }
+    assert_eq!(cluster.answers, vec![Reply::Integer(75_000); 3]);
+    assert!(ends[2] >= ends[0] + 300, "{ends:?}");
+}
+
 /// Rule M5, memory of tasks. The pool has 1 MiB here.
 #[test]
 fn long_lists_of_keys_are_collected_one_after_another() {

@@ -338,7 +338,7 @@ impl Steps<'_> {
             self.router.exceed(Limit::Time)?;
         }
         self.router.reserve(bytes * COPIES).await?;
-        if bytes > TURN_BYTES && self.router.attempt.is_none() {
+        if bytes > TURN_BYTES && self.router.attempt.is_none() && !mutant!("large_values_take_no_turn") {
             self.take_turn().await;
         }
         Ok(bytes)
