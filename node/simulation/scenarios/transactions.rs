@@ -18,6 +18,19 @@ pub(super) fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
+/// Waits for `count` answers, and returns after how many milliseconds each has arrived.
+fn answer_times(cluster: &mut Cluster, count: usize) -> Vec<u64> {
+    let mut times = Vec::new();
+    for millis in 0..10_000 {
+        cluster.run_for(1);
+        times.resize(cluster.answers.len(), millis);
+        if times.len() == count {
+            return times;
+        }
+    }
+    panic!("only {} of {count} answers", times.len());
+}
+
 /// The primary crashes as soon as it has answered, and its replica must have all changes.
 #[test]
 fn an_answered_transaction_survives_its_primary() {
@@ -311,33 +324,28 @@ fn large_unions_run_through_one_node_at_a_time() {
     for host in 0..3 {
         cluster.begin(host, &words(&format!("ZUNIONSTORE union{host} 1 scores")));
     }
-    let mut ends = Vec::new();
-    for millis in 0..5000 {
-        cluster.run_for(1);
-        ends.resize(cluster.answers.len(), millis);
-    }
+    let ends = answer_times(&mut cluster, 3);
     assert_eq!(cluster.answers, vec![Reply::Integer(75_000); 3]);
     assert!(ends[2] >= ends[0] + 300, "{ends:?}");
 }
 
-/// Rule M5, memory of tasks. The pool has 1 MiB here.
+/// Rule M5, memory of tasks. The keys are short, because a reply that is fetched reserves memory anyway.
 #[test]
 fn long_lists_of_keys_are_collected_one_after_another() {
-    const KEYS: usize = 2000;
+    const KEYS: usize = 4000;
     let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 743);
     for key in 0..KEYS {
-        cluster.begin(0, &words(&format!("SET {key:0400} x")));
+        cluster.begin(0, &words(&format!("SET {key} x")));
         cluster.run_for(1);
     }
     cluster.run_for(500);
-    cluster.answers.clear();
     cluster.world.network.extra_delay[1][0] += 20;
-    for _ in 0..8 {
+    cluster.nodes.node(0).unwrap().memory().set_process_room(0);
+    cluster.answers.clear();
+    for _ in 0..4 {
         cluster.begin(0, &words("KEYS *"));
     }
-    cluster.wait_until("the first list", |cluster| !cluster.answers.is_empty());
-    cluster.run_for(15);
-    assert!(cluster.answers.len() <= 2, "{} lists were in memory at once", cluster.answers.len());
-    cluster.wait_until("all lists", |cluster| cluster.answers.len() == 8);
+    let ends = answer_times(&mut cluster, 4);
+    assert!(ends.windows(2).all(|pair| pair[1] >= pair[0] + 20), "{ends:?}");
     assert!(cluster.answers.iter().all(|reply| matches!(reply, Reply::Array(keys) if keys.len() == KEYS)));
 }
