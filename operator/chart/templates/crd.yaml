@@ -2686,7 +2686,7 @@ spec:
                 description: Effective quorums.
                 properties:
                   consistency:
-                    description: 'Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep serving. With `placement.perNode` it is `best-effort`, and nodes don''t see each other''s writes.'
+                    description: 'Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep serving. With `placement.perNode` it is `best-effort`, and nodes don''t see each other''s writes. `none`: stopped.'
                     maxLength: 1024
                     type: string
                   copies:

@@ -398,8 +398,11 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
 /// Debounces a finding about copy placement, which is in flux during every change. Until the cache has settled, the
 /// previous finding stays, or `default` is used if the condition had another cause.
 fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: ConditionValue) -> ConditionValue {
-    let is_moving = reconciled.observed.nodes.newest_reply().is_none_or(|reply| reply.partitions_moving > 0);
-    if reconciled.plan.progress == ClusterProgress::Complete && !is_moving {
+    let Reconciled { observed, plan, .. } = *reconciled;
+    // While a vote moves, one more node has one, which raises the quorum.
+    let quorum = validation::quorums(&observed.kubernetes.cluster, plan.replicas).member_quorum();
+    let rests = observed.nodes.newest_reply().is_some_and(|it| it.partitions_moving == 0 && it.member_quorum <= quorum);
+    if plan.progress == ClusterProgress::Complete && rests {
         return value;
     }
     let about_places = [

@@ -220,7 +220,7 @@ fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
     QuorumStatus {
         members: quorums.member_quorum() as i32,
         copies: quorums.factor.min(replicas) as i32,
-        consistency: consistency.to_string(),
+        consistency: if replicas == 0 { "none".to_owned() } else { consistency.to_string() },
     }
 }
 

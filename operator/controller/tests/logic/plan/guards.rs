@@ -80,7 +80,7 @@ fn pod(observed: &mut Observed, ordinal: u32) -> &mut PodState {
     observed.kubernetes.pods.get_mut(&ordinal).unwrap()
 }
 
-fn edit_reply(observed: &mut Observed, ordinal: u32, change: impl FnOnce(&mut StatusReply)) {
+pub(super) fn edit_reply(observed: &mut Observed, ordinal: u32, change: impl FnOnce(&mut StatusReply)) {
     let mut reply = observed.nodes.get(ordinal).unwrap().clone().unwrap();
     change(&mut reply);
     observed.nodes.extend([(ordinal, Ok(reply))].into());

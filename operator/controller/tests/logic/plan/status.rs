@@ -12,7 +12,7 @@ use mizuya_operator::{
 use mizuya_wire::admin::Problem;
 use serde_json::{Value, json};
 
-use super::{condition, message, world::World};
+use super::{condition, guards::edit_reply, message, world::World};
 
 #[test]
 fn quorums_are_computed_for_the_status() {
@@ -27,6 +27,7 @@ fn quorums_are_computed_for_the_status() {
         let quorum = world.cluster.status.unwrap().quorum.unwrap();
         (quorum.members, quorum.copies, quorum.consistency)
     };
+    assert_eq!(computed(0, 2, 1, 1).2, "none");
     assert_eq!(computed(1, 2, 1, 1), (1, 1, "linearizable".to_owned()));
     assert_eq!(computed(2, 2, 1, 1), (1, 2, "best-effort".to_owned()));
     assert_eq!(computed(3, 2, 1, 1), (2, 2, "read-after-write".to_owned()));
@@ -305,6 +306,27 @@ fn a_plain_cache_has_only_conditions_to_wait_for() {
     let conditions = World::settled(3).cluster.status.unwrap().conditions;
     let kinds: Vec<&str> = conditions.iter().map(|condition| condition.type_.as_str()).collect();
     assert_eq!(kinds, ["Available", "Ready", "Reconciling", "Stalled", "Degraded", "Resilient", "ZoneResilient"]);
+}
+
+/// A fourth node gets a vote as it joins, and one of the four loses its vote a lease later.
+#[test]
+fn the_quorum_of_a_moving_vote_is_no_finding() {
+    let resilient = |member_quorum, on_one_machine| {
+        let mut observed = World::settled(4).observe();
+        for ordinal in 0..4 {
+            if observed.nodes.get(ordinal).is_some() {
+                edit_reply(&mut observed, ordinal, |reply| {
+                    reply.member_quorum = member_quorum;
+                    reply.copy_sets.clear();
+                });
+            }
+        }
+        for pod in observed.kubernetes.pods.values_mut().take(on_one_machine) {
+            pod.kubernetes_node = Some("crowded".to_owned());
+        }
+        condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "Resilient").reason
+    };
+    assert_eq!([resilient(3, 2), resilient(2, 3)], ["SurvivesNodeLoss", "QuorumOnOneMachine"]);
 }
 
 #[test]
