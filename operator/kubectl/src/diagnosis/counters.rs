@@ -272,8 +272,8 @@ fn sizing(snapshot: &Snapshot) -> Option<Finding> {
     let fix = match (sizing.reason, snapshot.cache.spec.autoscaling) {
         (SizingReason::AtMaximum, Some(_)) => "raise spec.autoscaling.maxReplicas".to_owned(),
         (_, None) if sizing.recommended_replicas > sizing.observed_replicas.max(snapshot.cache.spec.replicas) => {
-            let replicas = sizing.recommended_replicas;
-            format!("kubectl {} scale cc/{} --replicas {replicas}", snapshot.scope, snapshot.name())
+            let (scope, name, replicas) = (&snapshot.scope, snapshot.name(), sizing.recommended_replicas);
+            format!("raise spec.resources.limits.memory, or: kubectl {scope} scale cc/{name} --replicas {replicas}")
         }
         _ => return None,
     };

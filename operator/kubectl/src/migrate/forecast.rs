@@ -68,12 +68,13 @@ impl Forecast {
         let keys: f64 = all.iter().map(|(_, prefix)| prefix.keys).sum();
         let compressed: Vec<_> = prefixes.iter().filter(|it| it.saved_bytes > it.bytes / WORTHWHILE_PART).collect();
         let stored = bytes - compressed.iter().map(|prefix| prefix.saved_bytes).sum::<u64>();
-        let (pods, limit) = size(stored, sample.largest.as_ref().map_or(0, |(bytes, _)| *bytes));
-        let mut spec =
-            json!({ "replicas": pods, "resources": { "limits": { "memory": format!("{}Mi", limit >> 20) } } });
+        let largest = sample.largest.as_ref().map_or(0, |(bytes, _)| *bytes);
+        let [(pods, limit), (plain_pods, plain_limit)] = [stored, bytes].map(|bytes| size(bytes, largest));
+        let mut spec = json!({ "replicas": pods, "resources": { "limits": { "memory": limit } } });
         let mut findings = findings(sample);
         if !compressed.is_empty() {
             findings.push("compressed sizes can reveal secrets: remove any rule that covers sessions".to_owned());
+            findings.push(format!("without the rules, the keys need {plain_pods} pods of {plain_limit}"));
             spec["rules"] = compressed.iter().map(|it| json!({ "prefix": it.prefix, "compress": true })).collect();
         }
         let api_version = <CacheCluster as kube::Resource>::api_version(&());
@@ -119,7 +120,7 @@ fn saved_share(values: &[Vec<u8>]) -> Result<f64> {
 }
 
 /// Returns the number of pods and their memory limit, with which all copies fit while one pod is missing.
-fn size(bytes: u64, largest_value: u64) -> (u64, u64) {
+fn size(bytes: u64, largest_value: u64) -> (u64, String) {
     let copies = bytes * REPLICATION_FACTOR;
     let pods = (copies.div_ceil(MAX_POD_ENTRIES_BYTES) + 1).max(MIN_PODS);
     // Up to its own maximum, a string has the limit of a collection.
@@ -128,7 +129,7 @@ fn size(bytes: u64, largest_value: u64) -> (u64, u64) {
     while !fits(entries_budget(limit, None)) {
         limit += MEMORY_STEP;
     }
-    (pods, limit)
+    (pods, format!("{}Mi", limit >> 20))
 }
 
 fn findings(sample: &Sample) -> Vec<String> {
@@ -175,7 +176,7 @@ impl fmt::Display for Forecast {
             writeln!(f, "#   {name}: {keys} keys, {}, compression saves {saved}", units::bytes(*bytes))?;
         }
         let [copy, pause] = [self.copy_seconds, self.pause_seconds].map(|seconds| units::age(seconds as i64));
-        writeln!(f, "# a migration takes about {copy} while the writers run, and a pause of about {pause}\n")?;
+        writeln!(f, "# a migration takes at least {copy} while the writers run, and a pause of about {pause}\n")?;
         for finding in &self.findings {
             writeln!(f, "# {}", printable(finding))?;
         }
@@ -197,7 +198,7 @@ mod tests {
             (8192, 0, 3, 9728),
             (61_440, 0, 11, 14_592),
         ] {
-            assert_eq!(size(mebibytes << 20, largest << 20), (pods, limit << 20), "{mebibytes}");
+            assert_eq!(size(mebibytes << 20, largest << 20), (pods, format!("{limit}Mi")), "{mebibytes}");
         }
     }
 }

@@ -205,10 +205,7 @@ async fn find_servers(
         let found = flags.find(from, &cache, login).await;
         source = Some(boxed(found.with_context(|| format!("--from (for a Service, write service/{from})"))?));
     }
-    Ok(match source {
-        Some(source) => (source, Some(boxed(cache))),
-        None => (boxed(cache), target),
-    })
+    Ok(if let Some(source) = source { (source, Some(boxed(cache))) } else { (boxed(cache), target) })
 }
 
 /// Chooses one database on each side, or `None` for all. A side without a number of its own uses the other side's.

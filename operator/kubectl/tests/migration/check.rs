@@ -78,6 +78,7 @@ fn a_check_predicts_what_compression_saves_in_a_node() {
     repeat(&mut redis.client(), 2000, |number| format!("SET token:{number} {:x}", hash(number)));
     let forecast = forecast(&redis, &[]);
     assert_eq!(forecast["cacheCluster"]["spec"]["rules"], json!([{ "prefix": "product:", "compress": true }]));
+    assert!(forecast["findings"].to_string().contains("without the rules, the keys need 3 pods of 256Mi"));
     assert_eq!([&forecast["prefixes"][1]["keys"], &forecast["prefixes"][1]["savedBytes"]], [2000, 0]);
     let predicted = forecast["prefixes"][0]["savedBytes"].as_u64().unwrap() / PRODUCTS as u64;
 
