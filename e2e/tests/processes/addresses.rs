@@ -17,18 +17,17 @@ folder=$0 program=$1 prefix=$2 length=$3
 mount -t tmpfs none /run
 mkdir /run/netns
 mount --bind $folder/hosts /etc/hosts
+# Until duplicate address detection ends, a client would connect from a link-local address, and get no answer.
+case $prefix in *:*) nodad=nodad ;; esac
 ip link add bridge type bridge
-ip addr add ${prefix}9/$length dev bridge
+ip addr add ${prefix}9/$length dev bridge $nodad
 ip link set bridge up
 for node in 0 1 2; do
     ip netns add $node
     ip link add port$node type veth peer name eth0 netns $node
     ip link set port$node master bridge up
-    case $prefix in
-        *:*) ip -n $node addr add ${prefix}1$node/$length dev eth0 nodad ;;
-        *) ip netns exec $node sysctl -qw net.ipv6.conf.all.disable_ipv6=1
-           ip -n $node addr add ${prefix}1$node/$length dev eth0 ;;
-    esac
+    [ $nodad ] || ip netns exec $node sysctl -qw net.ipv6.conf.all.disable_ipv6=1
+    ip -n $node addr add ${prefix}1$node/$length dev eth0 $nodad
     ip -n $node link set eth0 up
     ip netns exec $node $program --config $folder/$node.yaml &
 done
