@@ -52,8 +52,11 @@ fn loads_read_missing_rows_follow_their_changes_and_warm_another_cache() {
         ensure!(findings.contains("LoadRefused") && findings.contains("mail:{mail}"), "{findings}");
         let mut sql = scenario.plugin("sql")?;
         sql.args(["shop", "--reader", "reader"]);
-        client.batch_execute(&run_successfully(sql, "").await?).await?;
-        client.batch_execute("ALTER TABLE users REPLICA IDENTITY FULL").await?;
+        let sql = run_successfully(sql, "").await?;
+        let refusal = format!("{:?}", client.batch_execute(&sql).await);
+        ensure!(refusal.contains("ALTER TABLE users REPLICA IDENTITY FULL"), "the script ended with {refusal}");
+        client.batch_execute("ROLLBACK; ALTER TABLE users REPLICA IDENTITY FULL").await?;
+        client.batch_execute(&sql).await?;
         shop.wait_for_condition("LoadsReady", "True", STEP_LIMIT).await?;
         europe.wait_for_condition("LoadsReady", "True", STEP_LIMIT).await?;
         let status = &shop.object().await?.data["status"]["loads"];
