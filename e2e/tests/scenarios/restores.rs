@@ -4,11 +4,12 @@ use crate::changed_minds::wait_for_claims;
 use crate::storage::{KEYS, check, write};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT};
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition};
 use mizuya_e2e::testbed::program::run_successfully;
 use mizuya_e2e::testbed::scenario::run_scenario;
 use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
@@ -60,6 +61,13 @@ fn restore_under_another_name_is_a_cache_of_its_own_and_the_original_notices_not
                 }
                 backup.restore_owners(&copy, owners).await?;
                 copy.wait_until_ready(READY_LIMIT).await?;
+                target.ends_with(&["PartitionsLost"]);
+                // With stale owners, Kubernetes may delete the settings that name the cluster of the backup.
+                if owners == Owners::Removed {
+                    let names_the_fix = |degraded: &Condition| degraded.message.contains("are in its namespace");
+                    let is_reported = |object: &_| condition(object, "Degraded").filter(names_the_fix);
+                    copy.wait_for("the empty restore to be reported", READY_LIMIT, is_reported).await?;
+                }
                 require_independence(&copy, &original).await
             };
             Box::pin(run_scenario(COPY, LIMIT, restore)).await?;
