@@ -3,12 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mizuya_store::{
-    commands::Access,
-    compression::Training,
-    entries::Discarded,
-    resp::{Obstacle, Reply},
-};
+use mizuya_store::{compression::Training, entries::Discarded, resp::Reply};
 use smallvec::SmallVec;
 
 use crate::{
@@ -91,7 +86,7 @@ fn add_once(peers: &mut Peers, peer: &MemberName) {
 
 /// Progress of a reply that another member buffers because it exceeds this member's reply credit (rule M1, long
 /// replies).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum LongReply {
     /// The peer buffers this many bytes; request them with
     /// [`RequestsApi::fetch_reply`](crate::api::RequestsApi::fetch_reply) and this id. If the reply is lost before its
@@ -99,19 +94,9 @@ pub enum LongReply {
     Remote { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },
-    /// The rest of the reply is lost: the stream to the peer broke, or the peer was short of memory.
-    Lost { id: u64 },
-}
-
-impl LongReply {
-    /// Returns the error for a request with this access whose reply is lost.
-    pub fn lost(access: Access) -> Reply {
-        const REASON: &str = "the node that held the reply has dropped it, or is unreachable";
-        match access {
-            Access::Read => Reply::not_executed(Obstacle::Unavailable, format!("{REASON}; try again")),
-            Access::Write => Reply::outcome_unknown(REASON),
-        }
-    }
+    /// The rest of the reply is lost: the stream to the peer broke, or the peer was short of memory. `error` says
+    /// which, and takes the place of what is missing.
+    Lost { id: u64, error: Reply },
 }
 
 /// One log line.

@@ -3,9 +3,8 @@
 use std::vec;
 
 use bytes::{Buf, BytesMut};
-use mizuya_cluster::effects;
 use mizuya_store::{
-    commands::{Access, ReplyMerge, ResponsePolicy},
+    commands::{ReplyMerge, ResponsePolicy},
     mutant,
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder, ValueWriter},
 };
@@ -53,7 +52,8 @@ pub(crate) struct RemoteReply {
     has_list_header: bool,
     /// The client has received a part of the next value.
     is_in_value: bool,
-    is_lost: bool,
+    /// Why the rest will not arrive.
+    error: Option<Reply>,
 }
 
 impl RemoteReply {
@@ -166,9 +166,9 @@ impl LongReply {
         }
     }
 
-    pub(crate) fn lose(&mut self, id: u64) {
+    pub(crate) fn lose(&mut self, id: u64, error: Reply) {
         if let Some(remote) = self.remote(id) {
-            remote.is_lost = true;
+            remote.error = Some(error);
         }
     }
 
@@ -209,15 +209,13 @@ impl LongReply {
                         begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
                     }
                     if !remote.write_value(protocol, out) {
-                        if !remote.is_lost {
+                        let Some(error) = &remote.error else {
                             return remote.wants(window as u64).unwrap_or(WriteProgress::Wait);
-                        }
+                        };
                         if remote.is_in_value {
                             return WriteProgress::Broken;
                         }
-                        // Only reads have lists. Any other command may have written.
-                        let access = if self.is_list { Access::Read } else { Access::Write };
-                        *source = Source::Failed(effects::LongReply::lost(access));
+                        *source = Source::Failed(error.clone());
                         continue;
                     }
                 }
@@ -310,11 +308,10 @@ mod tests {
             );
             reply.receive(1, received);
             reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64);
-            reply.lose(1);
+            reply.lose(1, Reply::error("NO"));
             (reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, 64), out.into_bytes())
         };
-        let (progress, out) = begin(b"");
-        assert!(progress == WriteProgress::Done && out.starts_with(b"-OUTCOMEUNKNOWN"), "{out:?}");
+        assert_eq!(begin(b""), (WriteProgress::Done, Bytes::from_static(b"-NO\r\n")));
         assert_eq!(begin(b"$93\r\nabc"), (WriteProgress::Broken, Bytes::from_static(b"$93\r\nabc")));
     }
 
@@ -335,11 +332,8 @@ mod tests {
         let parts = [PartReply::remote(1, 100)];
         let mut reply = LongReply::new(parts, list(&[0, 0])).unwrap();
         reply.receive(1, b"*2\r\n$1\r\na\r\n$9");
-        reply.lose(1);
-        assert_eq!(
-            read(reply, &[], Protocol::Resp2, 64).0,
-            format!("*2\r\n$1\r\na\r\n-{}\r\n", effects::LongReply::lost(Access::Read).error_text().unwrap())
-        );
+        reply.lose(1, Reply::error("NO"));
+        assert_eq!(read(reply, &[], Protocol::Resp2, 64).0, "*2\r\n$1\r\na\r\n-NO\r\n");
     }
 
     #[test]

@@ -334,7 +334,7 @@ impl ReplyQueue {
                 return self.receive(id, PartReply::remote(remote, bytes), stats);
             }
             (effects::LongReply::Piece { id, bytes }, Some(ReplyState::Long(long))) => long.receive(id, &bytes),
-            (effects::LongReply::Lost { id }, Some(ReplyState::Long(long))) => long.lose(id),
+            (effects::LongReply::Lost { id, error }, Some(ReplyState::Long(long))) => long.lose(id, error),
             _ => {}
         }
         Vec::new()

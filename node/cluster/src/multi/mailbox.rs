@@ -174,8 +174,8 @@ impl Mailbox {
                 received.extend_from_slice(&piece);
                 self.pending -= usize::from(received.len() == *bytes);
             }
-            (LongReply::Lost { id }, Some(Slot::Fetching { id: own, .. })) if id == *own => {
-                self.receive(part, LongReply::lost(Access::Write));
+            (LongReply::Lost { id, error }, Some(Slot::Fetching { id: own, .. })) if id == *own => {
+                self.receive(part, error);
             }
             _ => {}
         }

@@ -395,26 +395,31 @@ fn a_held_read_is_not_repeated_once_a_later_read_is_answered() {
 
 #[test]
 fn a_reply_that_is_dropped_after_its_first_piece_is_reported_as_lost() {
-    const READS: u64 = 12;
-    let mut net = Net::new(3, MemberQuorum::Auto);
-    let partition = net.held_by(2, 1);
-    let mut effects = Effects::default();
-    assert_eq!(net.call(2, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
-    for request in 1..=READS {
-        net.submit(0, partition, request, &["GET", "key"], &mut effects);
-    }
-    while net.carry(&mut effects) > 0 {}
-    for (_, reply) in std::mem::take(&mut effects.long_replies) {
-        let LongReply::Remote { id, bytes } = reply else { panic!("{reply:?}") };
-        // The last bytes keep the whole value in memory.
-        net.nodes[0].0.requests().fetch_reply(id, bytes - 10, &mut effects);
-    }
-    for (shedding, expected) in [(crate::Shedding::Stalled, 0), (crate::Shedding::Any, READS)] {
+    const REQUESTS: u64 = 12;
+    let value = "x".repeat(100_000);
+    for (command, code) in [(&["GET", "key"][..], "OVERLOADED"), (&["GETEX", "key", "EX", "60"], "OUTCOMEUNKNOWN")] {
+        let mut net = Net::new(3, MemberQuorum::Auto);
+        let partition = net.held_by(2, 1);
+        let mut effects = Effects::default();
+        assert_eq!(net.call(2, partition, &["SET", "key", &value]), Reply::OK);
+        for request in 1..=REQUESTS {
+            net.submit(0, partition, request, command, &mut effects);
+        }
         while net.carry(&mut effects) > 0 {}
-        net.nodes[2].0.memory().drop_buffered_replies(shedding, &mut effects);
-        while net.carry(&mut effects) > 0 {}
-        let lost = effects.long_replies.iter().filter(|(_, reply)| matches!(reply, LongReply::Lost { .. }));
-        assert_eq!((lost.count() as u64, effects.replies.len()), (expected, 0), "{shedding:?}");
+        for (_, reply) in std::mem::take(&mut effects.long_replies) {
+            let LongReply::Remote { id, bytes } = reply else { panic!("{reply:?}") };
+            // The last bytes keep the whole value in memory.
+            net.nodes[0].0.requests().fetch_reply(id, bytes - 10, &mut effects);
+        }
+        for (shedding, expected) in [(crate::Shedding::Stalled, 0), (crate::Shedding::Any, REQUESTS)] {
+            while net.carry(&mut effects) > 0 {}
+            net.nodes[2].0.memory().drop_buffered_replies(shedding, &mut effects);
+            while net.carry(&mut effects) > 0 {}
+            let lost = effects.long_replies.iter().filter(|(_, reply)| {
+                matches!(reply, LongReply::Lost { error, .. } if error.error_text().unwrap().starts_with(code))
+            });
+            assert_eq!((lost.count() as u64, effects.replies.len()), (expected, 0), "{code}, {shedding:?}");
+        }
     }
 }
 

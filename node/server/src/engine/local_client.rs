@@ -20,7 +20,7 @@ use mizuya_cluster::{
 use mizuya_session::LateReply;
 use mizuya_store::{
     commands::{
-        Access, borrow_args,
+        borrow_args,
         command_table::{self, CommandId},
     },
     partition::{Partition, partition_of},
@@ -41,7 +41,6 @@ type Waiting = Arc<Mutex<HashMap<u64, Call>>>;
 
 struct Call {
     sender: oneshot::Sender<Reply>,
-    access: Access,
     /// The pieces so far of a reply that another member buffers, and its whole length.
     long_reply: (BytesMut, usize),
 }
@@ -60,7 +59,7 @@ impl Call {
                 let reply = (received.len() >= *length).then(|| Reply::from_resp3(&received.split().freeze()))?;
                 return Some(reply.unwrap_or_else(|error| Reply::error(format!("ERR {error}"))));
             }
-            LateReply::Long(LongReply::Lost { .. }) => return Some(LongReply::lost(self.access)),
+            LateReply::Long(LongReply::Lost { error, .. }) => return Some(error),
             LateReply::Close | LateReply::Wake => {}
         }
         None
@@ -112,7 +111,7 @@ impl LocalClient {
         let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.waiting.lock().insert(request, Call { sender, access: command.access, long_reply: Default::default() });
+        self.waiting.lock().insert(request, Call { sender, long_reply: Default::default() });
         let options = RequestOptions::default();
         let routed = RoutedCommand {
             source: ReadSource::NearCache,

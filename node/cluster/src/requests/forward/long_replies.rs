@@ -6,7 +6,7 @@
 //! no other client.
 //!
 //! A primary under memory pressure drops its buffered replies and sends an error instead. A client that has received
-//! a part of its reply is disconnected.
+//! a part of a value is disconnected.
 //!
 //! ```text
 //! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB
@@ -18,7 +18,11 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use mizuya_store::{clock::Millis, commands::Access};
+use mizuya_store::{
+    clock::Millis,
+    commands::Access,
+    resp::{Obstacle, Reply},
+};
 
 use super::FORWARD_TIMEOUT;
 use crate::{
@@ -85,7 +89,7 @@ pub(crate) struct RemoteReply {
     /// Bytes that have not arrived.
     pub(crate) rest: u64,
     /// The client may have received a part of the reply.
-    pub(super) is_begun: bool,
+    is_begun: bool,
     /// Bytes that were requested and have not arrived.
     under_way: u64,
     /// The first tick since a request or the last piece, while bytes are under way.
@@ -95,6 +99,19 @@ pub(crate) struct RemoteReply {
 impl RemoteReply {
     pub(super) fn new(request_id: RequestId, access: Access, via: MemberName, bytes: u64) -> Self {
         Self { request_id, access, via, rest: bytes, is_begun: false, under_way: 0, silent_since: None }
+    }
+
+    /// Ends the request with `error`, which promises that it had no effect. A write gets `OUTCOMEUNKNOWN` instead.
+    pub(super) fn fail(self, id: u64, error: Reply, effects: &mut Effects) {
+        let error = match self.access {
+            Access::Read => error,
+            Access::Write => Reply::outcome_unknown("the node that held the reply has dropped it, or is unreachable"),
+        };
+        if self.is_begun && !mutant!("error_follows_the_first_piece_of_a_reply") {
+            effects.long_replies.push((self.request_id, LongReply::Lost { id, error }));
+        } else {
+            effects.replies.push((self.request_id, error));
+        }
     }
 }
 
@@ -110,11 +127,8 @@ impl RemoteReplies {
     pub(super) fn lose(&mut self, peer: &MemberName, shared: &Shared, effects: &mut Effects) {
         for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
             shared.outboxes.send(peer, Message::ReadReply { id, bytes: 0 }, effects);
-            if reply.is_begun {
-                effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
-            } else {
-                effects.replies.push((reply.request_id, LongReply::lost(reply.access)));
-            }
+            let reason = "the node that held the reply is unreachable; try again";
+            reply.fail(id, Reply::not_executed(Obstacle::Unavailable, reason), effects);
         }
     }
 

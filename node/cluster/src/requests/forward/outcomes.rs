@@ -40,12 +40,7 @@ impl Forwarder<'_> {
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
         if let Some(remote) = remote {
             // The primary dropped the buffered reply to free memory.
-            if remote.is_begun && !mutant!("error_follows_the_first_piece_of_a_reply") {
-                cx.effects.long_replies.push((remote.request_id, LongReply::Lost { id }));
-                return None;
-            }
-            let reply = if remote.access == Access::Write { LongReply::lost(Access::Write) } else { reply };
-            cx.effects.replies.push((remote.request_id, reply));
+            remote.fail(id, reply, cx.effects);
             return None;
         }
         let OpenForward { request, read, .. } = open?;
