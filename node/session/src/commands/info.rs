@@ -282,6 +282,7 @@ impl Sums {
             kept("client_output_buffer_limit_disconnections"),
             ("total_error_replies", self.counters(ERRORS).values().sum()),
             kept("mizuya_event_gaps"),
+            kept("mizuya_lost_partitions"),
             ("mizuya_nodes", self.cache.nodes.len() as u64),
             ("mizuya_unreachable_nodes", self.cache.unreachable.len() as u64),
         ]);
