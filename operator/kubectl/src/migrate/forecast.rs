@@ -24,6 +24,8 @@ const MIN_PODS: u64 = 3;
 const MEMORY_STEP: u64 = 256 << 20;
 /// Above this, more pods are proposed instead of larger ones.
 const MAX_POD_ENTRIES_BYTES: u64 = 12 << 30;
+/// Bounds the time for large values, which the sample doesn't read.
+const MAX_BYTES_PER_SECOND: f64 = 1e9;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -79,7 +81,8 @@ impl Forecast {
         }
         let api_version = <CacheCluster as kube::Resource>::api_version(&());
 
-        let reading = sample.read_time.as_secs_f64() * bytes as f64 / sample.read_bytes.max(1) as f64;
+        let sampled = sample.read_time.as_secs_f64() * sample.total_keys as f64 / sample.seen_keys.max(1) as f64;
+        let reading = sampled.max(bytes as f64 / MAX_BYTES_PER_SECOND);
         let scanning = keys / f64::from(rate);
         // A copy reads and then writes. A comparison reads both sides at once, but scans one after the other.
         let copy = (2.0 * reading).max(scanning);
@@ -186,7 +189,21 @@ impl fmt::Display for Forecast {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn the_time_follows_the_share_of_the_keys_that_was_read_and_the_size_of_those_that_were_not() {
+        for (seen_keys, bytes, seconds) in [(10, 6e6, 3), (1, 6e6, 30), (10, 5e9, 15)] {
+            let mut sample = Sample::default();
+            (sample.total_keys, sample.seen_keys) = (10, seen_keys);
+            sample.read_time = Duration::from_secs(1);
+            sample.has_tracking = true;
+            sample.prefixes.entry(String::new()).or_default().bytes = bytes;
+            assert_eq!(Forecast::of(&sample, "cache", 20_000).unwrap().copy_seconds, seconds);
+        }
+    }
 
     #[test]
     fn the_pods_hold_all_copies_without_one_of_them_and_the_largest_value() {

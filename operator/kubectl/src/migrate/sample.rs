@@ -62,8 +62,7 @@ pub(super) struct Sample {
     pub(super) faults: Faults,
     /// The size of the largest value that can be copied.
     pub(super) largest: Option<(u64, Location)>,
-    /// The size of the entries that were read, and how long the source and the network took.
-    pub(super) read_bytes: u64,
+    /// How long the source and the network took.
     pub(super) read_time: Duration,
     pub(super) has_tracking: bool,
     values_bytes: usize,
@@ -177,7 +176,9 @@ impl Sample {
                 let (Ok(Some(entry)), Ok(Some((_, estimate)))) = (entry, &shapes[at]) else { continue };
                 let key = &keys[at];
                 let bytes = footprint(key, &entry);
-                self.read_bytes += bytes;
+                // Redis estimates a collection from five of its elements.
+                let location = Location { database: scan.database, key: key.clone() };
+                self.largest = self.largest.take().max(Some((bytes, location)));
                 self.prefix_of(key).bytes += bytes as f64 - *estimate as f64;
                 if let Content::String(value) = entry.content {
                     self.add_string(key, value);
@@ -221,7 +222,8 @@ impl Sample {
     fn prefix_of(&mut self, key: &[u8]) -> &mut Prefix {
         let length = key.iter().take(MAX_PREFIX_BYTES).position(|byte| *byte == b':').map_or(0, |colon| colon + 1);
         let fits = |name: &&str| self.prefixes.len() < MAX_PREFIXES || self.prefixes.contains_key(*name);
-        let name = str::from_utf8(&key[..length]).ok().filter(fits).unwrap_or_default();
+        // The prefix of a rule has no `*`.
+        let name = str::from_utf8(&key[..length]).ok().filter(|it| fits(it) && !it.contains('*')).unwrap_or_default();
         self.prefixes.entry(name.to_owned()).or_default()
     }
 }

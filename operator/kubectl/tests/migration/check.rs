@@ -128,3 +128,22 @@ fn a_check_predicts_the_memory_in_a_node_although_redis_packs_numbers() {
         assert!((bytes * 9 / 10..=bytes * 4 / 3).contains(&predicted), "{write:.9}: {predicted} instead of {bytes}");
     }
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_check_makes_room_for_a_collection_that_redis_underestimates() {
+    let redis = Redis::start();
+    let mut source = redis.client();
+    repeat(&mut source, 20_000, |number| format!("RPUSH list {number}"));
+    repeat(&mut source, 25, |_| "EVAL \"redis.call('RPUSH', 'list', string.rep('x', 2^20))\" 0".to_owned());
+    let printed = Migration::check(&url(redis.address()), &[]).succeeds();
+    assert!(printed.contains("too large for the default") && printed.contains("memory: 512Mi"), "{printed}");
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_check_proposes_no_prefix_that_a_rule_cannot_have() {
+    let redis = Redis::start();
+    repeat(&mut redis.client(), 200, |number| format!("SET a*b:{number} {number:01000}"));
+    assert_eq!(forecast(&redis, &[])["cacheCluster"]["spec"]["rules"], json!([{ "prefix": "", "compress": true }]));
+}
