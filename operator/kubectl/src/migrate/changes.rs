@@ -27,6 +27,7 @@ pub(super) struct Changes {
     queue: VecDeque<(Arc<[u8]>, Instant)>,
     queued: HashSet<Arc<[u8]>>,
     bytes: usize,
+    /// Keys have changed without being queued, as in a `FLUSHDB`.
     pub(super) is_incomplete: bool,
 }
 
@@ -71,11 +72,6 @@ impl Changes {
         Some(Batch { keys, oldest: taken.first()?.1, newest: taken.last()?.1 })
     }
 
-    /// Whether keys have changed since the last call without being queued, as in a `FLUSHDB`.
-    pub(super) fn take_incomplete(&mut self) -> bool {
-        std::mem::take(&mut self.is_incomplete)
-    }
-
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.queued.contains(key)
     }
@@ -108,7 +104,7 @@ mod tests {
         let batch = changes.take(5).unwrap();
         assert_eq!(batch.keys, [b"b", b"a"]);
         assert_eq!([batch.oldest, batch.newest], [start, later]);
-        assert!(changes.take(5).is_none() && !changes.take_incomplete());
+        assert!(changes.take(5).is_none() && !changes.is_incomplete);
     }
 
     #[test]
@@ -117,6 +113,6 @@ mod tests {
         changes.add(&vec![0; MAX_BYTES / 2], Instant::now());
         changes.add(&vec![1; MAX_BYTES / 2], Instant::now());
         assert_eq!(changes.count(), 0);
-        assert!(changes.take_incomplete() && !changes.take_incomplete());
+        assert!(changes.is_incomplete);
     }
 }

@@ -74,11 +74,6 @@ impl Faults {
         }
     }
 
-    /// Call this before a scan, which would count the unlisted faults again.
-    pub(super) fn forget_unlisted(&mut self) {
-        self.unlisted = 0;
-    }
-
     pub(super) fn get(&self, location: &Location) -> Option<&Fault> {
         self.listed.get(location)
     }

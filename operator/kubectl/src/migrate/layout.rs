@@ -13,7 +13,7 @@ const SLOTS: usize = 16_384;
 pub(super) struct Layout {
     pub(super) primaries: Vec<Primary>,
     /// For each hash slot, an index into `primaries`.
-    owners: Vec<usize>,
+    pub(super) owners: Vec<usize>,
 }
 
 impl Layout {

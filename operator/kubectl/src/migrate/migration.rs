@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    mem,
     time::{Duration, Instant},
 };
 
@@ -41,6 +42,11 @@ const MAX_WARNINGS: usize = 10;
 
 const PROMPT: &str = "To switch over, stop the writers, and then press Enter.";
 
+/// Ends the migration, because the next scan would delete the keys in the target too.
+#[derive(Debug, thiserror::Error)]
+#[error("the source has lost keys, so the target may have their only copy. It is left as it is, and may be incomplete")]
+struct LostKeys;
+
 /// The scan that runs alongside the copying of changes.
 enum Task {
     Idle,
@@ -64,8 +70,7 @@ struct Survey {
     at: Instant,
     /// The databases that have had keys on either side. A changed key is looked up in each of them.
     databases: BTreeSet<u32>,
-    source_swaps: u64,
-    target_swaps: u64,
+    source_losses: u64,
     target_evictions: u64,
     /// The target's evictions since the start. Its counter begins again when the target restarts.
     evicted: u64,
@@ -120,12 +125,15 @@ impl<'a> Migration<'a> {
             "the source has no key to migrate: check its address and database. --prefix is no pattern, so it needs no *"
         );
         let now = Instant::now();
-        let source_swaps = pair.source.swaps().await?;
-        let target_swaps = pair.target.swaps().await?;
-        let target_evictions = pair.target.evictions().await?;
-        let mut databases: BTreeSet<u32> = pair.source.sizes().await?.into_keys().collect();
-        databases.extend(pair.sizes(Role::Target).await?.into_keys());
-        let task = Task::Copy(Scan::start(&mut pair, &plan.scope, &databases).await?);
+        let mut survey = Survey {
+            at: now,
+            source_losses: pair.source.losses().await?,
+            target_evictions: pair.target.evictions().await?,
+            databases: pair.source.sizes().await?.into_keys().collect(),
+            evicted: 0,
+        };
+        survey.databases.extend(pair.sizes(Role::Target).await?.into_keys());
+        let task = Task::Copy(Scan::start(&mut pair, &plan.scope, &survey.databases).await?);
         let copying = Copying {
             unscanned: BTreeSet::new(),
             next_page: now,
@@ -137,17 +145,9 @@ impl<'a> Migration<'a> {
             failures: Faults::default(),
             warned: BTreeSet::new(),
         };
-        Ok(Self {
-            plan,
-            pair,
-            survey: Survey { at: now, databases, source_swaps, target_swaps, target_evictions, evicted: 0 },
-            batch: None,
-            task,
-            copying,
-            switchover: None,
-            comparison: Comparison::default(),
-            progress: Progress::new(),
-        })
+        let comparison = Comparison::default();
+        let progress = Progress::new();
+        Ok(Self { plan, pair, survey, batch: None, task, copying, switchover: None, comparison, progress })
     }
 
     pub(super) async fn run(mut self) -> Result<MigrationOutcome> {
@@ -260,8 +260,8 @@ impl<'a> Migration<'a> {
 
     /// Also proves that each connection is alive, and has delivered its earlier invalidations.
     async fn survey(&mut self) -> Result<()> {
-        self.pair.source.check_layout().await?;
-        self.pair.target.check_layout().await?;
+        self.pair.source.check_access(&self.plan.scope).await?;
+        self.pair.target.check_access(&self.plan.scope).await?;
         for database in self.pair.source.sizes().await?.into_keys() {
             if self.survey.databases.insert(database) {
                 self.require_scan([database], "the source uses another database");
@@ -272,17 +272,11 @@ impl<'a> Migration<'a> {
                 self.void_comparison("the target uses another database");
             }
         }
-        let swaps = self.pair.source.swaps().await?;
-        if std::mem::replace(&mut self.survey.source_swaps, swaps) != swaps {
-            self.require_scan(self.survey.databases.clone(), "the source has swapped databases");
-        }
-        let swaps = self.pair.target.swaps().await?;
-        if std::mem::replace(&mut self.survey.target_swaps, swaps) != swaps {
-            self.void_comparison("the target has swapped databases");
-        }
-        self.notice_lost_changes();
+        self.pair.source.notice_swaps().await?;
+        self.pair.target.notice_swaps().await?;
+        self.notice_lost_changes().await?;
         let evictions = self.pair.target.evictions().await?;
-        let evicted = evictions.saturating_sub(std::mem::replace(&mut self.survey.target_evictions, evictions));
+        let evicted = evictions.saturating_sub(mem::replace(&mut self.survey.target_evictions, evictions));
         if evicted > 0 && self.survey.evicted == 0 {
             self.progress.say("warning: the target evicts keys, so the comparison will fail: give it more memory");
         }
@@ -291,13 +285,17 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    fn notice_lost_changes(&mut self) {
-        if self.pair.source.changes().take_incomplete() {
-            self.require_scan(self.survey.databases.clone(), "the source was flushed, or has lost invalidations");
+    async fn notice_lost_changes(&mut self) -> Result<()> {
+        if mem::take(&mut self.pair.source.changes().is_incomplete) {
+            let why = "the source was flushed or swapped, or lost invalidations";
+            self.require_scan(self.survey.databases.clone(), why);
         }
-        if self.pair.target.changes().take_incomplete() {
-            self.void_comparison("the target was flushed, or has lost invalidations");
+        if mem::take(&mut self.pair.target.changes().is_incomplete) {
+            self.void_comparison("the target was flushed or swapped, or lost invalidations");
         }
+        let losses = self.pair.source.losses().await?;
+        ensure!(losses <= mem::replace(&mut self.survey.source_losses, losses), LostKeys);
+        Ok(())
     }
 
     /// A running scan that copies goes on first, so that frequent invalidations can't starve its last keys.
@@ -402,7 +400,8 @@ impl<'a> Migration<'a> {
         if !self.copying.unscanned.is_empty() {
             self.task = Task::Copy(Scan::start(&mut self.pair, scope, &self.copying.unscanned).await?);
             self.copying.unscanned.clear();
-            self.copying.failures.forget_unlisted();
+            // The scan counts them again.
+            self.copying.failures.unlisted = 0;
             self.copying.scans += 1;
         } else if !self.comparison.is_complete && (self.switchover.is_some() || self.blind_spot().is_none()) {
             // The scan sees all earlier changes.
@@ -511,12 +510,13 @@ impl<'a> Migration<'a> {
             self.compare_changes().await?;
         }
         // A queue that overflows also drops the keys from before the survey.
-        self.notice_lost_changes();
+        self.notice_lost_changes().await?;
         Ok(self.verdict())
     }
 
     /// Waits for an unavailable side, or reconnects. Fails when a limit is reached.
     async fn recover(&mut self, mut error: anyhow::Error, since: Instant) -> Result<()> {
+        ensure!(!error.is::<LostKeys>(), error);
         let must_reconnect = error.downcast_ref::<Unavailable>().is_none();
         if must_reconnect {
             self.copying.reconnects += 1;
@@ -529,7 +529,7 @@ impl<'a> Migration<'a> {
             self.task = Task::Idle;
             self.batch = None;
         }
-        loop {
+        let pair = loop {
             if since.elapsed() > OUTAGE_LIMIT {
                 return Err(error.context(format!("no progress for {} s", OUTAGE_LIMIT.as_secs())));
             }
@@ -538,19 +538,14 @@ impl<'a> Migration<'a> {
             if !must_reconnect {
                 return Ok(());
             }
-            let reconnect = async {
-                self.pair = Pair::open(self.plan).await?;
-                Ok(self.pair.source.sizes().await?.is_empty() && !self.pair.target.sizes().await?.is_empty())
-            };
-            match reconnect.await {
-                Ok(false) => return Ok(()),
-                Ok(true) => bail!(
-                    "the source is empty after a reconnect, so the target may have the only copy of its keys. That \
-                     copy is left as it is, and may lack keys and the last changes"
-                ),
+            match Pair::open(self.plan).await {
+                Ok(pair) => break pair,
                 Err(next) => error = next,
             }
-        }
+        };
+        ensure!(!pair.source.has_lost_keys(&self.pair.source), LostKeys);
+        self.pair = pair;
+        Ok(())
     }
 
     fn status(&self) -> Status {

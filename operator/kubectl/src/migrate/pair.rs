@@ -98,7 +98,7 @@ impl<'a> Pair<'a> {
     /// Counts the keys in each of a side's databases, by its number in the source.
     pub(super) async fn sizes(&mut self, role: Role) -> Result<BTreeMap<u32, u64>> {
         let sizes = self.side(role).sizes().await?.into_iter();
-        Ok(sizes.map(|(database, keys)| (self.scope.number_in_source(database), keys)).collect())
+        Ok(sizes.map(|(database, keys)| (self.scope.only.map_or(database, |only| only.source), keys)).collect())
     }
 
     /// Selects a database. Returns false if the server has no such database.

@@ -81,14 +81,9 @@ impl Scope {
         self.only.filter(|_| role == Role::Target).map_or(database, |only| only.target)
     }
 
-    /// Converts the number of a database of either side.
-    pub(super) fn number_in_source(&self, database: u32) -> u32 {
-        self.only.map_or(database, |only| only.source)
-    }
-
-    /// Returns a key with the prefix that no server has.
+    /// Returns a key with the prefix that no server has. Its ends don't match an ACL pattern such as `[a-z]*`.
     pub(super) fn probe_key(&self) -> Vec<u8> {
-        format!("{}mizuya-migrate-{:016x}", self.prefix, rand::random::<u64>()).into_bytes()
+        format!("{}#mizuya-migrate-{:016x}#", self.prefix, rand::random::<u64>()).into_bytes()
     }
 
     pub(super) fn contains(&self, database: u32, key: &[u8]) -> bool {

@@ -73,8 +73,10 @@ pub(super) struct Side {
     pub(super) clock: ClockOffset,
     pub(super) is_mizuya: bool,
     changes: Arc<Mutex<Changes>>,
-    /// The server's count of all commands, at the last call of [`Self::swaps`].
-    commands: u64,
+    /// The server's counts of `SWAPDB` and of all commands, at the last call of [`Self::notice_swaps`].
+    calls: Option<(u64, u64)>,
+    /// The keys of each node, at the last call of [`Self::sizes`].
+    keys: Vec<u64>,
 }
 
 impl Side {
@@ -105,7 +107,8 @@ impl Side {
             clock: ClockOffset::default(),
             is_mizuya: server.cache().is_some(),
             changes,
-            commands: 0,
+            calls: None,
+            keys: Vec::new(),
         };
         // Each node of Mizuya serves all keys, even if it describes itself as a cluster.
         let identity = [cmd("INFO").arg("server").clone(), cmd("COMMAND").arg("INFO").arg("INVALIDATEPREFIX").clone()];
@@ -126,8 +129,11 @@ impl Side {
             None => (0..side.count_databases().await?).collect(),
         };
         side.select(side.databases[0]).await?;
+        side.check_access(scope).await?;
         side.probe_commands(&scope.probe_key()).await?;
         side.clock = side.measure_clock().await?;
+        side.notice_swaps().await?;
+        side.sizes().await?;
         if let Some(prefix) = tracked {
             side.track(prefix).await.context(NoTracking)?;
         }
@@ -182,9 +188,16 @@ impl Side {
         }
     }
 
-    /// Fails if a primary was demoted, or if slots have moved.
-    pub(super) async fn check_layout(&mut self) -> Result<()> {
-        ensure!(self.current_layout().await? == self.layout, "the slots of {} have moved", self.role);
+    /// Fails if a primary was demoted, if slots have moved, or if the user may not read all keys of the scope. A cache
+    /// would leave those keys out of its scans and invalidations.
+    pub(super) async fn check_access(&mut self, scope: &Scope) -> Result<()> {
+        let role = self.role;
+        ensure!(self.current_layout().await? == self.layout, "the slots of {role} have moved");
+        let key = scope.probe_key();
+        let readable = self.call_node(self.layout.node_of(&key), vec![cmd("EXISTS").arg(key).clone()]).await?;
+        if let Some(error) = replies::errors(&readable).next().map(replies::error_text) {
+            bail!("the user of {role} must be allowed to read all keys, or those of --prefix: {error}");
+        }
         Ok(())
     }
 
@@ -223,20 +236,13 @@ impl Side {
     }
 
     async fn probe_commands(&mut self, key: &[u8]) -> Result<()> {
-        let role = self.role;
-        let node = self.layout.node_of(key);
-        let readable = self.call_node(node, vec![cmd("TYPE").arg(key).clone()]).await?;
-        if let Some(error) = replies::errors(&readable).next() {
-            let error = replies::error_text(error);
-            bail!("the user of {role} must be allowed to read all keys, or those of --prefix: {error}");
-        }
         let commands = vec![
             cmd("PEXPIRETIME").arg(key).clone(),
             cmd("MEMORY").arg("USAGE").arg(key).clone(),
             cmd("HPEXPIRETIME").arg(key).arg("FIELDS").arg(1).arg("field").clone(),
             cmd("MEMORY").arg("USAGE").arg(key).arg("PLAIN").clone(),
         ];
-        let replies = self.call_node(node, commands).await?;
+        let replies = self.call_node(self.layout.node_of(key), commands).await?;
         let error = |index: usize| replies::errors(&replies[index..=index]).next();
         self.abilities.absolute_deadlines = error(0).is_none();
         self.abilities.memory_usage = error(1).is_none();
@@ -310,7 +316,8 @@ impl Side {
             commands.extend(databases.iter().flat_map(|number| [cmd("SELECT").arg(number).clone(), cmd("DBSIZE")]));
         }
         let mut sizes = BTreeMap::new();
-        for node in 0..self.nodes.len() {
+        let mut of_nodes = vec![0; self.nodes.len()];
+        for (node, of_node) in of_nodes.iter_mut().enumerate() {
             let replies = self.call_node(node, commands.clone()).await?;
             if let Some(error) = replies::errors(&replies).next() {
                 bail!("{} refuses to count its keys: {}", self.role, replies::error_text(error));
@@ -319,9 +326,21 @@ impl Side {
                 replies.iter().filter_map(|reply| if let Value::Int(keys) = reply { Some(*keys) } else { None });
             for (database, keys) in databases.iter().zip(counts).filter(|(_, keys)| *keys > 0) {
                 *sizes.entry(*database).or_default() += keys as u64;
+                *of_node += keys as u64;
             }
         }
+        self.keys = of_nodes;
         Ok(sizes)
+    }
+
+    /// Whether a primary has less than half of the keys that it had before a reconnect, although no slot has moved.
+    pub(super) fn has_lost_keys(&self, old: &Self) -> bool {
+        self.layout.owners == old.layout.owners && self.keys.iter().zip(&old.keys).any(|(now, had)| now * 2 < *had)
+    }
+
+    /// Counts the partitions that a cache has lost. Its invalidation for them looks like that of a flush.
+    pub(super) async fn losses(&mut self) -> Result<u64> {
+        self.counter("stats", "mizuya_lost_partitions").await
     }
 
     /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.
@@ -333,17 +352,16 @@ impl Side {
         self.ask(node, command).await
     }
 
-    /// Counts the calls of `SWAPDB`, for which Redis sends no invalidation.
-    pub(super) async fn swaps(&mut self) -> Result<u64> {
-        if self.is_mizuya {
-            return Ok(0);
+    /// Marks the changes as incomplete after a `SWAPDB`, for which Redis sends no invalidation.
+    pub(super) async fn notice_swaps(&mut self) -> Result<()> {
+        if !self.is_mizuya {
+            let swaps = self.counter("commandstats", "cmdstat_swapdb").await?;
+            let all = self.counter("stats", "total_commands_processed").await?;
+            // After `CONFIG RESETSTAT`, the former count says nothing.
+            let is_missed = self.calls.replace((swaps, all)).is_some_and(|before| swaps != before.0 || all < before.1);
+            self.changes().is_incomplete |= is_missed;
         }
-        let swaps = self.counter("commandstats", "cmdstat_swapdb").await?;
-        let commands = self.counter("stats", "total_commands_processed").await?;
-        // After `CONFIG RESETSTAT`, the former count says nothing.
-        self.changes().is_incomplete |= commands < self.commands;
-        self.commands = commands;
-        Ok(swaps)
+        Ok(())
     }
 
     pub(super) async fn evictions(&mut self) -> Result<u64> {

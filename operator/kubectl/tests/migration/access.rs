@@ -108,7 +108,15 @@ fn a_user_who_may_read_only_some_keys_must_name_their_prefix() {
     run(&mut redis.client(), "SET app:1 a\nACL SETUSER app on >secret ~app:* +@all");
     let from = format!("redis://app:secret@{}", redis.address());
     let start = |flags| Migration::spawn(&mut Migration::command(&from, &url(cluster.client_address(1)), flags));
-    start(&[]).fails_with(&["must be allowed to read all keys, or those of --prefix"]);
-    start(&["--prefix", "app:"]).finish();
+    let refusal = "must be allowed to read all keys, or those of --prefix";
+    start(&[]).fails_with(&[refusal]);
+    run(&mut redis.client(), "ACL SETUSER app ~[a-z]*");
+    start(&[]).fails_with(&[refusal]);
+
+    let mut migration = start(&["--prefix", "app:"]).following();
+    run(&mut redis.client(), "ACL SETUSER app resetkeys ~app:1");
+    migration.until_printed(refusal);
+    run(&mut redis.client(), "SET app:2 b\nACL SETUSER app ~app:*");
+    migration.finish();
     assert_equal(redis.address(), cluster.client_address(1));
 }

@@ -86,8 +86,25 @@ fn a_source_that_restarts_empty_does_not_empty_the_target() {
     cluster.kill(1);
     migration.press_enter();
     cluster.start(1);
-    migration.fails_with(&["the source is empty after a reconnect"]);
+    migration.fails_with(&["the source has lost keys"]);
     redis.client().expect(&[("GET session", "$1 a")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn the_partitions_that_a_cache_loses_stay_in_the_target() {
+    let redis = Redis::start();
+    let mut cluster = Cluster::new(3).started();
+    repeat(&mut cluster.client(1), 1000, |number| format!("SET key:{number} 1"));
+    let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    cluster.kill(2);
+    cluster.kill(3);
+    cluster.start(2);
+    cluster.start(3);
+    cluster.settled();
+    migration.until_printed("the source has lost keys");
+    migration.fails_with(&[]);
+    redis.client().expect(&[("DBSIZE", ":1000")]);
 }
 
 #[test]

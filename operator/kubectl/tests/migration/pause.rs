@@ -88,12 +88,13 @@ fn keys_that_the_last_writes_evict_from_the_target_are_found() {
 fn what_names_no_key_makes_the_plugin_compare_everything_and_say_so() {
     let redis = filled();
     run(&mut redis.client(), "SELECT 1\nSET other 1");
-    for (change, why) in [("FLUSHALL", "the target was flushed"), ("SWAPDB 0 1", "the target has swapped databases")] {
+    let why = "All keys are compared again, because the target was flushed or swapped";
+    for change in ["FLUSHALL", "SWAPDB 0 1"] {
         let target = Redis::start();
         let mut migration = Migration::start(redis.address(), target.address(), &[]).following();
         run(&mut target.client(), change);
         migration.press_enter();
-        migration.fails_with(&[&format!("All keys are compared again, because {why}"), "missing in the target"]);
+        migration.fails_with(&[why, "missing in the target"]);
     }
     let cluster = one_node();
     let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
