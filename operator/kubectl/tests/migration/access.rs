@@ -120,3 +120,16 @@ fn a_user_who_may_read_only_some_keys_must_name_their_prefix() {
     migration.finish();
     assert_equal(redis.address(), cluster.client_address(1));
 }
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_cache_that_could_lose_partitions_unnoticed_is_refused_as_a_source() {
+    let redis = Redis::start();
+    let users = tempfile::tempdir().unwrap();
+    fs::write(users.path().join("reader"), "secret").unwrap();
+    let permissions = [("reader".to_owned(), "~* +@read +@connection +time".to_owned())].into();
+    let auth = Auth { dir: Some(users.path().display().to_string()), anonymous: false, permissions };
+    let cluster = Cluster::new(1).with(move |settings| Settings { auth: auth.clone(), ..settings }).started();
+    let from = format!("redis://reader:secret@{}", cluster.client_address(1));
+    Migration::spawn(&mut Migration::command(&from, &url(redis.address()), &[])).fails_with(&["`+info`"]);
+}
