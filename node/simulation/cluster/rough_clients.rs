@@ -36,7 +36,8 @@ const SHORT_PAUSES: Range<u64> = 260..360;
 const SMALL_WINDOWS: Range<usize> = 8..60;
 /// A delay in milliseconds that costs no lease.
 const SLOW_LINK: u64 = 60;
-/// How long clients may wait for their last replies, in milliseconds.
+/// How long clients may receive nothing of their last replies, in milliseconds. A slow reader can take longer for all
+/// of them: 1,024 errors of an `MGET` have 80 KB.
 const ANSWER_TIMEOUT: u64 = 60_000;
 /// Each script of a client that leaves blocks the next, because its keys are in several partitions.
 const LEFT_SCRIPTS: usize = 3;
@@ -368,13 +369,26 @@ impl Cluster {
         true
     }
 
+    /// Returns each client's unanswered requests, and the bytes that it has of its next reply.
+    fn reading_positions(&self) -> Vec<(usize, usize)> {
+        let clients = self.rough_clients.iter().flat_map(|all| all.clients.iter().flatten());
+        clients.map(|client| (client.requests.len(), client.received.len())).collect()
+    }
+
     /// Stops these clients, waits for their replies, and checks them.
     pub(super) fn check_rough_clients(&mut self) {
         let Some(all) = &mut self.rough_clients else { return };
         all.is_active = false;
         all.load.stop();
         let is_idle = |all: &RoughClients| all.clients.iter().flatten().all(|client| client.requests.is_empty());
-        let are_idle = self.run_until(ANSWER_TIMEOUT, |cluster| cluster.rough_clients.as_ref().is_some_and(is_idle));
+        let are_idle = loop {
+            let before = self.reading_positions();
+            let are_idle =
+                self.run_until(ANSWER_TIMEOUT, |cluster| cluster.rough_clients.as_ref().is_some_and(is_idle));
+            if are_idle || self.reading_positions() == before {
+                break are_idle;
+            }
+        };
         let Some(mut all) = self.rough_clients.take() else { return };
         self.mend_links(&mut all, u64::MAX);
         let RoughClients { load, clients, left, .. } = all;
