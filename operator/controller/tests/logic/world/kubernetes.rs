@@ -608,7 +608,8 @@ impl Kubernetes {
                 "currentHealthy": ready,
                 "desiredHealthy": expected - most_away,
                 "expectedPods": expected,
-                "disruptionsAllowed": (ready - (expected - most_away)).max(0),
+                // Kubernetes allows no disruption while no pod is expected, as while the StatefulSet is replaced.
+                "disruptionsAllowed": if expected == 0 { 0 } else { (ready - (expected - most_away)).max(0) },
                 "disruptedPods": disrupted,
             });
         }
