@@ -333,9 +333,11 @@ impl Side {
         Ok(sizes)
     }
 
-    /// Whether a primary has less than half of the keys that it had before a reconnect, although no slot has moved.
+    /// Whether a reconnect has halved the keys: those of the server, or of one primary although no slot has moved.
     pub(super) fn has_lost_keys(&self, old: &Self) -> bool {
-        self.layout.owners == old.layout.owners && self.keys.iter().zip(&old.keys).any(|(now, had)| now * 2 < *had)
+        let of_primary = self.keys.iter().zip(&old.keys).any(|(now, had)| now * 2 < *had);
+        let [now, had] = [self, old].map(|side| side.keys.iter().sum::<u64>());
+        now * 2 < had || of_primary && self.layout.owners == old.layout.owners
     }
 
     /// Counts the partitions that a cache has lost. Its invalidation for them looks like that of a flush.
