@@ -342,9 +342,8 @@ impl Side {
 
     /// Counts the partitions that a cache has lost. Its invalidation for them looks like that of a flush.
     pub(super) async fn losses(&mut self) -> Result<u64> {
-        let role = self.role;
-        ensure!(!self.is_mizuya || self.abilities.info, "give the user of {role} `+info`, which shows lost partitions");
-        self.counter("stats", "mizuya_lost_partitions").await
+        ensure!(!self.is_mizuya || self.abilities.info, "give the source's user `+info`, which shows lost partitions");
+        if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await } else { Ok(0) }
     }
 
     /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.
