@@ -39,6 +39,8 @@ const SLOW_LINK: u64 = 60;
 /// How long clients may receive nothing of their last replies, in milliseconds. A slow reader can take longer for all
 /// of them: 1,024 errors of an `MGET` have 80 KB.
 const ANSWER_TIMEOUT: u64 = 60_000;
+/// Fails a history whose replies never end.
+const READING_TIMEOUT: u64 = 5 * ANSWER_TIMEOUT;
 /// Each script of a client that leaves blocks the next, because its keys are in several partitions.
 const LEFT_SCRIPTS: usize = 3;
 const COUNT_ALL: &str = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end";
@@ -381,11 +383,12 @@ impl Cluster {
         all.is_active = false;
         all.load.stop();
         let is_idle = |all: &RoughClients| all.clients.iter().flatten().all(|client| client.requests.is_empty());
+        let deadline = self.world.now + READING_TIMEOUT;
         let are_idle = loop {
             let before = self.reading_positions();
             let are_idle =
                 self.run_until(ANSWER_TIMEOUT, |cluster| cluster.rough_clients.as_ref().is_some_and(is_idle));
-            if are_idle || self.reading_positions() == before {
+            if are_idle || self.reading_positions() == before || self.world.now >= deadline {
                 break are_idle;
             }
         };
