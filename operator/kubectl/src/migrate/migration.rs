@@ -44,7 +44,7 @@ const PROMPT: &str = "To switch over, stop the writers, and then press Enter.";
 
 /// Ends the migration, because the next scan would delete the keys in the target too.
 #[derive(Debug, thiserror::Error)]
-#[error("the source has lost keys, so the target may have their only copy. It is left as it is, and may be incomplete")]
+#[error("the source has lost keys. The target keeps its copy, which may be the only one, and may be incomplete")]
 struct LostKeys;
 
 /// The scan that runs alongside the copying of changes.
