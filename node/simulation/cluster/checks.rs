@@ -1,5 +1,6 @@
 //! Checks the invariants: on each reply to a client, on each new topology, and after all faults have ended.
 
+use mizuya_cluster::membership::member::{Intent, MemberState};
 use mizuya_settings::Restore;
 use mizuya_store::{partition::Partition, resp::Reply};
 
@@ -86,7 +87,10 @@ impl Cluster {
                 // A broken stream loses the long replies under way (rule M1, long replies), which no planned change
                 // may.
                 let has_broken = self.faults.last_broken_stream.is_some_and(|at| self.world.now < at + 500);
+                // What fits on no other member waits on the restarting member's volume (rule U5, handover).
+                let waits = |partition| error.contains(&format!("partition {partition} waits for the node"));
                 let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE")
+                    || self.left_on_volumes.iter().any(waits)
                     || has_broken && error.contains("held the reply");
                 if self.fault_model == FaultModel::PlannedOnly && !is_excused {
                     self.world.report(planned_changes_refuse_nothing::check(&request, &error));
@@ -109,6 +113,12 @@ impl Cluster {
         }
         self.clients.ledger.partitions_emptied(&emptied, world.now);
         self.clients.logs.iter_mut().for_each(|logs| logs.topologies.push((world.now, topology.clone())));
+        for (index, each) in topology.partitions.iter().enumerate().filter(|_| world.disks.restore.is_some()) {
+            let state = each.primary().and_then(|id| topology.member(id)).map(|member| member.state);
+            if each.lacks_memory && each.copies.len() == 1 && state == Some(MemberState::Leaving(Intent::Restart)) {
+                self.left_on_volumes.insert(index);
+            }
+        }
         self.topology_settles_at = world.now + SETTLING;
         self.check_former_primaries();
     }

@@ -14,7 +14,7 @@ mod sockets;
 mod streams;
 mod volumes;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use mizuya_cluster::{config::RepairPolicy, membership::member::ProtocolRange};
 use mizuya_settings::{Isolation, KeyRule, MapSettings};
@@ -66,6 +66,8 @@ pub(crate) struct Cluster {
     /// Until this time a former primary may not know that it was replaced, so former primaries are checked on every
     /// tick.
     topology_settles_at: u64,
+    /// The partitions whose only copy a restarting member couldn't hand over, because no other had the memory.
+    left_on_volumes: BTreeSet<usize>,
 }
 
 fn compressing_maps() -> Vec<MapSettings> {
@@ -98,6 +100,7 @@ impl Cluster {
             answers: Vec::new(),
             monitor: Monitor::new(fault_model),
             topology_settles_at: 0,
+            left_on_volumes: BTreeSet::new(),
         };
         let world = &mut cluster.world;
         if spec.variation == Variation::LargeValues {
