@@ -578,7 +578,10 @@ impl Kubernetes {
                 }
                 Phase::Terminating => {
                     nodes.stop(ordinal);
-                    if pod.ticks >= 3 {
+                    // A node hands its last copies over before it exits. The operator must not rely on that.
+                    let is_drained_by_user = self.evicted_by_users.get(&ordinal) == Some(&pod.uid);
+                    let hands_over = is_drained_by_user && !nodes.only_copies_of(ordinal).is_empty();
+                    if pod.ticks >= if hands_over { 30 } else { 3 } {
                         nodes.ended(ordinal);
                         self.pods.remove(&ordinal);
                     }
