@@ -6,7 +6,8 @@ use crate::{client::Client, network::Network, process::Process, wait::wait_until
 
 /// The program that `REDIS_SERVER` names, or else `redis-server`.
 pub struct Redis {
-    _process: Process,
+    command: Command,
+    process: Process,
     network: Network,
 }
 
@@ -26,9 +27,13 @@ impl Redis {
         command.args(["--pdeathsig", "KILL", &program, "--save", ""]);
         command.args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()]);
         command.arg("--dir").arg(network.folder()).args(options);
-        let process = Process::spawn(&mut command);
-        wait_until("Redis accepts connections", || Client::try_connect(address), Result::is_ok).unwrap();
-        Self { _process: process, network }
+        Self { process: serve(&mut command, address), command, network }
+    }
+
+    /// The server comes back at the same address, with the keys of its last `SAVE`.
+    pub fn crash_and_restart(&mut self) {
+        self.process.kill();
+        self.process = serve(&mut self.command, self.network.client_address(1));
     }
 
     /// Like [`Self::start`], but panics if the server lacks the newest commands that Mizuya has.
@@ -46,4 +51,10 @@ impl Redis {
     pub fn client(&self) -> Client {
         self.network.client(1)
     }
+}
+
+fn serve(command: &mut Command, address: SocketAddr) -> Process {
+    let process = Process::spawn(command);
+    wait_until("Redis accepts connections", || Client::try_connect(address), Result::is_ok).unwrap();
+    process
 }

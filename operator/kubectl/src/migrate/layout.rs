@@ -13,7 +13,7 @@ const SLOTS: usize = 16_384;
 pub(super) struct Layout {
     pub(super) primaries: Vec<Primary>,
     /// For each hash slot, an index into `primaries`.
-    pub(super) owners: Vec<usize>,
+    owners: Vec<usize>,
 }
 
 impl Layout {

@@ -18,7 +18,7 @@ use super::{
     pair::{Action, KeyOutcome, Pair, Plan},
     scan::{self, Scan},
     scope::Role,
-    side::Unavailable,
+    side::{Continuity, Unavailable},
     switchover::{Switchover, Verdict},
 };
 use crate::{output::error_line, replies::KEYS_PER_PAGE};
@@ -30,7 +30,8 @@ const SCAN_SHARE: u32 = 3;
 /// Lets the changes of a hot key accumulate.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// So the step after a reconnect begins with a survey, which notices a restart before any key is deleted.
+const RETRY_PAUSE: Duration = SURVEY_INTERVAL;
 /// How long a side may be unreachable or unavailable.
 const OUTAGE_LIMIT: Duration = Duration::from_mins(2);
 /// Limits the reconnects between two complete scans. A key that breaks the connection would cause any number.
@@ -40,12 +41,14 @@ const MAX_SCANS: u32 = 10;
 /// Limits the warnings about keys that can't be copied. The outcome lists more.
 const MAX_WARNINGS: usize = 10;
 
+/// A scan starts with the target, so that its extra keys are deleted before their memory is needed.
+const BOTH: &[Role] = &[Role::Target, Role::Source];
 const PROMPT: &str = "To switch over, stop the writers, and then press Enter.";
 
-/// Ends the migration, because the next scan would delete the keys in the target too.
+/// Ends the migration, because the next scan would delete the lost keys in the target too.
 #[derive(Debug, thiserror::Error)]
-#[error("the source has lost keys. The target keeps its copy, which may be the only one, and may be incomplete")]
-struct LostKeys;
+#[error("{0}, so the target may have the only copy of some keys. To discard those, repeat with --replace")]
+struct LostKeys(&'static str);
 
 /// The scan that runs alongside the copying of changes.
 enum Task {
@@ -70,7 +73,7 @@ struct Survey {
     at: Instant,
     /// The databases that have had keys on either side. A changed key is looked up in each of them.
     databases: BTreeSet<u32>,
-    source_losses: u64,
+    source: Continuity,
     target_evictions: u64,
     /// The target's evictions since the start. Its counter begins again when the target restarts.
     evicted: u64,
@@ -111,29 +114,28 @@ impl<'a> Migration<'a> {
     pub(super) async fn start(plan: &'a Plan) -> Result<Self> {
         let mut pair = Pair::open(plan).await?;
         if !plan.may_replace
-            && let Some((database, key)) = scan::any_key(&mut pair, Role::Target, &plan.scope).await?
+            && let Some(key) = scan::any_key(&mut pair, Role::Target).await?
         {
             bail!(
-                "the target is not empty: it has {}. Add --replace to overwrite and delete its keys, or limit the \
-                 migration with --database or --prefix",
-                Location { database, key }
+                "the target is not empty: it has {key}. Add --replace to overwrite and delete its keys, or limit the \
+                 migration with --database or --prefix"
             );
         }
         let is_everything = plan.scope.prefix.is_empty() && plan.scope.only.is_none();
         ensure!(
-            is_everything && !plan.may_replace || scan::any_key(&mut pair, Role::Source, &plan.scope).await?.is_some(),
+            is_everything && !plan.may_replace || scan::any_key(&mut pair, Role::Source).await?.is_some(),
             "the source has no key to migrate: check its address and database. --prefix is no pattern, so it needs no *"
         );
         let now = Instant::now();
         let mut survey = Survey {
             at: now,
-            source_losses: pair.source.losses().await?,
+            source: pair.source.continuity().await?,
             target_evictions: pair.target.evictions().await?,
             databases: pair.source.sizes().await?.into_keys().collect(),
             evicted: 0,
         };
         survey.databases.extend(pair.sizes(Role::Target).await?.into_keys());
-        let task = Task::Copy(Scan::start(&mut pair, &plan.scope, &survey.databases).await?);
+        let task = Task::Copy(Scan::start(&mut pair, BOTH, Some(&survey.databases)).await?);
         let copying = Copying {
             unscanned: BTreeSet::new(),
             next_page: now,
@@ -145,8 +147,7 @@ impl<'a> Migration<'a> {
             failures: Faults::default(),
             warned: BTreeSet::new(),
         };
-        let comparison = Comparison::default();
-        let progress = Progress::new();
+        let (comparison, progress) = (Comparison::default(), Progress::new());
         Ok(Self { plan, pair, survey, batch: None, task, copying, switchover: None, comparison, progress })
     }
 
@@ -293,9 +294,8 @@ impl<'a> Migration<'a> {
         if mem::take(&mut self.pair.target.changes().is_incomplete) {
             self.void_comparison("the target was flushed or swapped, or lost invalidations");
         }
-        let losses = self.pair.source.losses().await?;
-        ensure!(losses <= mem::replace(&mut self.survey.source_losses, losses), LostKeys);
-        Ok(())
+        let before = mem::replace(&mut self.survey.source, self.pair.source.continuity().await?);
+        self.survey.source.loss_since(&before).map_or(Ok(()), |why| Err(LostKeys(why).into()))
     }
 
     /// A running scan that copies goes on first, so that frequent invalidations can't starve its last keys.
@@ -396,9 +396,8 @@ impl<'a> Migration<'a> {
         if !matches!(self.task, Task::Idle) {
             return Ok(());
         }
-        let scope = &self.plan.scope;
         if !self.copying.unscanned.is_empty() {
-            self.task = Task::Copy(Scan::start(&mut self.pair, scope, &self.copying.unscanned).await?);
+            self.task = Task::Copy(Scan::start(&mut self.pair, BOTH, Some(&self.copying.unscanned)).await?);
             self.copying.unscanned.clear();
             // The scan counts them again.
             self.copying.failures.unlisted = 0;
@@ -406,7 +405,7 @@ impl<'a> Migration<'a> {
         } else if !self.comparison.is_complete && (self.switchover.is_some() || self.blind_spot().is_none()) {
             // The scan sees all earlier changes.
             *self.pair.target.changes() = Changes::default();
-            self.task = Task::Compare(Scan::start(&mut self.pair, scope, &self.survey.databases).await?);
+            self.task = Task::Compare(Scan::start(&mut self.pair, BOTH, Some(&self.survey.databases)).await?);
             self.copying.scans += 1;
         }
         Ok(())
@@ -415,7 +414,7 @@ impl<'a> Migration<'a> {
     async fn scan_page(&mut self) -> Result<()> {
         let (Task::Copy(scan) | Task::Compare(scan)) = &self.task else { return Ok(()) };
         let began = Instant::now();
-        let Some(page) = scan.page(&mut self.pair, &self.plan.scope).await? else {
+        let Some(mut page) = scan.page(&mut self.pair).await? else {
             if let Task::Compare(_) = self.task {
                 self.complete_comparison();
             }
@@ -424,6 +423,9 @@ impl<'a> Migration<'a> {
             self.task = Task::Idle;
             return Ok(());
         };
+        if page.role == Role::Target {
+            page.keys = self.pair.missing_in_source(page.database, page.keys).await?;
+        }
         if let Task::Copy(_) = self.task {
             self.copy(page.database, page.keys.clone(), Action::Repair).await?;
         } else {
@@ -519,6 +521,9 @@ impl<'a> Migration<'a> {
         ensure!(!error.is::<LostKeys>(), error);
         let must_reconnect = error.downcast_ref::<Unavailable>().is_none();
         if must_reconnect {
+            if self.survey.source.run_ids.is_empty() {
+                return Err(error.context(LostKeys("without `+info`, a reconnect can hide a restart of the source")));
+            }
             self.copying.reconnects += 1;
             if self.copying.reconnects > MAX_RECONNECTS {
                 return Err(error.context(format!("no scan was completed in {MAX_RECONNECTS} attempts")));
@@ -529,7 +534,7 @@ impl<'a> Migration<'a> {
             self.task = Task::Idle;
             self.batch = None;
         }
-        let pair = loop {
+        self.pair = loop {
             if since.elapsed() > OUTAGE_LIMIT {
                 return Err(error.context(format!("no progress for {} s", OUTAGE_LIMIT.as_secs())));
             }
@@ -543,8 +548,6 @@ impl<'a> Migration<'a> {
                 Err(next) => error = next,
             }
         };
-        ensure!(!pair.source.has_lost_keys(&self.pair.source), LostKeys);
-        self.pair = pair;
         Ok(())
     }
 

@@ -43,7 +43,7 @@ use self::{
     migration::Migration,
     pair::Plan,
     sample::Sample,
-    scope::{CacheKeys, DatabasePair, Scope},
+    scope::{CacheKeys, DatabasePair, Role, Scope},
     server::{Server, TlsFlags},
     service::ForwardedService,
 };
@@ -54,10 +54,6 @@ use crate::{
     output::{self, Format},
     source_cache::SourceFlags,
 };
-
-/// These keep passwords out of the arguments, which other users of a machine can see.
-const SOURCE_PASSWORD_VARIABLE: &str = "MIZUYA_FROM_PASSWORD";
-const TARGET_PASSWORD_VARIABLE: &str = "MIZUYA_TO_PASSWORD";
 
 const EXAMPLES: &str = "Examples:
   kubectl mizuya migrate --check --from service/valkey                      # what a migration would need
@@ -122,13 +118,10 @@ pub(crate) async fn run(
     let uses_tls = source.is_tls_url() || target.as_ref().is_some_and(Server::is_tls_url);
     ensure!(uses_tls || arguments.tls.are_unset(), "--tls-ca and --tls-cert need a URL that starts with rediss://");
     let keys_of = |server: &Server| server.cache().map(|cache| CacheKeys::of(cache.spec())).transpose();
+    let in_target_url = target.as_ref().and_then(Server::database_in_url);
     let scope = Scope {
         prefix: arguments.prefix.clone(),
-        only: databases(
-            source.database_in_url(),
-            target.as_ref().and_then(Server::database_in_url),
-            arguments.database,
-        )?,
+        only: databases(source.database_in_url(), in_target_url, arguments.database)?,
         source: keys_of(&source)?.unwrap_or_default(),
         target: target.as_ref().map_or(Ok(None), keys_of)?.unwrap_or_default(),
     };
@@ -139,15 +132,8 @@ pub(crate) async fn run(
         return Ok(ExitCode::SUCCESS);
     };
     scope.require_no_fill_window()?;
-    let plan = Plan {
-        source,
-        target,
-        scope,
-        follows: !arguments.once,
-        may_replace: arguments.replace,
-        rate: arguments.rate,
-        started: Instant::now(),
-    };
+    let Arguments { once, replace, rate, .. } = *arguments;
+    let plan = Plan { source, target, scope, follows: !once, may_replace: replace, rate, started: Instant::now() };
     let outcome = Migration::start(&plan).await?.run().await?;
     output::print(format, &outcome, ToString::to_string)?;
     ensure!(outcome.different == 0, "the target differs from the source: fix the cause, and repeat with --replace");
@@ -181,20 +167,20 @@ async fn find_servers(
         from.is_none() || to.is_none() || !names_cache,
         "--from and --to name both sides: remove the cache's name and its --cache- flags"
     );
-    let url = |url: Option<&str>, variable| url.map(|url| Server::from_url(url, variable, tls)).transpose();
-    let mut source = url(from_url, SOURCE_PASSWORD_VARIABLE).context("--from")?;
-    let mut target = url(to_url, TARGET_PASSWORD_VARIABLE).context("--to")?;
+    let url = |url: Option<&str>, role| url.map(|url| Server::from_url(url, role, tls)).transpose();
+    let mut source = url(from_url, Role::Source).context("--from")?;
+    let mut target = url(to_url, Role::Target).context("--to")?;
     if let Some(source) = source.take_if(|_| target.is_some() || arguments.check) {
         return Ok((source, target));
     }
     let kubernetes = connect().await?;
     if let Some(address) = from_service {
         let service = ForwardedService::find(flags.kubernetes(&kubernetes).await?, address).await.context("--from")?;
-        source = Some(Server::from_service(service, flags.user.as_deref(), SOURCE_PASSWORD_VARIABLE)?);
+        source = Some(Server::from_service(service, flags.user.as_deref(), Role::Source)?);
     }
     if let Some(address) = to_service {
         let service = ForwardedService::find(kubernetes.clone(), address).await.context("--to")?;
-        target = Some(Server::from_service(service, None, TARGET_PASSWORD_VARIABLE)?);
+        target = Some(Server::from_service(service, None, Role::Target)?);
     }
     if let Some(source) = source.take_if(|_| target.is_some() || arguments.check) {
         return Ok((source, target));

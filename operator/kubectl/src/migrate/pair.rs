@@ -57,8 +57,7 @@ pub(super) enum KeyOutcome {
 }
 
 pub(super) struct Pair<'a> {
-    scope: &'a Scope,
-    started: Instant,
+    pub(super) plan: &'a Plan,
     pub(super) source: Side,
     pub(super) target: Side,
     max_argument_bytes: u64,
@@ -72,7 +71,7 @@ impl<'a> Pair<'a> {
         let source = Side::open(&plan.source, Role::Source, scope, tracked).await?;
         let mut target = Side::open_any(&plan.target, Role::Target, scope, tracked).await?;
         let max_argument_bytes = target.max_argument_bytes(&plan.target).await?;
-        let mut pair = Self { scope, started: plan.started, source, target, max_argument_bytes };
+        let mut pair = Self { plan, source, target, max_argument_bytes };
         pair.require_two_servers(&scope.probe_key()).await?;
         Ok(pair)
     }
@@ -98,12 +97,12 @@ impl<'a> Pair<'a> {
     /// Counts the keys in each of a side's databases, by its number in the source.
     pub(super) async fn sizes(&mut self, role: Role) -> Result<BTreeMap<u32, u64>> {
         let sizes = self.side(role).sizes().await?.into_iter();
-        Ok(sizes.map(|(database, keys)| (self.scope.only.map_or(database, |only| only.source), keys)).collect())
+        Ok(sizes.map(|(number, keys)| (self.plan.scope.only.map_or(number, |only| only.source), keys)).collect())
     }
 
     /// Selects a database. Returns false if the server has no such database.
     pub(super) async fn select(&mut self, role: Role, database: u32) -> Result<bool> {
-        let number = self.scope.number_in(role, database);
+        let number = self.plan.scope.number_in(role, database);
         let side = self.side(role);
         let exists = side.databases.contains(&number);
         if exists {
@@ -167,8 +166,9 @@ impl<'a> Pair<'a> {
         };
         let millis = if action == Action::Compare { COMPARISON_TOLERANCE_MILLIS } else { REPAIR_TOLERANCE_MILLIS };
         let now = side::now();
-        let shortening = original.and_then(|entry| self.scope.shortening(database, key, entry)).unwrap_or_default();
-        let started = UnixMillis(now.0 - self.started.elapsed().as_millis() as i64);
+        let shortening =
+            original.and_then(|entry| self.plan.scope.shortening(database, key, entry)).unwrap_or_default();
+        let started = UnixMillis(now.0 - self.plan.started.elapsed().as_millis() as i64);
         let tolerance = Tolerance { now, millis, shortening, started };
         let may_have_expired = original.is_some_and(|entry| tolerance.may_have_ended(entry));
         match tolerance.difference(original, copy) {

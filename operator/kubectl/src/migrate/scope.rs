@@ -16,6 +16,13 @@ pub(super) enum Role {
     Target,
 }
 
+impl Role {
+    /// An environment variable, because other users of a machine can see arguments.
+    pub(super) fn password_variable(self) -> &'static str {
+        if self == Self::Source { "MIZUYA_FROM_PASSWORD" } else { "MIZUYA_TO_PASSWORD" }
+    }
+}
+
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if *self == Self::Source { "the source" } else { "the target" })

@@ -11,10 +11,9 @@ use redis::{
     AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
     ProtocolVersion, RedisConnectionInfo, RedisResult, TlsCertificates, aio::MultiplexedConnection, cmd,
 };
-
 use tokio::time::timeout;
 
-use super::service::ForwardedService;
+use super::{scope::Role, service::ForwardedService};
 use crate::{
     cache::{Cache, RESPONSE_TIMEOUT},
     login::ConnectionUse,
@@ -69,40 +68,34 @@ pub(super) enum Server {
         login: Box<ConnectionInfo>,
         /// The database in the URL's path.
         database: Option<u32>,
-        password_variable: &'static str,
     },
     Service {
         service: Box<ForwardedService>,
         login: RedisConnectionInfo,
-        password_variable: &'static str,
     },
 }
 
 impl Server {
     /// No error quotes the URL, which may contain a password.
-    pub(super) fn from_url(url: &str, password_variable: &'static str, tls: &TlsFlags) -> Result<Self> {
+    pub(super) fn from_url(url: &str, role: Role, tls: &TlsFlags) -> Result<Self> {
         let malformed = || anyhow!("expected a URL such as redis://HOST:6379, or rediss://HOST:6379/0 with TLS");
         let parsed = redis::parse_redis_url(url).filter(|url| url.host().is_some()).ok_or_else(malformed)?;
         ensure!(parsed.query().is_none() && parsed.fragment().is_none(), "remove the options from the URL");
         let path = parsed.path().trim_matches('/');
         let database = (!path.is_empty()).then(|| path.parse()).transpose().map_err(|_| malformed())?;
         let mut login = url.into_connection_info().map_err(|_| malformed())?;
-        let settings = with_password(login.redis_settings().clone().set_db(0), password_variable)?;
+        let settings = with_password(login.redis_settings().clone().set_db(0), role)?;
         login = login.set_redis_settings(settings);
         if matches!(login.addr(), ConnectionAddr::TcpTls { .. }) {
             login = Client::build_with_tls(login, tls.read()?)?.get_connection_info().clone();
         }
-        Ok(Self::Url { login: Box::new(login), database, password_variable })
+        Ok(Self::Url { login: Box::new(login), database })
     }
 
-    pub(super) fn from_service(
-        service: ForwardedService,
-        user: Option<&str>,
-        password_variable: &'static str,
-    ) -> Result<Self> {
+    pub(super) fn from_service(service: ForwardedService, user: Option<&str>, role: Role) -> Result<Self> {
         let login = user.into_iter().fold(RedisConnectionInfo::default(), RedisConnectionInfo::set_username);
-        let login = with_password(login, password_variable)?;
-        Ok(Self::Service { service: Box::new(service), login, password_variable })
+        let login = with_password(login, role)?;
+        Ok(Self::Service { service: Box::new(service), login })
     }
 
     pub(super) fn cache(&self) -> Option<&Cache> {
@@ -120,14 +113,15 @@ impl Server {
     /// Connects to the server's own address, or with the same login to `primary`.
     pub(super) async fn connect(
         &self,
+        role: Role,
         primary: Option<&Primary>,
         protocol: ProtocolVersion,
         config: AsyncConnectionConfig,
     ) -> Result<MultiplexedConnection> {
-        let (login, password_variable) = match self {
+        let login = match self {
             Self::Cache(cache) => return cache.connect_with(ConnectionUse::Commands, protocol, config).await,
-            Self::Url { login, password_variable, .. } => (login, password_variable),
-            Self::Service { service, login, password_variable } => {
+            Self::Url { login, .. } => login,
+            Self::Service { service, login } => {
                 ensure!(
                     primary.is_none(),
                     "{service} is a Redis Cluster: use a URL, where all primaries are reachable"
@@ -140,7 +134,7 @@ impl Server {
                     tokio::spawn(driver);
                     connection
                 });
-                return check_login(connected, &service.to_string(), password_variable).await;
+                return check_login(connected, &service.to_string(), role.password_variable()).await;
             }
         };
         let mut address = login.addr().clone();
@@ -155,11 +149,12 @@ impl Server {
         let settings = login.redis_settings().clone().set_protocol(protocol);
         let client = Client::open(login.as_ref().clone().set_addr(address.clone()).set_redis_settings(settings))?;
         let connected = client.get_multiplexed_async_connection_with_config(&config).await;
-        check_login(connected, &address.to_string(), password_variable).await
+        check_login(connected, &address.to_string(), role.password_variable()).await
     }
 }
 
-fn with_password(mut login: RedisConnectionInfo, password_variable: &str) -> Result<RedisConnectionInfo> {
+fn with_password(mut login: RedisConnectionInfo, role: Role) -> Result<RedisConnectionInfo> {
+    let password_variable = role.password_variable();
     if let (None, Ok(password)) = (login.password(), env::var(password_variable)) {
         login = login.set_password(password);
     }

@@ -61,6 +61,24 @@ pub(super) struct Abilities {
     pub(super) tracking: bool,
 }
 
+/// What tells a loss of keys from their deletion by a client.
+pub(super) struct Continuity {
+    /// One for each primary, or none if `INFO` doesn't show them. A cache's changes when all nodes have stopped.
+    pub(super) run_ids: Vec<String>,
+    /// A cache's invalidation for them looks like that of a flush.
+    lost_partitions: u64,
+}
+
+impl Continuity {
+    /// Says why the server may have lost keys since `before`.
+    pub(super) fn loss_since(&self, before: &Self) -> Option<&'static str> {
+        if !before.run_ids.iter().all(|id| self.run_ids.contains(id)) {
+            return Some("the source or one of its primaries has restarted or was replaced");
+        }
+        (self.lost_partitions > before.lost_partitions).then_some("the source has lost partitions")
+    }
+}
+
 pub(super) struct Side {
     pub(super) role: Role,
     nodes: Vec<MultiplexedConnection>,
@@ -75,8 +93,6 @@ pub(super) struct Side {
     changes: Arc<Mutex<Changes>>,
     /// The server's counts of `SWAPDB` and of all commands, at the last call of [`Self::notice_swaps`].
     calls: Option<(u64, u64)>,
-    /// The keys of each node, at the last call of [`Self::sizes`].
-    keys: Vec<u64>,
 }
 
 impl Side {
@@ -96,7 +112,7 @@ impl Side {
                 Ok::<(), Infallible>(())
             });
         }
-        let connect = async |primary| server.connect(primary, protocol, config.clone()).await.context(role);
+        let connect = async |primary| server.connect(role, primary, protocol, config.clone()).await.context(role);
         let mut side = Self {
             role,
             nodes: vec![connect(None).await?],
@@ -108,7 +124,6 @@ impl Side {
             is_mizuya: server.cache().is_some(),
             changes,
             calls: None,
-            keys: Vec::new(),
         };
         // Each node of Mizuya serves all keys, even if it describes itself as a cluster.
         let identity = [cmd("INFO").arg("server").clone(), cmd("COMMAND").arg("INFO").arg("INVALIDATEPREFIX").clone()];
@@ -133,7 +148,6 @@ impl Side {
         side.probe_commands(&scope.probe_key()).await?;
         side.clock = side.measure_clock().await?;
         side.notice_swaps().await?;
-        side.sizes().await?;
         if let Some(prefix) = tracked {
             side.track(prefix).await.context(NoTracking)?;
         }
@@ -193,9 +207,11 @@ impl Side {
     pub(super) async fn check_access(&mut self, scope: &Scope) -> Result<()> {
         let role = self.role;
         ensure!(self.current_layout().await? == self.layout, "the slots of {role} have moved");
-        let key = scope.probe_key();
-        let readable = self.call_node(self.layout.node_of(&key), vec![cmd("EXISTS").arg(key).clone()]).await?;
-        if let Some(error) = replies::errors(&readable).next().map(replies::error_text) {
+        // A pattern that ends with `*` and matches the bare prefix matches every key with it. `[^C]*` doesn't.
+        let keys = [scope.prefix.as_bytes(), &scope.probe_key()];
+        let requests = keys.map(|key| Request { key, commands: vec![cmd("EXISTS").arg(key).clone()] });
+        if let Some(error) = replies::errors(&self.call(requests.into()).await?.concat()).next() {
+            let error = replies::error_text(error);
             bail!("the user of {role} must be allowed to read all keys, or those of --prefix: {error}");
         }
         Ok(())
@@ -316,8 +332,7 @@ impl Side {
             commands.extend(databases.iter().flat_map(|number| [cmd("SELECT").arg(number).clone(), cmd("DBSIZE")]));
         }
         let mut sizes = BTreeMap::new();
-        let mut of_nodes = vec![0; self.nodes.len()];
-        for (node, of_node) in of_nodes.iter_mut().enumerate() {
+        for node in 0..self.nodes.len() {
             let replies = self.call_node(node, commands.clone()).await?;
             if let Some(error) = replies::errors(&replies).next() {
                 bail!("{} refuses to count its keys: {}", self.role, replies::error_text(error));
@@ -326,24 +341,15 @@ impl Side {
                 replies.iter().filter_map(|reply| if let Value::Int(keys) = reply { Some(*keys) } else { None });
             for (database, keys) in databases.iter().zip(counts).filter(|(_, keys)| *keys > 0) {
                 *sizes.entry(*database).or_default() += keys as u64;
-                *of_node += keys as u64;
             }
         }
-        self.keys = of_nodes;
         Ok(sizes)
     }
 
-    /// Whether a reconnect has halved the keys: those of the server, or of one primary although no slot has moved.
-    pub(super) fn has_lost_keys(&self, old: &Self) -> bool {
-        let of_primary = self.keys.iter().zip(&old.keys).any(|(now, had)| now * 2 < *had);
-        let [now, had] = [self, old].map(|side| side.keys.iter().sum::<u64>());
-        now * 2 < had || of_primary && self.layout.owners == old.layout.owners
-    }
-
-    /// Counts the partitions that a cache has lost. Its invalidation for them looks like that of a flush.
-    pub(super) async fn losses(&mut self) -> Result<u64> {
+    pub(super) async fn continuity(&mut self) -> Result<Continuity> {
         ensure!(!self.is_mizuya || self.abilities.info, "give the source's user `+info`, which shows lost partitions");
-        if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await } else { Ok(0) }
+        let lost_partitions = if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await? } else { 0 };
+        Ok(Continuity { run_ids: self.info_fields("server", "run_id").await?, lost_partitions })
     }
 
     /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.
@@ -373,13 +379,17 @@ impl Side {
 
     /// Sums the first number of a field of `INFO` over the nodes. Returns 0 if `INFO` is forbidden.
     async fn counter(&mut self, section: &str, name: &str) -> Result<u64> {
-        let mut sum = 0;
+        let fields = self.info_fields(section, name).await?;
+        Ok(fields.iter().filter_map(|field| field.split([',', '=']).find_map(|part| part.parse::<u64>().ok())).sum())
+    }
+
+    /// Returns a field of `INFO` from each node that shows it.
+    async fn info_fields(&mut self, section: &str, name: &str) -> Result<Vec<String>> {
+        let mut fields = Vec::new();
         for node in (0..self.nodes.len()).take(if self.abilities.info { usize::MAX } else { 0 }) {
-            let info = self.call_node(node, vec![cmd("INFO").arg(section).clone()]).await?;
-            let field = info_field(&info[0], name).unwrap_or_default();
-            sum += field.split([',', '=']).find_map(|part| part.parse::<u64>().ok()).unwrap_or(0);
+            fields.extend(info_field(&self.call_node(node, vec![cmd("INFO").arg(section).clone()]).await?[0], name));
         }
-        Ok(sum)
+        Ok(fields)
     }
 
     /// Returns the replies to each request, including errors that concern only its key.

@@ -123,13 +123,27 @@ fn a_user_who_may_read_only_some_keys_must_name_their_prefix() {
 
 #[test]
 #[ignore = "needs Redis"]
-fn a_cache_that_could_lose_partitions_unnoticed_is_refused_as_a_source() {
+fn a_cache_that_could_hide_keys_or_lost_partitions_is_refused_as_a_source() {
     let redis = Redis::start();
     let users = tempfile::tempdir().unwrap();
-    fs::write(users.path().join("reader"), "secret").unwrap();
-    let permissions = [("reader".to_owned(), "~* +@read +@connection +time".to_owned())].into();
+    let rules = [
+        ("blind", "~* +@read +@connection +time"),
+        ("except", "~[^C]* +@all"),
+        ("dashes", "~*-* +@all"),
+        ("all", "~* +@all"),
+    ];
+    for (user, _) in rules {
+        fs::write(users.path().join(user), "secret").unwrap();
+    }
+    let permissions = rules.map(|(user, rules)| (user.to_owned(), rules.to_owned())).into();
     let auth = Auth { dir: Some(users.path().display().to_string()), anonymous: false, permissions };
     let cluster = Cluster::new(1).with(move |settings| Settings { auth: auth.clone(), ..settings }).started();
-    let from = format!("redis://reader:secret@{}", cluster.client_address(1));
-    Migration::spawn(&mut Migration::command(&from, &url(redis.address()), &[])).fails_with(&["`+info`"]);
+    let start = |user| {
+        let from = format!("redis://{user}:secret@{}", cluster.client_address(1));
+        Migration::spawn(&mut Migration::command(&from, &url(redis.address()), &["--once"]))
+    };
+    start("blind").fails_with(&["`+info`"]);
+    start("except").fails_with(&["must be allowed to read all keys"]);
+    start("dashes").fails_with(&["must be allowed to read all keys"]);
+    start("all").succeeds();
 }

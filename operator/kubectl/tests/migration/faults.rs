@@ -23,6 +23,7 @@ fn flushes_swaps_new_databases_and_changes_during_a_disconnect_reach_the_target(
         "SWAPDB 2 12",
         "SELECT 1\nFLUSHDB\nSET after-the-flush 1",
         "CLIENT KILL TYPE normal\nDEL after-the-flush\nSET while-disconnected 1",
+        "MULTI\nCLIENT KILL TYPE normal\nFLUSHALL\nSET flushed-while-disconnected 1\nEXEC",
         "FLUSHALL\nSET last 1",
     ] {
         run(&mut source, change);
@@ -86,8 +87,35 @@ fn a_source_that_restarts_empty_does_not_empty_the_target() {
     cluster.kill(1);
     migration.press_enter();
     cluster.start(1);
-    migration.fails_with(&["the source has lost keys"]);
+    migration.fails_with(&["has restarted", "repeat with --replace"]);
     redis.client().expect(&[("GET session", "$1 a")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_source_that_restarts_from_an_older_snapshot_deletes_nothing_in_the_target() {
+    let mut redis = Redis::start();
+    let cluster = one_node();
+    run(&mut redis.client(), "MSET a 1 b 1 c 1\nSAVE\nSET newer 1");
+    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    redis.crash_and_restart();
+    migration.press_enter();
+    migration.fails_with(&["has restarted"]);
+    redis.client().expect(&[("DBSIZE", ":3")]);
+    cluster.client(1).expect(&[("DBSIZE", ":4")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_source_whose_restart_would_go_unnoticed_is_not_reconnected() {
+    let mut redis = Redis::start_with(&["--rename-command", "INFO", ""]);
+    let cluster = one_node();
+    run(&mut redis.client(), "SET session a");
+    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    redis.crash_and_restart();
+    migration.press_enter();
+    migration.fails_with(&["without `+info`"]);
+    cluster.client(1).expect(&[("GET session", "$1 a")]);
 }
 
 #[test]
@@ -102,8 +130,29 @@ fn the_partitions_that_a_cache_loses_stay_in_the_target() {
     cluster.start(2);
     cluster.start(3);
     cluster.settled();
-    migration.until_printed("the source has lost keys");
+    migration.until_printed("the source has lost partitions");
     migration.fails_with(&[]);
+    redis.client().expect(&[("DBSIZE", ":1000")]);
+}
+
+/// The second loss is as large as the first, and the counter has begun again in between.
+#[test]
+#[ignore = "needs Redis"]
+fn a_cache_that_loses_its_partitions_again_does_not_empty_the_target() {
+    let redis = Redis::start();
+    let mut cluster = Cluster::new(1).with_volumes().started();
+    let crash = |cluster: &mut Cluster| {
+        cluster.kill(1);
+        cluster.start(1);
+        cluster.settled();
+    };
+    crash(&mut cluster);
+    repeat(&mut cluster.client(1), 1000, |number| format!("SET key:{number} 1"));
+    assert!(cluster.total("mizuya_lost_partitions_total") > 0);
+    let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    crash(&mut cluster);
+    migration.press_enter();
+    migration.fails_with(&["has restarted"]);
     redis.client().expect(&[("DBSIZE", ":1000")]);
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use mizuya_testkit::{Redis, parse};
 
 use crate::{
-    contents::{Contents, contents, difference, run},
+    contents::{Contents, contents, difference},
     program::{Migration, one_node},
 };
 
@@ -69,14 +69,14 @@ fn a_redis_cluster_is_migrated_from_all_primaries_while_slots_move_and_back() {
 #[test]
 #[ignore = "needs Redis"]
 fn the_keys_that_one_primary_loses_stay_in_the_target() {
-    let redis = RedisCluster::start();
+    let mut redis = RedisCluster::start();
     let cluster = one_node();
     redis.run((0..300).map(|number| format!("SET key:{number} 1")));
     let mut migration = Migration::start(redis.0[0].address(), cluster.client_address(1), &[]).following();
-    // To the plugin, this is a restart without the keys, after which a client has written again.
-    run(&mut redis.0[0].client(), "MULTI\nCLIENT KILL TYPE normal\nFLUSHALL\nSET {b}new 1\nEXEC");
+    redis.0[1].crash_and_restart();
+    redis.0[1].client().ask(&format!("CONFIG SET cluster-announce-ip {}", redis.0[1].address().ip()));
     migration.press_enter();
-    migration.fails_with(&["the source has lost keys"]);
+    migration.fails_with(&["one of its primaries has restarted"]);
     cluster.client(1).expect(&[("DBSIZE", ":300")]);
 }
 
