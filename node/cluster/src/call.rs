@@ -64,6 +64,7 @@ impl Shared {
             expirations: partitions.expirations(),
             connections: usage.connections,
             lost_partitions: load(&counters.lost_partitions),
+            restored_lossy: load(&counters.restored_lossy),
             diverged_copies: load(&counters.diverged_copies),
             rejected_callers: usage.rejected_callers,
             cpu_ms: usage.cpu_time.as_millis() as u64,

@@ -93,7 +93,7 @@ fn counts_of(node: &NodeActivity) -> Vec<(String, u64)> {
         ("keyspace_misses", totals.misses),
         ("client_output_buffer_limit_disconnections", traffic.closed_slow_subscribers),
         ("mizuya_event_gaps", traffic.event_gaps),
-        ("mizuya_lost_partitions", totals.lost_partitions),
+        ("mizuya_lost_partitions", totals.lost_partitions + totals.restored_lossy),
         ("used_cpu_sys", node.system_cpu_us),
         ("used_cpu_user", node.user_cpu_us),
     ];
