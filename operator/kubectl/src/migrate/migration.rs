@@ -295,7 +295,10 @@ impl<'a> Migration<'a> {
             self.void_comparison("the target was flushed or swapped, or lost invalidations");
         }
         let before = mem::replace(&mut self.survey.source, self.pair.source.continuity().await?);
-        self.survey.source.loss_since(&before).map_or(Ok(()), |why| Err(LostKeys(why).into()))
+        let changed = "the source has restarted or failed over, or has other primaries";
+        ensure!(self.survey.source.ids == before.ids, LostKeys(changed));
+        ensure!(self.survey.source.lost_partitions <= before.lost_partitions, LostKeys("the source has lost data"));
+        Ok(())
     }
 
     /// A running scan that copies goes on first, so that frequent invalidations can't starve its last keys.
@@ -521,7 +524,7 @@ impl<'a> Migration<'a> {
         ensure!(!error.is::<LostKeys>(), error);
         let must_reconnect = error.downcast_ref::<Unavailable>().is_none();
         if must_reconnect {
-            if self.survey.source.run_ids.is_empty() {
+            if self.survey.source.ids.is_empty() {
                 return Err(error.context(LostKeys("without `+info`, a reconnect can hide a restart of the source")));
             }
             self.copying.reconnects += 1;

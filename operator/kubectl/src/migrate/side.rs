@@ -1,7 +1,7 @@
 //! The connections to the source or the target. Nothing here retries or reconnects.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     convert::Infallible,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Instant, SystemTime, UNIX_EPOCH},
@@ -61,22 +61,12 @@ pub(super) struct Abilities {
     pub(super) tracking: bool,
 }
 
-/// What tells a loss of keys from their deletion by a client.
+/// What changes when a server may have lost keys. A loss otherwise looks like deletions by a client.
 pub(super) struct Continuity {
-    /// One for each primary, or none if `INFO` doesn't show them. A cache's changes when all nodes have stopped.
-    pub(super) run_ids: Vec<String>,
-    /// A cache's invalidation for them looks like that of a flush.
-    lost_partitions: u64,
-}
-
-impl Continuity {
-    /// Says why the server may have lost keys since `before`.
-    pub(super) fn loss_since(&self, before: &Self) -> Option<&'static str> {
-        if !before.run_ids.iter().all(|id| self.run_ids.contains(id)) {
-            return Some("the source or one of its primaries has restarted or was replaced");
-        }
-        (self.lost_partitions > before.lost_partitions).then_some("the source has lost partitions")
-    }
+    /// The `run_id` of each primary, and its `master_replid2`, which a promotion changes. Empty if `INFO` doesn't show
+    /// them. The `run_id` of a cache only changes when all of its nodes have stopped.
+    pub(super) ids: BTreeSet<String>,
+    pub(super) lost_partitions: u64,
 }
 
 pub(super) struct Side {
@@ -207,11 +197,12 @@ impl Side {
     pub(super) async fn check_access(&mut self, scope: &Scope) -> Result<()> {
         let role = self.role;
         ensure!(self.current_layout().await? == self.layout, "the slots of {role} have moved");
-        // A pattern that ends with `*` and matches the bare prefix matches every key with it. `[^C]*` doesn't.
-        let keys = [scope.prefix.as_bytes(), &scope.probe_key()];
-        let requests = keys.map(|key| Request { key, commands: vec![cmd("EXISTS").arg(key).clone()] });
-        if let Some(error) = replies::errors(&self.call(requests.into()).await?.concat()).next() {
-            let error = replies::error_text(error);
+        let key = scope.probe_key();
+        // A pattern that ends with `*` and matches the bare prefix matches every key with it, unlike `[^C]*`. Redis
+        // hides no keys, and its `%R~*` doesn't match the empty one.
+        let probe = cmd("EXISTS").arg(&key).arg(self.is_mizuya.then_some(&scope.prefix)).clone();
+        let readable = self.call_node(self.layout.node_of(&key), vec![probe]).await?;
+        if let Some(error) = replies::errors(&readable).next().map(replies::error_text) {
             bail!("the user of {role} must be allowed to read all keys, or those of --prefix: {error}");
         }
         Ok(())
@@ -349,7 +340,11 @@ impl Side {
     pub(super) async fn continuity(&mut self) -> Result<Continuity> {
         ensure!(!self.is_mizuya || self.abilities.info, "give the source's user `+info`, which shows lost partitions");
         let lost_partitions = if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await? } else { 0 };
-        Ok(Continuity { run_ids: self.info_fields("server", "run_id").await?, lost_partitions })
+        let mut ids = BTreeSet::from_iter(self.info_fields("server", "run_id").await?);
+        if !ids.is_empty() && !self.is_mizuya {
+            ids.extend(self.info_fields("replication", "master_replid2").await?);
+        }
+        Ok(Continuity { ids, lost_partitions })
     }
 
     /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.

@@ -113,7 +113,10 @@ fn a_user_who_may_read_only_some_keys_must_name_their_prefix() {
     run(&mut redis.client(), "ACL SETUSER app ~[a-z]*");
     start(&[]).fails_with(&[refusal]);
 
-    let mut migration = start(&["--prefix", "app:"]).following();
+    run(&mut redis.client(), "ACL SETUSER app resetkeys %R~*");
+    start(&["--once"]).succeeds();
+
+    let mut migration = start(&["--prefix", "app:", "--replace"]).following();
     run(&mut redis.client(), "ACL SETUSER app resetkeys ~app:1");
     migration.until_printed(refusal);
     run(&mut redis.client(), "SET app:2 b\nACL SETUSER app ~app:*");

@@ -1,6 +1,9 @@
 //! What happens to the source and the target during a migration.
 
-use mizuya_testkit::{Cluster, Redis};
+use std::time::Duration;
+
+use mizuya_settings::{Restore, Settings};
+use mizuya_testkit::{Cluster, Redis, wait_until};
 
 use crate::{
     application::Application,
@@ -130,9 +133,47 @@ fn the_partitions_that_a_cache_loses_stay_in_the_target() {
     cluster.start(2);
     cluster.start(3);
     cluster.settled();
-    migration.until_printed("the source has lost partitions");
+    migration.until_printed("the source has lost data");
     migration.fails_with(&[]);
     redis.client().expect(&[("DBSIZE", ":1000")]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn partitions_that_return_from_an_older_snapshot_end_the_migration() {
+    let redis = Redis::start();
+    let snapshot_interval = Duration::from_millis(200);
+    let lossy = move |it| Settings { restore: Restore::Lossy, snapshot_interval, ..it };
+    let mut cluster = Cluster::new(3).with_volumes().with(lossy).started();
+    repeat(&mut cluster.client(1), 1000, |number| format!("SET key:{number} 1"));
+    let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    for member in [2, 3] {
+        let snapshots = || cluster.metric(member, "mizuya_snapshots_total").unwrap();
+        let before = snapshots();
+        wait_until("a snapshot has all keys", snapshots, |count| *count >= before + 2);
+    }
+    (2..=3).for_each(|member| cluster.kill(member));
+    (2..=3).for_each(|member| cluster.start(member));
+    cluster.settled();
+    assert_eq!(cluster.total("mizuya_lost_partitions_total"), 0);
+    migration.until_printed("the source has lost data");
+    migration.fails_with(&[]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_source_that_was_a_replica_for_a_while_deletes_nothing_in_the_target() {
+    let [redis, lagging] = [(); 2].map(|()| Redis::start_with(&["--repl-diskless-sync-delay", "0"]));
+    let cluster = one_node();
+    run(&mut redis.client(), "MSET old 1 new 1");
+    run(&mut lagging.client(), "SET old 1");
+    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    run(&mut redis.client(), &format!("REPLICAOF {} {}", lagging.address().ip(), lagging.address().port()));
+    redis.client().ask_until("INFO replication", |info| info.contains("master_link_status:up"));
+    run(&mut redis.client(), "REPLICAOF NO ONE");
+    migration.press_enter();
+    migration.fails_with(&["failed over"]);
+    cluster.client(1).expect(&[("DBSIZE", ":2")]);
 }
 
 /// The second loss is as large as the first, and the counter has begun again in between.

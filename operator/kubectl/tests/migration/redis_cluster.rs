@@ -76,14 +76,14 @@ fn the_keys_that_one_primary_loses_stay_in_the_target() {
     redis.0[1].crash_and_restart();
     redis.0[1].client().ask(&format!("CONFIG SET cluster-announce-ip {}", redis.0[1].address().ip()));
     migration.press_enter();
-    migration.fails_with(&["one of its primaries has restarted"]);
+    migration.fails_with(&["has restarted"]);
     cluster.client(1).expect(&[("DBSIZE", ":300")]);
 }
 
 /// `CLUSTER SLOTS` doesn't list a primary without slots.
 #[test]
 #[ignore = "needs Redis"]
-fn a_slot_that_is_half_moved_to_a_new_primary_fails_the_migration() {
+fn a_slot_that_moves_to_a_new_primary_fails_the_migration() {
     let redis = RedisCluster::start();
     let new = Redis::start_with(&["--cluster-enabled", "yes"]);
     new.client().expect(&[(&format!("CONFIG SET cluster-announce-ip {}", new.address().ip()), "+OK")]);
@@ -100,4 +100,13 @@ fn a_slot_that_is_half_moved_to_a_new_primary_fails_the_migration() {
     let cluster = one_node();
     Migration::start(owner.address(), cluster.client_address(1), &["--once"])
         .fails_with(&["the slot 3300 of the source is being moved"]);
+
+    // The plugin can't know whether the new primary has restarted since it took the first keys.
+    let mut migration = Migration::start(owner.address(), cluster.client_address(1), &["--replace"]).following();
+    source.expect(&[(&format!("MIGRATE {} {} {{b}}left 0 60000", new.address().ip(), new.address().port()), "+OK")]);
+    for node in [&new, owner] {
+        node.client().expect(&[(&format!("CLUSTER SETSLOT 3300 NODE {to}"), "+OK")]);
+    }
+    migration.until_printed("has other primaries");
+    migration.fails_with(&[]);
 }
