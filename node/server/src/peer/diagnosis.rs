@@ -94,8 +94,10 @@ impl PeerCheck<'_> {
         let Some(link) = self.engine.links().get(&self.name) else { return result };
         let state = link.state();
         let is_down = state.down_since.is_some_and(|since| since + GRACE <= self.now);
+        // A new pod gets its name only when it runs, and its stream at the next attempt after that.
+        let has_had_time_to_start = state.down_since.is_some_and(|since| since + GRACE * 2 <= self.now);
         let member_state = self.member_state();
-        if member_state == Some(MemberState::Away) || (state.address.is_none() && !is_down) {
+        if member_state == Some(MemberState::Away) || (state.address.is_none() && !has_had_time_to_start) {
             result.client_port = Some(ClientPort { checked: self.now, problem: None });
             return result;
         }
@@ -104,8 +106,7 @@ impl PeerCheck<'_> {
             Ok(addresses) => addresses,
             Err(error) => {
                 result.client_port = Some(ClientPort { checked: self.now, problem: None });
-                // A new pod gets its name only when it runs.
-                if state.down_since.is_none_or(|since| since + GRACE * 2 <= self.now) {
+                if has_had_time_to_start || state.down_since.is_none() {
                     result.problems.push(unresolved(self.engine.settings(), &self.name, self.port, &error));
                 }
                 return result;
