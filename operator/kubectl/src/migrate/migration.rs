@@ -288,16 +288,24 @@ impl<'a> Migration<'a> {
 
     async fn notice_lost_changes(&mut self) -> Result<()> {
         if mem::take(&mut self.pair.source.changes().is_incomplete) {
+            self.require_visible_losses()?;
             let why = "the source was flushed or swapped, or lost invalidations";
             self.require_scan(self.survey.databases.clone(), why);
         }
         if mem::take(&mut self.pair.target.changes().is_incomplete) {
             self.void_comparison("the target was flushed or swapped, or lost invalidations");
         }
-        let before = mem::replace(&mut self.survey.source, self.pair.source.continuity().await?);
-        let changed = "the source has restarted or failed over, or has other primaries";
-        ensure!(self.survey.source.ids == before.ids, LostKeys(changed));
-        ensure!(self.survey.source.lost_partitions <= before.lost_partitions, LostKeys("the source has lost data"));
+        let (before, now) = (&self.survey.source, self.pair.source.continuity().await?);
+        let is_same = now.run_ids == before.run_ids && now.promotions.is_subset(&before.promotions);
+        ensure!(is_same, LostKeys("the source has restarted or failed over, or has other primaries"));
+        ensure!(now.lost_partitions <= before.lost_partitions, LostKeys("the source has lost data"));
+        Ok(())
+    }
+
+    /// Guards a scan that makes up for missed changes. A cache's count may stay if the same node crashes again.
+    fn require_visible_losses(&self) -> Result<()> {
+        ensure!(!self.survey.source.run_ids.is_empty(), LostKeys("without `+info`, the source may hide a loss"));
+        ensure!(self.survey.source.lost_partitions == 0, LostKeys("the source may have lost data again"));
         Ok(())
     }
 
@@ -524,14 +532,12 @@ impl<'a> Migration<'a> {
         ensure!(!error.is::<LostKeys>(), error);
         let must_reconnect = error.downcast_ref::<Unavailable>().is_none();
         if must_reconnect {
-            if self.survey.source.ids.is_empty() {
-                return Err(error.context(LostKeys("without `+info`, a reconnect can hide a restart of the source")));
-            }
             self.copying.reconnects += 1;
             if self.copying.reconnects > MAX_RECONNECTS {
                 return Err(error.context(format!("no scan was completed in {MAX_RECONNECTS} attempts")));
             }
             self.progress.say(&format!("warning: {}; reconnecting", error_line(&error)));
+            self.require_visible_losses()?;
             // Invalidations are lost, a side may have restarted, and cursors belong to the former nodes.
             self.require_scan(self.survey.databases.clone(), "changes are missed during a reconnect");
             self.task = Task::Idle;

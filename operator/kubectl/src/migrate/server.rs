@@ -177,12 +177,15 @@ async fn check_login(
         },
         Err(error) => error,
     };
+    let text = error.to_string();
     let advice = match error.code() {
         Some("NOAUTH") => bail!("{server} needs a password: put it into {password_variable}"),
         // The server's error quotes the arguments of `HELLO`, and so the password.
-        _ if error.to_string().contains("HELLO") => return Err(anyhow!("{server} lacks RESP3").context(NoTracking)),
+        _ if text.contains("HELLO") => return Err(anyhow!("{server} lacks RESP3").context(NoTracking)),
         Some("WRONGPASS") => format!("; check the user, and the password in {password_variable}"),
         _ if server.contains(".svc") => "; from outside Kubernetes, write service/NAME instead of a URL".to_owned(),
+        _ if text.to_lowercase().contains("certificate") => "; check --tls-ca, --tls-cert and --tls-key".to_owned(),
+        _ if error.is_timeout() || text.contains("reset") => "; is it redis://, or rediss:// with TLS?".to_owned(),
         _ => String::new(),
     };
     Err(error).context(format!("cannot connect to {server}{advice}"))

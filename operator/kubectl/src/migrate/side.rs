@@ -63,9 +63,10 @@ pub(super) struct Abilities {
 
 /// What changes when a server may have lost keys. A loss otherwise looks like deletions by a client.
 pub(super) struct Continuity {
-    /// The `run_id` of each primary, and its `master_replid2`, which a promotion changes. Empty if `INFO` doesn't show
-    /// them. The `run_id` of a cache only changes when all of its nodes have stopped.
-    pub(super) ids: BTreeSet<String>,
+    /// One for each primary that shows it. That of a cache only changes when all of its nodes have stopped.
+    pub(super) run_ids: BTreeSet<String>,
+    /// The `master_replid` of each primary that was a replica. That of others also changes with their first replica.
+    pub(super) promotions: BTreeSet<String>,
     pub(super) lost_partitions: u64,
 }
 
@@ -340,11 +341,11 @@ impl Side {
     pub(super) async fn continuity(&mut self) -> Result<Continuity> {
         ensure!(!self.is_mizuya || self.abilities.info, "give the source's user `+info`, which shows lost partitions");
         let lost_partitions = if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await? } else { 0 };
-        let mut ids = BTreeSet::from_iter(self.info_fields("server", "run_id").await?);
-        if !ids.is_empty() && !self.is_mizuya {
-            ids.extend(self.info_fields("replication", "master_replid2").await?);
-        }
-        Ok(Continuity { ids, lost_partitions })
+        let ids = self.info_fields("replication", "master_replid").await?;
+        let ids = ids.into_iter().zip(self.info_fields("replication", "master_replid2").await?);
+        let promotions = ids.filter(|(_, former)| former.contains(|digit| digit != '0')).map(|(id, _)| id).collect();
+        let run_ids = self.info_fields("server", "run_id").await?.into_iter().collect();
+        Ok(Continuity { run_ids, promotions, lost_partitions })
     }
 
     /// Returns the next cursor and one page of keys. A target's page includes stale values, which `GET` would return.

@@ -20,6 +20,9 @@ fn a_migration_uses_passwords_and_tls_and_needs_no_admin_command() {
     run(&mut source, "SET a 1 EX 9000\nACL SETUSER reader on >redis-secret ~* +@read +@connection +time -@dangerous");
     run(&mut source, "CONFIG SET tls-cert-file tls.crt tls-key-file tls.key tls-ca-cert-file ca.crt");
     run(&mut source, &format!("CONFIG SET tls-port {TLS_PORT}"));
+    let address = format!("{}:{TLS_PORT}", redis.address().ip());
+    Migration::check(&format!("rediss://{address}"), &[]).fails_with(&["--tls-ca"]);
+    Migration::check(&format!("redis://{address}"), &[]).fails_with(&["rediss://"]);
     let redis_files = source.ask_strings("CONFIG GET dir").remove(1);
     let users = tempfile::tempdir().unwrap();
     fs::write(users.path().join("default"), "cache-secret").unwrap();

@@ -110,15 +110,32 @@ fn a_source_that_restarts_from_an_older_snapshot_deletes_nothing_in_the_target()
 
 #[test]
 #[ignore = "needs Redis"]
-fn a_source_whose_restart_would_go_unnoticed_is_not_reconnected() {
+fn a_source_whose_losses_would_go_unnoticed_is_not_scanned_again() {
     let mut redis = Redis::start_with(&["--rename-command", "INFO", ""]);
     let cluster = one_node();
-    run(&mut redis.client(), "SET session a");
-    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
-    redis.crash_and_restart();
-    migration.press_enter();
-    migration.fails_with(&["without `+info`"]);
-    cluster.client(1).expect(&[("GET session", "$1 a")]);
+    // A full sync from another server sends the same invalidation as a flush.
+    for lose in [Redis::crash_and_restart, |redis: &mut Redis| run(&mut redis.client(), "FLUSHALL")] {
+        run(&mut redis.client(), "SET session a");
+        let mut migration = Migration::start(redis.address(), cluster.client_address(1), &["--replace"]).following();
+        lose(&mut redis);
+        migration.press_enter();
+        migration.fails_with(&["without `+info`"]);
+        cluster.client(1).expect(&[("GET session", "$1 a")]);
+    }
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_source_that_forgets_its_former_primary_is_migrated() {
+    let redis = Redis::start();
+    let cluster = one_node();
+    run(&mut redis.client(), "SET session a\nREPLICAOF 127.0.0.1 1\nREPLICAOF NO ONE");
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    // The first replica makes Redis create a backlog, with new IDs.
+    let address = redis.address();
+    let _replica = Redis::start_with(&["--replicaof", &address.ip().to_string(), &address.port().to_string()]);
+    redis.client().ask_until("INFO replication", |info| info.contains("master_replid2:0000000000"));
+    migration.finish();
 }
 
 #[test]
@@ -165,12 +182,16 @@ fn partitions_that_return_from_an_older_snapshot_end_the_migration() {
 fn a_source_that_was_a_replica_for_a_while_deletes_nothing_in_the_target() {
     let [redis, lagging] = [(); 2].map(|()| Redis::start_with(&["--repl-diskless-sync-delay", "0"]));
     let cluster = one_node();
-    run(&mut redis.client(), "MSET old 1 new 1");
+    let demote_and_promote = || {
+        run(&mut redis.client(), &format!("REPLICAOF {} {}", lagging.address().ip(), lagging.address().port()));
+        redis.client().ask_until("INFO replication", |info| info.contains("master_link_status:up"));
+        run(&mut redis.client(), "REPLICAOF NO ONE");
+    };
     run(&mut lagging.client(), "SET old 1");
+    demote_and_promote();
+    run(&mut redis.client(), "SET new 1");
     let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
-    run(&mut redis.client(), &format!("REPLICAOF {} {}", lagging.address().ip(), lagging.address().port()));
-    redis.client().ask_until("INFO replication", |info| info.contains("master_link_status:up"));
-    run(&mut redis.client(), "REPLICAOF NO ONE");
+    demote_and_promote();
     migration.press_enter();
     migration.fails_with(&["failed over"]);
     cluster.client(1).expect(&[("DBSIZE", ":2")]);
@@ -193,7 +214,7 @@ fn a_cache_that_loses_its_partitions_again_does_not_empty_the_target() {
     let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
     crash(&mut cluster);
     migration.press_enter();
-    migration.fails_with(&["has restarted"]);
+    migration.fails_with(&["may have lost data again"]);
     redis.client().expect(&[("DBSIZE", ":1000")]);
 }
 
