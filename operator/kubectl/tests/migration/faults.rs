@@ -100,9 +100,8 @@ fn a_source_that_restarts_from_an_older_snapshot_deletes_nothing_in_the_target()
     let mut redis = Redis::start();
     let cluster = one_node();
     run(&mut redis.client(), "MSET a 1 b 1 c 1\nSAVE\nSET newer 1");
-    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
     redis.crash_and_restart();
-    migration.press_enter();
     migration.fails_with(&["has restarted"]);
     redis.client().expect(&[("DBSIZE", ":3")]);
     cluster.client(1).expect(&[("DBSIZE", ":4")]);
@@ -116,9 +115,8 @@ fn a_source_whose_losses_would_go_unnoticed_is_not_scanned_again() {
     // A full sync from another server sends the same invalidation as a flush.
     for lose in [Redis::crash_and_restart, |redis: &mut Redis| run(&mut redis.client(), "FLUSHALL")] {
         run(&mut redis.client(), "SET session a");
-        let mut migration = Migration::start(redis.address(), cluster.client_address(1), &["--replace"]).following();
+        let migration = Migration::start(redis.address(), cluster.client_address(1), &["--replace"]).following();
         lose(&mut redis);
-        migration.press_enter();
         migration.fails_with(&["without `+info`"]);
         cluster.client(1).expect(&[("GET session", "$1 a")]);
     }
@@ -190,9 +188,8 @@ fn a_source_that_was_a_replica_for_a_while_deletes_nothing_in_the_target() {
     run(&mut lagging.client(), "SET old 1");
     demote_and_promote();
     run(&mut redis.client(), "SET new 1");
-    let mut migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
+    let migration = Migration::start(redis.address(), cluster.client_address(1), &[]).following();
     demote_and_promote();
-    migration.press_enter();
     migration.fails_with(&["failed over"]);
     cluster.client(1).expect(&[("DBSIZE", ":2")]);
 }
@@ -211,9 +208,8 @@ fn a_cache_that_loses_its_partitions_again_does_not_empty_the_target() {
     crash(&mut cluster);
     repeat(&mut cluster.client(1), 1000, |number| format!("SET key:{number} 1"));
     assert!(cluster.total("mizuya_lost_partitions_total") > 0);
-    let mut migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
+    let migration = Migration::start(cluster.client_address(1), redis.address(), &[]).following();
     crash(&mut cluster);
-    migration.press_enter();
     migration.fails_with(&["may have lost data again"]);
     redis.client().expect(&[("DBSIZE", ":1000")]);
 }

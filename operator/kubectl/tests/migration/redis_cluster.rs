@@ -72,10 +72,9 @@ fn the_keys_that_one_primary_loses_stay_in_the_target() {
     let mut redis = RedisCluster::start();
     let cluster = one_node();
     redis.run((0..300).map(|number| format!("SET key:{number} 1")));
-    let mut migration = Migration::start(redis.0[0].address(), cluster.client_address(1), &[]).following();
+    let migration = Migration::start(redis.0[0].address(), cluster.client_address(1), &[]).following();
     redis.0[1].crash_and_restart();
     redis.0[1].client().ask(&format!("CONFIG SET cluster-announce-ip {}", redis.0[1].address().ip()));
-    migration.press_enter();
     migration.fails_with(&["has restarted"]);
     cluster.client(1).expect(&[("DBSIZE", ":300")]);
 }
