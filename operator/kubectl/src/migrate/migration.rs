@@ -98,7 +98,6 @@ struct Copying {
 }
 
 pub(super) struct Migration<'a> {
-    plan: &'a Plan,
     pair: Pair<'a>,
     survey: Survey,
     /// Kept until it is copied, so that a failed step loses no change.
@@ -147,12 +146,13 @@ impl<'a> Migration<'a> {
             failures: Faults::default(),
             warned: BTreeSet::new(),
         };
-        let (comparison, progress) = (Comparison::default(), Progress::new());
-        Ok(Self { plan, pair, survey, batch: None, task, copying, switchover: None, comparison, progress })
+        let comparison = Comparison::default();
+        let progress = Progress::new();
+        Ok(Self { pair, survey, batch: None, task, copying, switchover: None, comparison, progress })
     }
 
     pub(super) async fn run(mut self) -> Result<MigrationOutcome> {
-        let mut confirmations = self.plan.follows.then(Confirmations::listen);
+        let mut confirmations = self.pair.plan.follows.then(Confirmations::listen);
         let mut has_asked = false;
         let mut shown_prompt = None;
         let mut failing_since = None;
@@ -261,8 +261,8 @@ impl<'a> Migration<'a> {
 
     /// Also proves that each connection is alive, and has delivered its earlier invalidations.
     async fn survey(&mut self) -> Result<()> {
-        self.pair.source.check_access(&self.plan.scope).await?;
-        self.pair.target.check_access(&self.plan.scope).await?;
+        self.pair.source.check_access(&self.pair.plan.scope).await?;
+        self.pair.target.check_access(&self.pair.plan.scope).await?;
         for database in self.pair.source.sizes().await?.into_keys() {
             if self.survey.databases.insert(database) {
                 self.require_scan([database], "the source uses another database");
@@ -295,14 +295,15 @@ impl<'a> Migration<'a> {
         if mem::take(&mut self.pair.target.changes().is_incomplete) {
             self.void_comparison("the target was flushed or swapped, or lost invalidations");
         }
-        let (before, now) = (&self.survey.source, self.pair.source.continuity().await?);
+        let before = &self.survey.source;
+        let now = self.pair.source.continuity().await?;
         let is_same = now.run_ids == before.run_ids && now.promotions.is_subset(&before.promotions);
         ensure!(is_same, LostKeys("the source has restarted or failed over, or has other primaries"));
         ensure!(now.lost_partitions <= before.lost_partitions, LostKeys("the source has lost data"));
         Ok(())
     }
 
-    /// Guards a scan that makes up for missed changes. A cache's count may stay if the same node crashes again.
+    /// Fails if a rescan could copy a loss. A cache's count of lost partitions may not rise if a node crashes twice.
     fn require_visible_losses(&self) -> Result<()> {
         ensure!(!self.survey.source.run_ids.is_empty(), LostKeys("without `+info`, the source may hide a loss"));
         ensure!(self.survey.source.lost_partitions == 0, LostKeys("the source may have lost data again"));
@@ -343,7 +344,7 @@ impl<'a> Migration<'a> {
         // A repair tells a write from an expiry, which also invalidates its key.
         let action = if self.switchover.is_some() { Action::Repair } else { Action::Overwrite };
         for database in self.survey.databases.clone() {
-            let keys = all_keys.iter().filter(|key| self.plan.scope.contains(database, key));
+            let keys = all_keys.iter().filter(|key| self.pair.plan.scope.contains(database, key));
             let changed = self.copy(database, keys.cloned().collect(), action).await?;
             if let (Some(switchover), Some(location)) = (&mut self.switchover, changed) {
                 switchover.note_write(reported, location);
@@ -368,7 +369,7 @@ impl<'a> Migration<'a> {
         let Some(Batch { keys, .. }) = &self.comparison.batch else { return Ok(()) };
         let all_keys: Vec<_> = keys.iter().filter(|key| !self.is_compared_later(key)).cloned().collect();
         for database in self.survey.databases.clone() {
-            let keys = all_keys.iter().filter(|key| self.plan.scope.contains(database, key));
+            let keys = all_keys.iter().filter(|key| self.pair.plan.scope.contains(database, key));
             self.compare(database, keys.cloned().collect()).await?;
         }
         self.comparison.batch = None;
@@ -444,7 +445,7 @@ impl<'a> Migration<'a> {
             self.comparison.outcome.skipped += page.skipped as u64;
         }
         self.copying.page_time = began.elapsed();
-        self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.plan.rate;
+        self.copying.next_page = began + Duration::from_secs(1) * page.scanned as u32 / self.pair.plan.rate;
         if let Task::Copy(scan) | Task::Compare(scan) = &mut self.task {
             scan.advance(&page);
         }
@@ -552,7 +553,7 @@ impl<'a> Migration<'a> {
             if !must_reconnect {
                 return Ok(());
             }
-            match Pair::open(self.plan).await {
+            match Pair::open(self.pair.plan).await {
                 Ok(pair) => break pair,
                 Err(next) => error = next,
             }
@@ -572,7 +573,7 @@ impl<'a> Migration<'a> {
         let age = self.oldest_change().map(|reported| reported.elapsed()).unwrap_or_default();
         let keys = self.backlog() + self.batch.as_ref().map_or(0, |batch| batch.keys.len());
         // While keys may have been missed, the age of the known changes says too little.
-        let knows_lag = self.plan.follows && activity != "scanning again";
+        let knows_lag = self.pair.plan.follows && activity != "scanning again";
         Status {
             activity,
             scanned: scan.map(|scan| (scan.scanned, scan.total)),

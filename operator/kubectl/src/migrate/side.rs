@@ -61,11 +61,11 @@ pub(super) struct Abilities {
     pub(super) tracking: bool,
 }
 
-/// What changes when a server may have lost keys. A loss otherwise looks like deletions by a client.
+/// The fields of `INFO` that tell a server's data loss from deletions by a client.
 pub(super) struct Continuity {
-    /// One for each primary that shows it. That of a cache only changes when all of its nodes have stopped.
+    /// One for each primary that shows it. A cache's `run_id` only changes when all of its nodes have stopped.
     pub(super) run_ids: BTreeSet<String>,
-    /// The `master_replid` of each primary that was a replica. That of others also changes with their first replica.
+    /// The `master_replid` of each promoted replica. Other primaries also get a new one when a replica first connects.
     pub(super) promotions: BTreeSet<String>,
     pub(super) lost_partitions: u64,
 }
@@ -341,10 +341,10 @@ impl Side {
     pub(super) async fn continuity(&mut self) -> Result<Continuity> {
         ensure!(!self.is_mizuya || self.abilities.info, "give the source's user `+info`, which shows lost partitions");
         let lost_partitions = if self.is_mizuya { self.counter("stats", "mizuya_lost_partitions").await? } else { 0 };
-        let ids = self.info_fields("replication", "master_replid").await?;
-        let ids = ids.into_iter().zip(self.info_fields("replication", "master_replid2").await?);
-        let promotions = ids.filter(|(_, former)| former.contains(|digit| digit != '0')).map(|(id, _)| id).collect();
-        let run_ids = self.info_fields("server", "run_id").await?.into_iter().collect();
+        let mut promoted = self.info("replication").await?;
+        promoted.retain(|info| info_field(info, "master_replid2").is_some_and(|id| id.contains(|digit| digit != '0')));
+        let promotions = promoted.iter().filter_map(|info| info_field(info, "master_replid")).collect();
+        let run_ids = self.info("server").await?.iter().filter_map(|info| info_field(info, "run_id")).collect();
         Ok(Continuity { run_ids, promotions, lost_partitions })
     }
 
@@ -375,17 +375,17 @@ impl Side {
 
     /// Sums the first number of a field of `INFO` over the nodes. Returns 0 if `INFO` is forbidden.
     async fn counter(&mut self, section: &str, name: &str) -> Result<u64> {
-        let fields = self.info_fields(section, name).await?;
-        Ok(fields.iter().filter_map(|field| field.split([',', '=']).find_map(|part| part.parse::<u64>().ok())).sum())
+        let fields = self.info(section).await?.into_iter().filter_map(|info| info_field(&info, name));
+        Ok(fields.filter_map(|field| field.split([',', '=']).find_map(|part| part.parse::<u64>().ok())).sum())
     }
 
-    /// Returns a field of `INFO` from each node that shows it.
-    async fn info_fields(&mut self, section: &str, name: &str) -> Result<Vec<String>> {
-        let mut fields = Vec::new();
+    /// Returns a section of `INFO` from each node, or nothing if `INFO` is forbidden.
+    async fn info(&mut self, section: &str) -> Result<Vec<Value>> {
+        let mut replies = Vec::new();
         for node in (0..self.nodes.len()).take(if self.abilities.info { usize::MAX } else { 0 }) {
-            fields.extend(info_field(&self.call_node(node, vec![cmd("INFO").arg(section).clone()]).await?[0], name));
+            replies.extend(self.call_node(node, vec![cmd("INFO").arg(section).clone()]).await?);
         }
-        Ok(fields)
+        Ok(replies)
     }
 
     /// Returns the replies to each request, including errors that concern only its key.
