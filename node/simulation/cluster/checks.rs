@@ -87,7 +87,7 @@ impl Cluster {
                 // A broken stream loses the long replies under way (rule M1, long replies), which no planned change
                 // may.
                 let has_broken = self.faults.last_broken_stream.is_some_and(|at| self.world.now < at + 500);
-                // What fits on no other member waits on the restarting member's volume (rule U5, handover).
+                // A partition that fits on no other member stays on the restarting one's volume (rule U5, handover).
                 let waits = |partition| error.contains(&format!("partition {partition} waits for the node"));
                 let is_excused = may_miss_quorum && error.starts_with("UNAVAILABLE")
                     || self.left_on_volumes.iter().any(waits)
