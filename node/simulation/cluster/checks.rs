@@ -106,7 +106,7 @@ impl Cluster {
         world.trace.log_topology(world.now, host, &topology);
         let (emptied, violation) = self.monitor.topology_changed(&topology, &self.nodes, &mut world.statistics);
         world.report(violation);
-        let lossy = self.nodes.node(host).map_or(0, |node| node.volume().restored_partitions().1);
+        let lossy = self.nodes.node(host).map_or(0, |node| node.reports().totals().restored_lossy);
         if lossy > 0 && world.disks.restore != Some(Restore::Lossy) {
             let text = format!("{} reports {lossy} lossy restores, which are not allowed", self.nodes.name(host));
             world.report(Some(Violation::new(copies_are_restored::NAME, text)));

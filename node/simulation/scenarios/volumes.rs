@@ -173,7 +173,7 @@ fn a_shutdown_during_a_restart_is_not_reported_as_lossy() {
         }
         cluster.shut_down_all();
         cluster.start_all(0..3);
-        let lossy = |host| cluster.nodes.node(host).map(|node| node.volume().restored_partitions().1);
+        let lossy = |host| cluster.nodes.node(host).map(|node| node.reports().totals().restored_lossy);
         assert_eq!((cluster.keys(), [0, 1, 2].map(lossy)), (300, [Some(0); 3]), "seed {seed}\n{}", cluster.trace());
     }
 }

@@ -1,6 +1,6 @@
 //! Snapshots and the stored topology. The server does the file IO.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use mizuya_store::clock::Clock;
 
@@ -100,10 +100,8 @@ impl<'a> VolumeApi<'a> {
         self.node.control.lock().has_departed(&self.node.shared)
     }
 
-    /// Returns the number of partitions restored from the volume, and how many of them had no final snapshot.
-    pub fn restored_partitions(self) -> (u64, u64) {
-        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let counters = &self.node.shared.counters;
-        (load(&counters.restored_partitions), load(&counters.restored_lossy))
+    /// Returns the number of partitions restored from the volume since the process started, lossy ones included.
+    pub fn restored_partitions(self) -> u64 {
+        self.node.shared.counters.restored_partitions.load(Ordering::Relaxed)
     }
 }

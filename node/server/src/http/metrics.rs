@@ -45,10 +45,9 @@ pub(super) struct Values {
     pub(super) limited_reads: u64,
     /// The memory budget for entries, in bytes.
     pub(super) budget: u64,
-    /// All zero without a volume, like the next two.
+    /// All zero without a volume, like `restored_partitions`.
     pub(super) volume: VolumeStats,
     pub(super) restored_partitions: u64,
-    pub(super) restored_lossy: u64,
     /// All zero without `loads`.
     pub(super) loads: mizuya_loader::Statistics,
     pub(super) are_rows_too_old: bool,
@@ -68,8 +67,6 @@ impl Values {
             ("client", gate.certificate_expiry()),
         ];
         let known = |(name, expiry): (&str, Option<i64>)| Some((name.to_owned(), expiry?.try_into().ok()?));
-        let (restored_partitions, restored_lossy) =
-            engine.volume().map_or((0, 0), |_| engine.node().volume().restored_partitions());
         Self {
             status: gate.complete(engine.status()),
             traffic: clients.shared().traffic(),
@@ -86,8 +83,7 @@ impl Values {
             limited_reads: gate.access.limited_reads(),
             budget: engine.node().memory().budget(),
             volume: engine.volume().map(VolumeQueue::stats).unwrap_or_default(),
-            restored_partitions,
-            restored_lossy,
+            restored_partitions: engine.node().volume().restored_partitions(),
             loads: clients.loads().loader.statistics().unwrap_or_default(),
             are_rows_too_old: !clients.loads().too_old().is_empty(),
             http: origins.requests(),
@@ -346,7 +342,7 @@ fn volume(registry: &mut Registry, values: &Values) {
     gauge(registry, "snapshot_bytes", "Size of the last snapshot", values.volume.last_bytes);
     counter(registry, "restored_partitions", "Partitions restored from the volume", values.restored_partitions);
     let lossy = "Restored partitions whose snapshot lacked the last writes (restore: lossy)";
-    counter(registry, "restored_lossy", lossy, values.restored_lossy);
+    counter(registry, "restored_lossy", lossy, values.status.totals.unwrap_or_default().restored_lossy);
 }
 
 fn cluster(registry: &mut Registry, status: &StatusReply) {
@@ -467,7 +463,6 @@ mod tests {
             http_connections: ConnectionCounts::default(),
             volume: VolumeStats { snapshots: 6, ..VolumeStats::default() },
             restored_partitions: 0,
-            restored_lossy: 0,
         };
         text(&values, &Report::default())
     }
