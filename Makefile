@@ -240,8 +240,9 @@ ifeq ($(PROFILE), guided)
 BUILD_MEASURED_NODE := scripts/guided-node >/dev/null
 MEASURED_NODE = "$${CARGO_TARGET_DIR:-target}"/guided/mizuya-node
 endif
-LOAD_MEASURED_NODE = mkdir -p $(STATIC_BUILDS)/measured && cp $(MEASURED_NODE) $(BIN)/mizuya-operator $(STATIC_BUILDS)/measured && \
-	$(BIN)/local-kubernetes build-images --load --binaries $(STATIC_BUILDS)/measured
+MEASURED = $(STATIC_BUILDS)/measured
+COPY_MEASURED_NODE = mkdir -p $(MEASURED) && cp $(MEASURED_NODE) $(BIN)/mizuya-operator $(MEASURED)
+LOAD_MEASURED_NODE = $(COPY_MEASURED_NODE) && $(BIN)/local-kubernetes build-images --load --binaries $(MEASURED)
 SCHEDULE = $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(MILLIS),--millis $(MILLIS))
 BENCH_OPTIONS = --node $(MEASURED_NODE) $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
@@ -290,8 +291,10 @@ docs: ## Build the documentation site into target/docs/site, and check its links
 	@command -v python3 >/dev/null || .ci/apt-install python3
 	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
 
-picture: images ## Run the demo, and render its output to docs/demo.svg.
-	@scripts/demo | scripts/picture docs/demo.svg
+picture: cluster-up ## Run the demo with a release build of the node, and render its output to docs/demo.svg.
+	@$(BUILD_MEASURED_NODE)
+	@$(COPY_MEASURED_NODE)
+	@scripts/demo --binaries $(MEASURED) | scripts/picture docs/demo.svg
 
 picture-top: install-measured ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
 	@.ci/tools tmux
