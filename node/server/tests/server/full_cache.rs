@@ -99,12 +99,14 @@ fn on_a_loop_more_memory_hits_more_and_auto_hits_as_often_as_lfu() {
     for (mebibytes, eviction) in [(8, Eviction::Auto), (10, Eviction::Auto), (10, Eviction::Lfu)] {
         let cluster = start(1, mebibytes, eviction, "[]");
         let passes = |count| (0..KEYS).cycle().take(count * KEYS as usize);
-        PAGES.cache_aside(&mut cluster.client(1), passes(4));
+        // LFU is no better than LRU until it has seen about four passes. `auto` may choose LRU meanwhile, and then
+        // needs some more passes to switch back and catch up.
+        PAGES.cache_aside(&mut cluster.client(1), passes(10));
         misses.push(PAGES.cache_aside(&mut cluster.client(1), passes(3)));
     }
     println!("misses of auto with 8 and 10 MiB, and of lfu with 10 MiB: {misses:.3?}");
-    // Two runs of one policy differ by up to 2 points. LRU would miss 30 points more.
-    assert!(misses[1] < misses[0] && misses[1] < misses[2] + 0.06, "{misses:?}");
+    // Two runs of one policy differ by about one point. LRU would miss nearly every read.
+    assert!(misses[1] < misses[0] && misses[1] < misses[2] + 0.03, "{misses:?}");
 }
 
 #[test]
