@@ -1,5 +1,5 @@
-//! The copies of a key are in different zones, and connections can stay in their zone. Each node of the local
-//! Kubernetes is a zone.
+//! The copies of a key are in different zones, and connections can stay in their zone. In the local Kubernetes
+//! and in kind, each node that runs pods is a zone.
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -79,7 +79,9 @@ fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() 
         let count =
             format!("{} of {} partitions would not survive the loss of ", at_risk.len(), topology.partitions.len());
         ensure!(by_zone.message.starts_with(&format!("{count}{crowded}:")), "expected '{count}{crowded}': {by_zone:?}");
-        ensure!(by_machine.message.starts_with(&format!("{count}node-")), "expected '{count}': {by_machine:?}");
+        let machine = machine_in_zone(&cache, crowded).await?;
+        let expected = format!("{count}{machine}:");
+        ensure!(by_machine.message.starts_with(&expected), "expected '{expected}': {by_machine:?}");
 
         scenario.log("with a copy on each pod, the crowded zone still has two of three votes");
         cache.patch(&json!({ "replication": { "factor": 3 } })).await?;
@@ -163,6 +165,14 @@ async fn zones_of_pods(cache: &Cache) -> Result<BTreeMap<String, String>> {
         zones.insert(pod.name_any(), zone.with_context(|| format!("{node} has no label {LABEL}"))?);
     }
     Ok(zones)
+}
+
+/// The name of the only Kubernetes node in a zone.
+async fn machine_in_zone(cache: &Cache, zone: &str) -> Result<String> {
+    let nodes: Api<Node> = Api::all(cache.kubernetes.client.clone());
+    let found = nodes.list(&ListParams::default().labels(&format!("{LABEL}={zone}"))).await?.items;
+    let [node] = found.as_slice() else { bail!("the test needs one node in zone {zone}, not {}", found.len()) };
+    Ok(node.name_any())
 }
 
 fn first_label(name: &str) -> &str {
