@@ -96,6 +96,10 @@ disabled_plugins = [
 [grpc]
 address = '{socket}'
 
+# containerd 2 enables this plugin, and all nodes would compete for its one socket.
+[plugins."io.containerd.nri.v1.nri"]
+disable = true
+
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "{PAUSE_IMAGE}"
 # A machine that is itself a container may not lower a process's score.
