@@ -14,9 +14,11 @@ BUILD := scripts/cargo build $(CI_PROFILE) --workspace --bins
 STATIC_BUILDS = "$${CARGO_TARGET_DIR:-target}"/$(shell . scripts/static-build.sh && echo "$$CARGO_BUILD_TARGET")
 BIN = $(STATIC_BUILDS)/ci
 RELEASE = $(STATIC_BUILDS)/release
-LANGUAGES := go python3-venv java=default-jdk-headless mvn=maven npm php=php-cli ruby=ruby-redis
-# Debian's packages that are no programs, each with the folder by which it is recognised.
-FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesupport=ruby-activesupport \
+LANGUAGES := go python3-venv javac=default-jdk-headless mvn=maven npm php=php-cli ruby
+# Debian's packages that are no programs, each with the folder by which it is recognised. A machine may have a language
+# without them.
+CLIENTS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-redis=ruby-redis
+FRAMEWORKS := $(CLIENTS) /usr/share/doc/ruby-activesupport=ruby-activesupport \
 	$(foreach part,cache redis session,/usr/share/doc/php-illuminate-$(part)=php-illuminate-$(part)) \
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 MAIN_SUITE := no_history_violates_an_invariant
@@ -51,13 +53,15 @@ fmt: ## Format the code.
 	@.ci/tools rustfmt
 	@cargo fmt --all
 
-lint: ## Check formatting, clippy and the API documentation.
-	@.ci/tools rustfmt clippy
+lint: ## Check formatting, clippy, the API documentation, new files in other languages, and compatibility with the last release.
+	@.ci/tools rustfmt clippy git python3
 	@cargo fmt --all --check
 	@scripts/cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
 	@# `--all-targets` leaves these out, because they need a cluster.
 	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test apps --test loads --test update --test linearizability -- --deny warnings
 	@scripts/check-api-docs
+	@scripts/lint-new-files
+	@scripts/compatibility
 
 generate: build ## Regenerate the CRD, the manifests, the Helm chart and the reference pages from the code.
 	@$(BIN)/mizuya-operator crd > $(CRD).new && mv $(CRD).new $(CRD)
@@ -179,7 +183,7 @@ oldest-kubernetes: ## Validate the CRD with the API server's code of the oldest 
 .PHONY: clients frameworks apps loads chaos attack monitoring gitops keda update kind-check
 
 clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client. VIEW=single or cluster (single).
-	@.ci/tools $(LANGUAGES) /usr/share/doc/php-redis=php-redis
+	@.ci/tools $(LANGUAGES) $(CLIENTS)
 	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
 frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas; ISOLATION=level (auto); COMPRESS=1; VIEW=single or cluster (single).
