@@ -8,7 +8,7 @@ permissions:
   contents: read
 jobs:
   suite:
-    name: ${{ matrix.target }}
+    name: ${{ matrix.target }}${{ matrix.view == 'cluster' && ' (cluster view)' || '' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     strategy:
@@ -18,6 +18,8 @@ jobs:
           - lint
           - test
           - test-e2e
+          - test-install
+          - update
           - audit
           - sim
           - sim-operator
@@ -44,7 +46,7 @@ jobs:
           - { target: frameworks, view: cluster }
     steps:
       - uses: actions/checkout@v6
-        # The upgrade test needs the tag of the last release.
+        # `make lint` and `make update` compare with earlier commits, and `make test-install` clones this repository.
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
       - run: .ci/as-root make "$SUITE"

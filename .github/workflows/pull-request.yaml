@@ -25,7 +25,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-        with: { persist-credentials: false }
+        # `make lint` compares with earlier commits.
+        with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
       - run: make --keep-going test lint
 
@@ -40,3 +41,11 @@ jobs:
       # The runner's image has Docker, kind and kubectl.
       - run: make demo CLUSTER=kind
       - run: make test-e2e CLUSTER=kind ONLY=scenarios FILTER="$(grep -v '^#' .ci/core-scenarios | xargs)"
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: logs-kind
+          path: |
+            target/e2e
+            target/logs
+          if-no-files-found: ignore

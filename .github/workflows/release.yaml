@@ -12,16 +12,17 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 210
+    timeout-minutes: 270
     steps:
       - uses: actions/checkout@v6
-        # The upgrade test needs the tag of the last release.
+        # `make lint` and `make update` compare with earlier commits.
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: ./.github/actions/setup
         with: { cache: false }
       - run: make audit
       - run: make lint test sim-operator
       - run: .ci/as-root make test-e2e SLICE=all
+      - run: .ci/as-root make update
 
   macos-plugin:
     runs-on: macos-15
