@@ -52,6 +52,7 @@ fn plan_says_what_a_change_will_do_and_changes_nothing() {
             }
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        exports_have_no_change(scenario).await?;
         ensure!(versions(scenario).await? == before, "a plan has changed something");
 
         scenario.log("the status of a paused cache has the plan that the plugin prints");
@@ -69,6 +70,19 @@ fn plan_says_what_a_change_will_do_and_changes_nothing() {
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         load.finish(&cache).await?.require_no_errors()
     });
+}
+
+/// Plans a folder with the lists that `kubectl get` prints, which have the status and the API server's metadata.
+async fn exports_have_no_change(scenario: &Scenario) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for format in ["json", "yaml"] {
+        let list = scenario.kubectl(&["get", "cacheclusters,services", "--show-managed-fields", "-o", format]).await?;
+        std::fs::write(folder.path().join(format!("export.{format}")), list)?;
+    }
+    let output = scenario.plugin("plan")?.arg("-f").arg(folder.path()).output().await?;
+    let unchanged = String::from_utf8_lossy(&output.stdout).matches("/planned**: no change").count();
+    ensure!(output.status.success() && unchanged == 2, "{output:?}");
+    Ok(())
 }
 
 #[derive(Debug)]

@@ -22,14 +22,13 @@ impl LoadedKeys {
         self.0.iter().any(|template| template.value_in(key).is_some())
     }
 
-    /// Takes one key from each line. Fails if a key matches no template.
-    pub(crate) fn parse(&self, text: &str) -> Result<Vec<Vec<u8>>> {
-        let keys = text.lines().filter(|line| !line.is_empty());
-        if let Some(key) = keys.clone().find(|key| !self.contains(key.as_bytes())) {
+    /// Fails if a key matches no template.
+    pub(crate) fn check(&self, keys: &[String]) -> Result<()> {
+        if let Some(key) = keys.iter().find(|key| !self.contains(key.as_bytes())) {
             let templates: Vec<String> = self.0.iter().map(ToString::to_string).collect();
             bail!("'{}' matches no key of spec.postgres.loads; it has: {}", key.escape_debug(), templates.join(", "));
         }
-        Ok(keys.map(Into::into).collect())
+        Ok(())
     }
 }
 
@@ -40,8 +39,8 @@ mod tests {
     #[test]
     fn a_list_with_a_key_that_is_not_loaded_is_refused_as_a_whole() {
         let keys = LoadedKeys(vec!["user:{id}".parse().unwrap()]);
-        assert_eq!(keys.parse("user:1\r\n\nuser:2\n").unwrap(), [b"user:1", b"user:2"]);
-        let error = keys.parse("user:1\nuser:1:cart").unwrap_err().to_string();
+        keys.check(&["user:1".to_owned(), "user:2".to_owned()]).unwrap();
+        let error = keys.check(&["user:1".to_owned(), "user:1:cart".to_owned()]).unwrap_err().to_string();
         assert_eq!(error, "'user:1:cart' matches no key of spec.postgres.loads; it has: user:{id}");
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct Credentials {
 pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: ConnectionUse) -> Result<Credentials> {
     let mut logins = logins(secret).map_err(|problem| anyhow!(problem))?;
     logins.retain(|user, _| !user.starts_with('.'));
-    let users: Vec<&str> = logins.keys().copied().collect();
+    let users: Vec<&str> = logins.keys().map(String::as_str).collect();
     let user = match (user, &users[..]) {
         (Some(user), _) => user,
         _ if users.contains(&DEFAULT_USER) => DEFAULT_USER,
@@ -68,7 +68,6 @@ pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: Connectio
         (None, _) => bail!("has the users {}: choose one with --cache-user", users.join(", ")),
     };
     let passwords = logins.get(user).with_context(|| format!("has no user {user}, only {}", users.join(", ")))?;
-    let passwords = str::from_utf8(passwords).map_err(|_| anyhow!("has a password for {user} that is not UTF-8"))?;
     let password = passwords.lines().find(|line| !line.is_empty()).unwrap_or_default();
     Ok(Credentials { user: user.to_owned(), password: password.to_owned() })
 }
@@ -84,6 +83,7 @@ mod tests {
             ("redis-password=p", None, "default p"),
             ("username=app password=p host=h", None, "app p"),
             ("app=a", None, "app a"),
+            ("app=\u{feff}a\r\n app~=old", None, "app a"),
             ("app=a ops=o", Some("ops"), "ops o"),
             ("app=a ops=o", None, "has the users app, ops: choose one with --cache-user"),
             ("app=a", Some("ops"), "has no user ops, only app"),

@@ -6,7 +6,7 @@
 //! - [`kubernetes`]: kubectl's flags, and the connection to the API server;
 //! - [`cache`]: finds a CacheCluster and connects to its pods, as `kubectl port-forward` does, with a [`login`];
 //! - [`source_cache`], [`loaded_keys`] and [`replies`]: what `migrate` and `warm` have in common;
-//! - [`manifests`]: reads each CacheCluster in a file;
+//! - [`input`] and [`manifests`]: read text files, and each CacheCluster in them;
 //! - [`snapshot`]: the state of a cache at one moment;
 //! - [`diagnosis`]: turns snapshots into findings, without IO;
 //! - [`output`]: tables, colours, JSON and YAML.
@@ -18,6 +18,7 @@ mod completion;
 mod diagnosis;
 mod doctor;
 mod firewall;
+mod input;
 mod kubernetes;
 mod loaded_keys;
 mod login;

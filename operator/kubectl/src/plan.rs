@@ -1,6 +1,6 @@
 //! `kubectl mizuya plan`.
 
-use std::{path::PathBuf, process::ExitCode, sync::Arc};
+use std::{process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -23,17 +23,17 @@ use serde_json::{Value, json};
 
 use crate::{
     kubernetes::Kubernetes,
-    manifests,
+    manifests::{LAST_APPLIED, Manifest, ManifestFlags},
     output::{self, Format},
 };
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 /// The exit status if a change would be refused or blocked.
 const BLOCKED: u8 = 2;
 
 const EXAMPLES: &str = "Examples:
   kubectl mizuya plan -f sessions.yaml
+  kubectl mizuya plan -R -f deploy/
   kustomize build . | kubectl mizuya plan -f -";
 
 /// Preview what applying a file would do to its caches, without changing anything.
@@ -42,11 +42,10 @@ const EXAMPLES: &str = "Examples:
 /// cache. The output is Markdown, suitable for a pull request comment. The exit status is 2 if a change would be
 /// blocked.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, mut_arg("files", |files| files.required(true)))]
 pub(crate) struct Arguments {
-    /// Manifests, or - for standard input. Objects of other kinds are skipped
-    #[arg(short, long = "filename", value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    manifests: ManifestFlags,
 }
 
 #[derive(Serialize)]
@@ -58,11 +57,11 @@ struct Plan {
 
 pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
     let mut plans = Vec::new();
-    for manifest in manifests::read(&arguments.file)? {
-        let name = manifests::name(&manifest)?;
-        let namespace = manifest["metadata"]["namespace"].as_str().unwrap_or(&kubernetes.namespace);
-        let changes = kubernetes.request(changes(&kubernetes.client, namespace, name, &manifest)).await?;
-        plans.push(Plan { name: name.to_owned(), namespace: namespace.to_owned(), changes });
+    for Manifest { name, file, object } in arguments.manifests.read()? {
+        let namespace = object["metadata"]["namespace"].as_str().filter(|namespace| !namespace.is_empty());
+        let namespace = namespace.unwrap_or(&kubernetes.namespace);
+        let changes = kubernetes.request(changes(&kubernetes.client, namespace, &name, &object)).await.context(file)?;
+        plans.push(Plan { name, namespace: namespace.to_owned(), changes });
     }
     output::print(format, &plans, |plans| plans.iter().map(markdown).collect())?;
     let is_blocked = plans.iter().flat_map(|plan| &plan.changes).any(|change| change.kind == ChangeKind::Blocked);

@@ -5,7 +5,7 @@ mod words;
 
 use std::{
     ffi::OsString,
-    io::{self, BufRead, IsTerminal, Write},
+    io::{self, IsTerminal, Write},
 };
 
 use anyhow::{Context, Result, bail};
@@ -16,6 +16,7 @@ use tokio::task::block_in_place;
 
 use crate::{
     cache::{Cache, CacheName},
+    input,
     kubernetes::Kubernetes,
     login::{ConnectionUse, LoginFlags},
     output::{self, Format, error_line},
@@ -69,9 +70,11 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     } else if io::stdin().is_terminal() {
         session.prompt().await?;
     } else {
-        let mut lines = io::stdin().lock().lines();
-        while let Some(line) = block_in_place(|| lines.next()) {
-            session.execute(&words::split(&line?)?).await?;
+        let read = || input::next_lines(&mut io::stdin().lock()).context("cannot read standard input");
+        while let Some(lines) = block_in_place(read)? {
+            for line in lines.lines() {
+                session.execute(&words::split(line)?).await?;
+            }
         }
     }
     Ok(())

@@ -43,7 +43,10 @@ impl TlsFlags {
     }
 
     fn read(&self) -> Result<TlsCertificates> {
-        let read = |file: &Path| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
+        let read = |file: &Path| {
+            let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+            anyhow::Ok(mizuya_text::decode_lossy(&bytes).as_bytes().to_vec())
+        };
         let client_tls = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
                 Some(ClientTlsConfig { client_cert: read(certificate)?, client_key: read(key)? })
@@ -189,4 +192,18 @@ async fn check_login(
         _ => String::new(),
     };
     Err(error).context(format!("cannot connect to {server}{advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_powershell_has_saved_is_decoded() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let saved: Vec<u8> = "\u{feff}-----BEGIN".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(&file, saved).unwrap();
+        let flags = TlsFlags { ca: Some(file.path().into()), certificate: None, key: None };
+        assert_eq!(flags.read().unwrap().root_cert.unwrap(), b"-----BEGIN");
+    }
 }

@@ -2,8 +2,6 @@
 //!
 //! The plugin never connects to the database, so the script itself checks that publishing a table is safe.
 
-use std::path::PathBuf;
-
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mizuya_api::{LoadedRows, Postgres};
@@ -17,7 +15,7 @@ use serde::Serialize;
 use crate::{
     cache::{Cache, CacheName},
     kubernetes::Kubernetes,
-    manifests,
+    manifests::{Manifest, ManifestFlags},
     output::{self, Format},
 };
 
@@ -32,13 +30,12 @@ const EXAMPLES: &str = "Examples:
 /// loaded columns. It can be run again. It changes nothing if a table's updates would fail in a publication, or a key
 /// uses a column outside the table's replica identity. This command only prints.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, mut_arg("files", |files| files.conflicts_with("name")))]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cache: CacheName,
-    /// Manifests to read instead of a cache in Kubernetes, or - for standard input
-    #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "name")]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    manifests: ManifestFlags,
     /// The user in the Secret of spec.postgres.loads
     #[arg(long, value_name = "ROLE", default_value = "mizuya_reader")]
     reader: String,
@@ -60,11 +57,11 @@ pub(crate) async fn run(
     format: Option<Format>,
 ) -> Result<()> {
     let mut caches: Vec<(String, Option<Postgres>)> = Vec::new();
-    if let Some(file) = &arguments.file {
-        for manifest in manifests::read(file)? {
-            let name = manifests::name(&manifest)?;
-            let postgres = serde_json::from_value(manifest["spec"]["postgres"].clone());
-            caches.push((name.to_owned(), postgres.with_context(|| format!("spec.postgres of {name} is invalid"))?));
+    if arguments.manifests.are_set() {
+        for Manifest { name, file, object } in arguments.manifests.read()? {
+            let postgres = serde_json::from_value(object["spec"]["postgres"].clone());
+            let postgres = postgres.with_context(|| format!("{file}: spec.postgres of {name} is invalid"))?;
+            caches.push((name, postgres));
         }
     } else {
         let cache = Cache::find(&connect().await?, arguments.cache.name.as_deref()).await?;

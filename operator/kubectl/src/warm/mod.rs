@@ -17,6 +17,7 @@ use hyper::Uri;
 use self::{connection::Connection, progress::WarmProgress, rows::Loaded};
 use crate::{
     cache::{Cache, CacheName},
+    input,
     kubernetes::Kubernetes,
     loaded_keys::LoadedKeys,
     login::LoginFlags,
@@ -51,7 +52,7 @@ pub(crate) struct Arguments {
     /// Prefetch responses from this origin of spec.origins, instead of loading rows
     #[arg(long, value_name = "NAME")]
     origin: Option<String>,
-    /// File with the paths to request, one per line [default: the paths cached in the source]
+    /// File with the paths to request, one per line; - for standard input [default: the paths cached in the source]
     #[arg(long, value_name = "FILE", requires = "origin", conflicts_with = "from")]
     paths: Option<PathBuf>,
     /// File with keys of spec.postgres.loads to load from the database, one per line; - for standard input
@@ -115,14 +116,12 @@ async fn request_responses(
     };
     let paths = match (source, &arguments.paths) {
         (Some(mut source), _) => responses::paths_in(&mut source, name).await?,
-        (None, Some(file)) => {
-            let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-            text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
-        }
+        (None, Some(file)) => input::read_list(file)?,
         (None, None) => Vec::new(),
     };
     if let Some(path) = paths.iter().find(|path| !path.starts_with('/') || path.parse::<Uri>().is_err()) {
-        bail!("'{path}' is not a path such as /products/7?page=2");
+        let file = arguments.paths.as_deref().map_or("--from".to_owned(), input::name);
+        bail!("{file}: '{}' is not a path such as /products/7?page=2", path.escape_debug());
     }
     let progress = WarmProgress::new(arguments.rate, Some(paths.len() as u64));
     responses::request(cache, origin, paths, progress).await

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::sleep_until;
 
 use super::{connection::Connection, progress::WarmProgress};
-use crate::{loaded_keys::LoadedKeys, replies::FIRST_CURSOR};
+use crate::{input, loaded_keys::LoadedKeys, replies::FIRST_CURSOR};
 
 /// Batch size that fits into one query of a node.
 const KEYS_AT_ONCE: usize = 200;
@@ -29,8 +29,9 @@ impl fmt::Display for Loaded {
 
 /// Reads one key per line from a file, or from standard input for `-`.
 pub(super) fn keys_in_file(file: &Path, templates: &LoadedKeys) -> Result<Vec<Vec<u8>>> {
-    let text = if file == "-" { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(file) };
-    templates.parse(&text.with_context(|| format!("cannot read {}", file.display()))?)
+    let keys = input::read_list(file)?;
+    templates.check(&keys).with_context(|| input::name(file))?;
+    Ok(keys.into_iter().map(String::into_bytes).collect())
 }
 
 /// Loads the rows that the cache lacks. One batch runs at a time, so it takes only one of the cache's database
