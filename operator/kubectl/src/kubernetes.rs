@@ -1,18 +1,25 @@
 //! The flags that all kubectl commands have, and the connection to the API server that they select.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use hyper::Uri;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Api, Client, Config, Resource,
-    config::{AuthInfo, KubeConfigOptions, Kubeconfig},
+    config::{AuthInfo, KubeConfigOptions, Kubeconfig, KubeconfigError},
     core::NamespaceResourceScope,
 };
+use mizuya_operator::io::api_client::{self, Proxy};
 use mizuya_settings::parse_duration;
 use tokio::{io::DuplexStream, time::timeout};
+
+use crate::input;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -71,8 +78,17 @@ pub(crate) struct KubectlFlags {
 }
 
 impl KubectlFlags {
+    /// Reads the file of the flag, or else merges those of `KUBECONFIG` that exist, or else reads the default file.
     pub(crate) fn read_kubeconfig(&self) -> Result<Kubeconfig> {
-        Ok(self.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from)?)
+        if let Some(path) = &self.kubeconfig {
+            return read_kubeconfig_file(path);
+        }
+        let Some(list) = env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) else {
+            return read_kubeconfig_file(&env::home_dir().context("there is no home folder")?.join(".kube/config"));
+        };
+        let paths: Vec<PathBuf> = env::split_paths(&list).filter(|path| path.exists()).collect();
+        ensure!(!paths.is_empty(), "no file of KUBECONFIG exists: {}", list.display());
+        paths.iter().try_fold(Kubeconfig::default(), |merged, path| Ok(merged.merge(read_kubeconfig_file(path)?)?))
     }
 
     /// Selects another context of the same kubeconfig. Drops the overrides, so that no credentials reach a second
@@ -91,7 +107,7 @@ impl KubectlFlags {
             KubeConfigOptions { context: self.context.clone(), cluster: self.cluster.clone(), user: self.user.clone() };
         let selects =
             self.kubeconfig.is_some() || self.context.is_some() || self.cluster.is_some() || self.user.is_some();
-        let from_file = async { anyhow::Ok(Config::from_custom_kubeconfig(self.read_kubeconfig()?, &options).await?) };
+        let from_file = async { api_client::load_context(self.read_kubeconfig()?, &options).await };
         let mut config = match (from_file.await, &self.server) {
             (Ok(config), _) => config,
             (Err(error), _) if selects => return Err(error),
@@ -99,6 +115,7 @@ impl KubectlFlags {
             (Err(error), None) => Config::incluster().map_err(|_| error)?,
         };
         self.apply_overrides(&mut config);
+        clean_token(&mut config.auth_info)?;
         Ok(config)
     }
 
@@ -128,6 +145,28 @@ impl KubectlFlags {
     }
 }
 
+fn read_kubeconfig_file(path: &Path) -> Result<Kubeconfig> {
+    let mut kubeconfig = Kubeconfig::read_from(path).map_err(|error| match error {
+        // The snippet would show the credentials near the error.
+        KubeconfigError::Parse(error) => anyhow!("{}: {}", path.display(), error.without_snippet()),
+        error => error.into(),
+    })?;
+    // kubectl writes an empty name if there is no current context. It must not hide that of a later file.
+    kubeconfig.current_context.take_if(|name| name.is_empty());
+    Ok(kubeconfig)
+}
+
+/// Reads a token file that has more than the token, such as a final newline, which kube would send too. Leaves other
+/// files to kube, which reloads them when they are rotated.
+fn clean_token(auth: &mut AuthInfo) -> Result<()> {
+    let (None, Some(file)) = (&auth.token, &auth.token_file) else { return Ok(()) };
+    let text = input::read(Path::new(file))?;
+    if fs::read(file)? != text.trim().as_bytes() {
+        auth.token = Some(text.trim().into());
+    }
+    Ok(())
+}
+
 /// A connection to an API server, with a namespace.
 #[derive(Clone)]
 pub(crate) struct Kubernetes {
@@ -140,7 +179,8 @@ impl Kubernetes {
     pub(crate) async fn connect(flags: &KubectlFlags) -> Result<Self> {
         let config = flags.config().await.context("cannot use the kubeconfig")?;
         let namespace = config.default_namespace.clone();
-        Ok(Self { client: Client::try_from(config)?, namespace, flags: flags.clone() })
+        let proxy = Proxy::select(&config, |name| env::var(name).ok())?;
+        Ok(Self { client: api_client::client(config, proxy, |_| ())?, namespace, flags: flags.clone() })
     }
 
     pub(crate) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {

@@ -3,19 +3,18 @@
 use std::{io::IsTerminal, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, bail};
-use axum::http::Request;
 use clap::{Args, Parser, Subcommand};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Pod};
 use kube::{
     Api, Client, Config,
-    client::{Body, ClientBuilder},
+    config::{KubeConfigOptions, Kubeconfig},
     runtime::events::{Recorder, Reporter},
 };
 use tokio::signal::unix::{SignalKind, signal};
-use tower::util::MapRequestLayer;
 use tracing::{error, info};
 
 use super::{
+    api_client::{self, Proxy},
     controller::{self, Reconciler},
     http::{self, Health},
     leader_election::Election,
@@ -93,7 +92,7 @@ struct RunArguments {
     #[arg(long, env = "MIZUYA_HTTP_ADDR", default_value = "0.0.0.0:8080")]
     http_addr: SocketAddr,
     /// Log filter, such as `info` or `mizuya_operator=debug`.
-    #[arg(long, env = "RUST_LOG", default_value = "info,kube=warn")]
+    #[arg(long, env = "RUST_LOG", default_value = "info,kube=warn", value_parser = mizuya_settings::log::filter)]
     log: String,
     /// Log one JSON object per line.
     #[arg(long, env = "MIZUYA_LOG_JSON")]
@@ -237,15 +236,16 @@ async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
 
 /// Creates a Kubernetes client whose requests are counted in the metrics.
 async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
-    let mut config = Config::infer().await?;
+    let from_file = async { api_client::load_context(Kubeconfig::read()?, &KubeConfigOptions::default()).await };
+    let (proxy, mut config) = match from_file.await {
+        Ok(config) => (Proxy::select(&config, |name| std::env::var(name).ok())?, config),
+        // A pod reaches its own API server directly, even if a policy has given it the variables of a proxy.
+        Err(error) => (None, Config::incluster().context(error)?),
+    };
     // kube would retry a rejected call for minutes, by which time the decision may be stale. Let the next reconcile
     // decide again instead.
     config.default_retry = false;
-    let count = MapRequestLayer::new(move |request: Request<Body>| {
-        metrics.request_sent(request.method());
-        request
-    });
-    Ok(ClientBuilder::try_from(config)?.with_layer(&count).build())
+    api_client::client(config, proxy, move |request| metrics.request_sent(request.method()))
 }
 
 /// Derives the default node image from the image of the operator's own pod (rule O26, image names).

@@ -1,6 +1,7 @@
 //! Everything that talks to Kubernetes or to the cache nodes. [`controller`] runs the reconciles and shows their order:
 //! [`observe`], [`crate::logic::plan`], [`apply`], [`crate::logic::report`], [`status_writer`].
 
+pub mod api_client;
 pub mod apply;
 pub mod bounded;
 pub mod certificates;
