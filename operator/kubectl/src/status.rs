@@ -1,16 +1,22 @@
 //! `kubectl mizuya status`.
 
-use anyhow::Result;
+use std::iter;
+
+use anyhow::{Context, Result};
 use clap::Args;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use mizuya_api::{QuorumStatus, SizingStatus, TlsMode};
-use mizuya_operator::logic::{names::NO_ZONE, quantity};
+use mizuya_operator::logic::{
+    children::config_map,
+    names::{Child, NO_ZONE},
+    quantity,
+};
 use mizuya_wire::{
     admin::{Totals, Transfer},
     stats::{Member, hit_ratio},
-    wording::counted,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     cache::{Cache, CacheName},
@@ -20,7 +26,7 @@ use crate::{
     },
     kubernetes::Kubernetes,
     output::{
-        self, Format, Tone, printable,
+        self, Format, Tone, error_line, printable,
         table::{
             Column::{Number, Text},
             Table,
@@ -37,7 +43,7 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya status
   kubectl mizuya status sessions -n shop -o yaml";
 
-/// Show a one-screen summary of a cache: its problems, its pods, and whether it is the right size.
+/// Show a one-screen summary of a cache: its problems, quorums, peers and pods, and whether it is the right size.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -58,13 +64,37 @@ struct Status {
     endpoint: Option<String>,
     security: String,
     image: Option<String>,
-    quorum: Option<QuorumStatus>,
+    quorum: Option<Quorum>,
+    /// Each as `host:gossip-port`. `None` if the settings can't be read.
+    peers: Option<Vec<String>>,
+    /// Why the settings can't be read.
+    #[serde(skip)]
+    settings_error: Option<String>,
     /// `None` if no pod has answered.
     usage: Option<Usage>,
     sizing: Option<SizingStatus>,
     /// `None` unless data moves.
     transfer: Option<Transfer>,
     pods: Vec<PodRow>,
+}
+
+#[derive(Serialize)]
+struct Quorum {
+    /// `read` and `write` are `None` if the settings can't be read.
+    read: Option<u32>,
+    write: Option<u32>,
+    #[serde(flatten)]
+    status: QuorumStatus,
+}
+
+/// The part of the nodes' settings file that the CacheCluster's status lacks. The spec can't stand in for it, because
+/// a paused or refused change is not applied. Other settings are ignored, so that any version of the operator works.
+#[derive(Deserialize)]
+struct AppliedSettings {
+    #[serde(default)]
+    peers: Vec<String>,
+    read_quorum: u32,
+    write_quorum: u32,
 }
 
 #[derive(Serialize)]
@@ -94,12 +124,25 @@ struct PodRow {
 
 pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?;
-    let snapshot = Snapshot::take(&cache).await?;
-    output::print(format, &Status::of(&snapshot), |status| status.text(&snapshot.scope))
+    let (snapshot, settings) = tokio::join!(Box::pin(Snapshot::take(&cache)), AppliedSettings::read(&cache));
+    let snapshot = snapshot?;
+    output::print(format, &Status::of(&snapshot, settings), |status| status.text(&snapshot.scope))
+}
+
+impl AppliedSettings {
+    async fn read(cache: &Cache) -> Result<Self> {
+        let name = Child::Settings.name(&cache.id.name);
+        let read = async {
+            let files = cache.kubernetes.request(cache.kubernetes.api::<ConfigMap>().get(&name)).await?.data;
+            let text = files.unwrap_or_default().remove(config_map::FILE).context("it has no settings")?;
+            anyhow::Ok(serde_yaml_ng::from_str::<Self>(&text)?)
+        };
+        read.await.with_context(|| format!("cannot read the ConfigMap {name}"))
+    }
 }
 
 impl Status {
-    fn of(snapshot: &Snapshot) -> Self {
+    fn of(snapshot: &Snapshot, settings: Result<AppliedSettings>) -> Self {
         let status = snapshot.status().cloned().unwrap_or_default();
         let spec = &snapshot.cache.spec;
         let passwords = match &spec.auth {
@@ -121,7 +164,13 @@ impl Status {
             endpoint: status.endpoint,
             security: format!("{passwords}, {tls}"),
             image: status.image,
-            quorum: status.quorum,
+            quorum: status.quorum.map(|status| Quorum {
+                read: settings.as_ref().ok().map(|settings| settings.read_quorum),
+                write: settings.as_ref().ok().map(|settings| settings.write_quorum),
+                status,
+            }),
+            settings_error: settings.as_ref().err().map(error_line),
+            peers: settings.ok().map(|settings| settings.peers),
             usage: Usage::of(&snapshot.stats().map(|stats| stats.totals).collect::<Vec<_>>()),
             sizing: status.sizing,
             transfer: snapshot.stats().find_map(|stats| stats.transfer),
@@ -154,14 +203,20 @@ impl Status {
 
     fn summary(&self) -> String {
         let usage = self.usage.as_ref();
-        let copies = |quorum: &QuorumStatus| {
-            let pods = counted(quorum.members as u64, "pod");
-            format!("{} of each key, {}, quorum of {pods}", quorum.copies, quorum.consistency)
+        let copies = |Quorum { status, .. }: &Quorum| format!("{} of each key, {}", status.copies, status.consistency);
+        let quorums = |quorum: &Quorum| {
+            let [read, write] = [quorum.read, quorum.write].map(|size| or_unknown(size, |size| size.to_string()));
+            format!("read {read}, write {write}, member count {}", quorum.status.members)
         };
-        let lines = [
+        let unknown = self.settings_error.iter().map(|error| format!("unknown: {error}"));
+        let peers = self.peers.iter().flatten().cloned().chain(unknown).map(Some);
+        let layout = [
             ("Address", self.endpoint.as_ref().map(|endpoint| format!("{endpoint} ({})", self.security))),
             ("Image", self.image.clone()),
             ("Copies", self.quorum.as_ref().map(copies)),
+            ("Quorums", self.quorum.as_ref().map(quorums)),
+        ];
+        let load = [
             ("Data", usage.map(|usage| format!("{} keys, memory {}", units::count(usage.keys), usage.memory()))),
             ("Moving", self.transfer.map(quantity::progress)),
             ("Hits", usage.and_then(|it| Some(format!("{} in the last five minutes", units::percent(it.hit_ratio?))))),
@@ -171,7 +226,8 @@ impl Status {
         let line = |(label, value): (&str, Option<String>)| {
             Some(format!("{label:9}{}\n", printable(&value.filter(|value| !value.is_empty())?)))
         };
-        lines.into_iter().filter_map(line).collect()
+        let peer_labels = iter::once("Peers").chain(iter::repeat(""));
+        layout.into_iter().chain(peer_labels.zip(peers)).chain(load).filter_map(line).collect()
     }
 
     fn pod_table(&self) -> String {
@@ -268,7 +324,8 @@ mod tests {
             example["cache"]["status"]["ready"] = json!("2/3");
             example["cache"]["status"]["sizing"] = json!({ "message": "3 nodes are right" });
         });
-        let text = Status::of(&snapshot).text(&snapshot.scope);
+        let settings = AppliedSettings { peers: Vec::new(), read_quorum: 1, write_quorum: 1 };
+        let text = Status::of(&snapshot, Ok(settings)).text(&snapshot.scope);
         let expected = "\
 web/shop: no status, 2/3 pods ready
 
