@@ -9,7 +9,10 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
+use tokio::task::JoinSet;
 
 const LIMIT: Duration = Duration::from_mins(10);
 const FIND_LIMIT: Duration = Duration::from_mins(2);
@@ -42,6 +45,7 @@ fn plugin_finds_the_faults_of_a_cache_and_who_uses_it() {
         scenario.apply_secret("users", json!({ "default": APP_PASSWORD, "ops": OPS_PASSWORD })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         cli_and_firewall_work(scenario).await?;
+        piped_commands_reach_a_pod_through_a_proxy(scenario).await?;
         completion_knows_the_caches(scenario).await?;
         scenario.log("cli, firewall and completion work");
         let inspect = async {
@@ -267,10 +271,51 @@ async fn doctor_explains_the_misses(scenario: &Scenario) -> Result<()> {
     wait_for_text(&parts, async || Ok(plugin(scenario, "doctor --interval 1s").await?.stdout)).await.map(drop)
 }
 
+/// Uses a kubeconfig whose server only the proxy can reach.
+async fn piped_commands_reach_a_pod_through_a_proxy(scenario: &Scenario) -> Result<()> {
+    let kubeconfig = scenario.kubectl(&["config", "view", "--minify", "--flatten", "-o", "json"]).await?;
+    let mut kubeconfig: Value = serde_json::from_str(&kubeconfig)?;
+    let cluster = &mut kubeconfig["clusters"][0]["cluster"];
+    let server: url::Url = cluster["server"].as_str().context("the kubeconfig has no server")?.parse()?;
+    cluster["server"] = json!("https://api.invalid");
+    cluster["tls-server-name"] = json!(server.host_str());
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, kubeconfig.to_string())?;
+    let proxy = TcpListener::bind("127.0.0.1:0").await?;
+    let mut cli = scenario.plugin("cli")?;
+    cli.env("KUBECONFIG", file.path()).env("HTTPS_PROXY", proxy.local_addr()?.to_string()).env("NO_PROXY", ".svc");
+    let output = tokio::select! {
+        output = run(cli, "\u{feff}echo first\r\necho second\r\n") => output?,
+        Err(error) = serve_tunnels(proxy, &server) => return Err(error),
+    };
+    ensure!(output.success && output.stdout.lines().eq(["first", "second"]), "{output:?}");
+
+    let utf16: Vec<u8> = "\u{feff}echo café\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(&file, utf16)?;
+    let output = scenario.plugin("cli")?.stdin(file.reopen()?).output().await?;
+    ensure!(output.stdout == "café\n".as_bytes(), "{output:?}");
+    Ok(())
+}
+
+/// Answers each `CONNECT` with a tunnel to `server`.
+async fn serve_tunnels(proxy: TcpListener, server: &url::Url) -> Result<Infallible> {
+    let mut tunnels = JoinSet::new();
+    loop {
+        let mut client = BufReader::new(proxy.accept().await?.0);
+        while client.read_line(&mut String::new()).await? > "\r\n".len() {}
+        let mut server = TcpStream::connect(&*server.socket_addrs(|| None)?).await?;
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        tunnels.spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+    }
+}
+
 async fn status_has_a_row_for_each_pod(scenario: &Scenario) -> Result<()> {
     let status = plugin_json(scenario, "status").await?;
     let has_keys = |ordinal: usize| status["pods"][ordinal]["usage"]["keys"].as_u64() > Some(0);
     ensure!((0..3).all(has_keys), "{status}");
+    let peers = [0, 1, 2].map(|ordinal| format!("shop-{ordinal}.shop-peers.{}.svc:3322", scenario.namespace));
+    ensure!(status["peers"] == json!(peers), "{status}");
+    ensure!(["read", "write", "members"].map(|name| &status["quorum"][name]) == [1, 1, 2], "{status}");
     let text = plugin(scenario, "status").await?.stdout;
     ensure!(text.contains("password required") && text.contains("shop-2") && !text.contains('\x1b'), "{text}");
     Ok(())
