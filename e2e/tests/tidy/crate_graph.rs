@@ -3,10 +3,13 @@
 use super::tree::Source;
 
 const TESTKIT: &str = "mizuya-testkit";
+/// Any package may depend on this one.
+const TEXT: &str = "mizuya-text";
 
 /// Each package, with the workspace packages that it may depend on. Every existing package must be listed, but a listed
 /// package need not exist.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("node/text/Cargo.toml", &[]),
     ("node/wire/Cargo.toml", &[]),
     ("node/settings/Cargo.toml", &[]),
     ("node/limits/Cargo.toml", &[]),
@@ -80,7 +83,7 @@ fn faults_of(manifest: &Source) -> Vec<String> {
     // Any package may use the test kit, but only in its tests.
     let (shipped, of_tests) = manifest.text.split_once("[dev-dependencies]").unwrap_or((&manifest.text, ""));
     let lines = shipped.lines().chain(of_tests.lines().filter(|line| !line.starts_with(TESTKIT)));
-    let names = lines.filter(|line| line.starts_with("mizuya-"));
+    let names = lines.filter(|line| line.starts_with("mizuya-") && !line.starts_with(TEXT));
     let depends = names.filter_map(|line| line.split(['.', ' ', '=']).next());
     depends.filter(|name| !allowed.contains(name)).map(|name| format!("{} depends on {name}", manifest.path)).collect()
 }
