@@ -45,6 +45,11 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::new`], but the members have the same addresses, and so the same names, in every run.
+    pub fn in_fixed_subnet(founders: u8, subnet: u8) -> Self {
+        Self { network: Network::fixed(subnet), ..Self::new(founders) }
+    }
+
     /// Applies `change` to each node's settings.
     pub fn with(mut self, change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
         self.configure(change);

@@ -51,6 +51,16 @@ impl Network {
         let candidate = |_| SocketAddr::from(([127, rand::random_range(1..255), rand::random(), 254], PEER_PORT - 1));
         let candidates: Vec<_> = (0..10).map(candidate).collect();
         let claim = TcpListener::bind(&candidates[..]).expect("the tests need all of 127.0.0.0/8, as Linux has it");
+        Self::claimed(claim, host_prefix)
+    }
+
+    /// Waits until no other test uses `127.0.SUBNET.0/24`, which is never chosen at random.
+    pub(crate) fn fixed(subnet: u8) -> Self {
+        let bind = || TcpListener::bind(SocketAddr::from(([127, 0, subnet, 254], PEER_PORT - 1)));
+        Self::claimed(wait_until("the subnet is free", bind, Result::is_ok).unwrap(), None)
+    }
+
+    fn claimed(claim: TcpListener, host_prefix: Option<&'static str>) -> Self {
         let network = Self { claim, secrets: tempfile::tempdir().unwrap(), host_prefix };
         network.write_secrets();
         network

@@ -234,8 +234,8 @@ fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
     }
     if let Some(what) = &volume.unreadable {
         let message = format!(
-            "{what}; this node started without the file, and copied the keys that other nodes still had. No action is \
-             needed: the next snapshot replaces the file"
+            "{what}; this node started without the file, and has only the keys that other nodes still had. If keys are \
+             missing, restore a backup of the volumes"
         );
         problems.push(Problem::new(Reason::VolumeUnreadable, name, message));
     }

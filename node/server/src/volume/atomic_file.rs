@@ -7,8 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The extension of an unusable file that was kept for inspection.
-const SET_ASIDE: &str = "unreadable";
+/// Marks the name of an unusable file that was kept for inspection.
+const SET_ASIDE: &str = ".unreadable";
 
 fn temporary(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.new"))
@@ -43,10 +43,20 @@ pub(super) fn try_replace(folder: &Path, name: &str, content: &[u8]) -> io::Resu
     written.and(removed)
 }
 
-/// Renames an unusable file so that it can be inspected, replacing an earlier such file. Returns a description of the
-/// outcome.
+/// Returns the first of the paths `NAME`, `NAME.2`, `NAME.3` and so on that doesn't exist.
+pub(super) fn unused_path(folder: &Path, name: &str) -> PathBuf {
+    let mut path = folder.join(name);
+    let mut number = 1;
+    while path.symlink_metadata().is_ok() {
+        number += 1;
+        path = folder.join(format!("{name}.{number}"));
+    }
+    path
+}
+
+/// Renames an unusable file so that it can be inspected. Earlier such files stay. Returns a description of the outcome.
 pub(super) fn set_aside(folder: &Path, name: &str) -> String {
-    let aside = folder.join(format!("{name}.{SET_ASIDE}"));
+    let aside = unused_path(folder, &format!("{name}{SET_ASIDE}"));
     match fs::rename(folder.join(name), &aside).and_then(|()| sync(folder)) {
         Ok(()) => format!("the file was renamed to {}", aside.display()),
         Err(error) => format!("the file can't be renamed and remains in place: {error}"),
@@ -62,7 +72,7 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 pub(super) fn remove_set_aside(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == SET_ASIDE) {
+        if path.file_name().is_some_and(|name| name.to_string_lossy().contains(SET_ASIDE)) {
             fs::remove_file(&path)?;
             tracing::warn!("the volume is full: removed {}", path.display());
         }

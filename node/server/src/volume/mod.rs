@@ -5,8 +5,8 @@
 //! [topologies](topology_file), one [snapshots](snapshot_file). The coordinator waits until a topology is on disk, so
 //! it must not wait behind a snapshot.
 //!
-//! A failing volume never stops the node: both threads retry until it works again. Only a snapshot whose key is missing
-//! keeps the node from starting, because adding the key would recover its data.
+//! A failing volume never stops the node: both threads retry until it works again. A node refuses to start only
+//! if its user can still recover the data: with the snapshot's key, more memory, or a newer release.
 
 mod atomic_file;
 mod encryption;
@@ -74,8 +74,8 @@ const LOAD_STALLS_AFTER: Duration = Duration::from_mins(2);
 
 /// Why a node doesn't start.
 pub(crate) enum StartError {
-    /// The snapshot's key is missing or invalid, or its pinned entries exceed the memory of the process. The snapshot
-    /// is left untouched.
+    /// The snapshot's key is missing or invalid, its pinned entries exceed the memory of the process, or a newer release
+    /// wrote the volume. The files are left untouched.
     Snapshot(String),
     Threads(io::Error),
 }
@@ -128,6 +128,16 @@ fn wait_for_load(loading: &Receiver<Result<(), String>>, engine: &Weak<Engine>) 
 
 /// Reports each section to `progress`, or instead why the snapshot can't be loaded.
 fn load(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<(), String>>) {
+    let refuse_newer = |file: &str, formats: String| {
+        let _ = progress.send(Err(format!(
+            "a newer release wrote the {file} in {}: {formats}; run that release, or empty the folder to start without \
+             its keys",
+            folder.display()
+        )));
+    };
+    if let Some(formats) = topology_file::newer_format(folder) {
+        return refuse_newer("topology", formats);
+    }
     let clock = engine.clock();
     let node = engine.node();
     let mut load = node.volume().load(clock);
@@ -164,6 +174,7 @@ fn load(folder: &Path, keys: &Keys, engine: &Engine, progress: &Sender<Result<()
             let _ = progress.send(Err(format!("the snapshot in {}: {reason}", folder.display())));
             return;
         }
+        Ok(Found::Newer(formats)) => return refuse_newer("snapshot", formats),
         Ok(Found::Unusable(reason)) => unreadable.push(unusable(&reason)),
         Err(error) => unreadable.push(unusable(&error)),
     }

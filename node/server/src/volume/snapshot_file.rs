@@ -1,8 +1,8 @@
 //! The file with a snapshot of this member's partitions (rules S1 and S2, volumes). Its format is in
 //! `mizuya_cluster::protocol::snapshot`.
 //!
-//! A corrupt file, or another member's, is renamed and reported, and never served. Only a file whose key is missing
-//! stays in place. These calls block.
+//! A corrupt file, or another member's, is renamed and reported, and never served. A file that another key or a newer
+//! release could read stays in place. These calls block.
 
 use std::{fs, io, path::Path};
 
@@ -32,6 +32,8 @@ pub(super) enum Found {
     Valid,
     /// A snapshot whose key is missing. It stays in place.
     Locked(Undecrypted),
+    /// A snapshot that a newer release wrote. It stays in place. Holds the formats, for the user.
+    Newer(String),
     /// An unusable snapshot. Holds the reason, and what was done with the file.
     Unusable(String),
 }
@@ -123,10 +125,13 @@ pub(super) fn read(
     };
     let reason = match read_sections(folder, keys, Reader::checking(clock), &mut check) {
         Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
-        Err(ReadError::Io(error)) => return Err(error),
         Err(ReadError::Undecrypted(why @ (Undecrypted::NoKey | Undecrypted::OtherKey))) => {
             return Ok(Found::Locked(why));
         }
+        Err(
+            newer @ (ReadError::Undecrypted(Undecrypted::NewerFormat(_))
+            | ReadError::Unreadable(Unreadable::NewerFormat(_))),
+        ) => return Ok(Found::Newer(newer.to_string())),
         Err(unusable) => Some(unusable.to_string()),
         Ok(()) => refused,
     };
@@ -249,6 +254,19 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_was_set_aside_is_never_overwritten() {
+        let folder = tempfile::tempdir().unwrap();
+        let aside = ["unreadable", "unreadable.2", "unreadable.3"].map(|ending| format!("{FILE}.{ending}"));
+        for name in &aside {
+            fs::write(folder.path().join(FILE), name).unwrap();
+            assert!(matches!(load(folder.path()).0, Found::Unusable(said) if said.ends_with(name)));
+        }
+        for name in &aside {
+            assert_eq!(fs::read(folder.path().join(name)).unwrap(), name.as_bytes());
+        }
+    }
+
+    #[test]
     fn an_encrypted_file_needs_its_key_which_can_be_changed() {
         let folder = tempfile::tempdir().unwrap();
         let keys = |text: &str| {
@@ -291,6 +309,7 @@ mod tests {
                 let (found, given) = load_with(folder.path(), &keys);
                 match found {
                     Found::Unusable(_) => assert_eq!(given, vec![], "byte {at}"),
+                    Found::Newer(_) => assert_eq!((at, given), (9, vec![]), "only the format's high byte grows"),
                     // The length of the last block doesn't matter if it is too large.
                     Found::Valid => assert_eq!(given, sections(1), "byte {at}"),
                     other => panic!("byte {at}: {other:?}"),

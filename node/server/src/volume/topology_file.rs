@@ -31,8 +31,8 @@ const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 enum Unreadable {
     #[error("it is not a topology file")]
     OtherFile,
-    #[error("its format is {0}, and this version reads only format {FORMAT}")]
-    Format(u16),
+    #[error("the file has format {0}, and this release reads up to format {FORMAT}")]
+    NewerFormat(u16),
     #[error("it is damaged")]
     Damaged,
 }
@@ -71,6 +71,12 @@ fn encode(topology: &Topology) -> BytesMut {
     let sum = CRC.checksum(&bytes);
     bytes.put_u32_le(sum);
     bytes
+}
+
+/// Returns the formats, for the user, if a newer release wrote the file. [`read`] would set such a file aside.
+pub(super) fn newer_format(folder: &Path) -> Option<String> {
+    let error = decode(&fs::read(folder.join(FILE)).ok()?).err()?;
+    matches!(error, Unreadable::NewerFormat(_)).then(|| error.to_string())
 }
 
 /// Reads the topology. Returns `None` if there is none, or it is marked as outdated. The error says why the file is
@@ -113,8 +119,8 @@ fn decode(bytes: &[u8]) -> Result<Topology, Unreadable> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(Unreadable::OtherFile)?;
     let (format, rest) = rest.split_first_chunk().ok_or(Unreadable::Damaged)?;
     let format = u16::from_le_bytes(*format);
-    if format != FORMAT {
-        return Err(Unreadable::Format(format));
+    if format > FORMAT {
+        return Err(Unreadable::NewerFormat(format));
     }
     let (body, sum) = rest.split_last_chunk().ok_or(Unreadable::Damaged)?;
     if CRC.checksum(&bytes[..bytes.len() - sum.len()]) != u32::from_le_bytes(*sum) {
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_cut_or_newer_file_is_renamed() {
+    fn a_damaged_or_cut_file_is_renamed() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), &topology(1)).unwrap();
         let good = fs::read(folder.path().join(FILE)).unwrap();
@@ -198,13 +204,11 @@ mod tests {
             assert!(decode(&bad).is_err(), "byte {at}");
             assert!(decode(&good[..at]).is_err(), "cut at {at}");
         }
-        let mut newer = good.clone();
-        newer[8] = 2;
-        assert_eq!(decode(&newer), Err(Unreadable::Format(2)));
-        fs::write(folder.path().join(FILE), &newer).unwrap();
+        fs::write(folder.path().join(FILE), &good[..20]).unwrap();
+        assert_eq!(newer_format(folder.path()), None);
         let said = read(folder.path()).unwrap_err();
-        assert!(said.contains("format is 2") && said.contains("table.unreadable"), "{said}");
-        assert_eq!(fs::read(folder.path().join("table.unreadable")).unwrap(), newer);
+        assert!(said.contains("damaged") && said.contains("table.unreadable"), "{said}");
+        assert_eq!(fs::read(folder.path().join("table.unreadable")).unwrap(), good[..20]);
         assert_eq!(read(folder.path()), Ok(None));
     }
 }

@@ -9,12 +9,12 @@ pub(crate) fn compressing(cluster: Cluster) -> Cluster {
 }
 
 /// About 500 bytes, which hardly compress alone.
-fn row(number: u64) -> String {
+pub(crate) fn row(number: u64) -> String {
     let field = |field: u64| format!("{:x}:{},", field.wrapping_mul(0x9e37_79b9_7f4a_7c15), number * field % 97);
     (1..26).map(field).collect()
 }
 
-fn write_rows(client: &mut Client, numbers: std::ops::Range<u64>) {
+pub(crate) fn write_rows(client: &mut Client, numbers: std::ops::Range<u64>) {
     let lines: Vec<_> = numbers.map(|number| format!("SET row:{number} {} EX 3600", row(number))).collect();
     for batch in parse(&lines.join("\n")).chunks(500) {
         assert!(client.pipeline(batch).iter().all(|reply| reply.text == "+OK"));

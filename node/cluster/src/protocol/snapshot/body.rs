@@ -25,6 +25,8 @@ const ENTRIES: u8 = 3;
 const PARTITION_END: u8 = 4;
 const END: u8 = 5;
 const DICTIONARY: u8 = 6;
+/// Further kinds of [`ENTRIES`] in the formats 1 and 2.
+const ENTRIES_WITH_COLLECTIONS: [u8; 2] = [6, 7];
 
 #[derive(Clone, PartialEq, Message)]
 struct HeaderBody {
@@ -52,6 +54,9 @@ struct PartitionBody {
     sequence: u64,
     #[prost(uint32, optional, tag = "4")]
     final_of: Option<u32>,
+    /// Only in format 1: the partition's coverage is [`Coverage::Changed`].
+    #[prost(bool, tag = "5")]
+    changed: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -102,8 +107,16 @@ struct CountBody {
     count: u64,
 }
 
-/// The dictionaries of a file so far.
-pub(super) type Known = BTreeMap<DictionaryId, Arc<Dictionary>>;
+/// The earlier contents of a file on which the decoding of a section depends.
+#[derive(Default)]
+pub(super) struct Context {
+    pub(super) format: u16,
+    /// Wall time in the header.
+    taken: u64,
+    dictionaries: BTreeMap<DictionaryId, Arc<Dictionary>>,
+    /// [`PartitionBody::changed`] of the open partition.
+    has_changed: bool,
+}
 
 /// Returns the kind and body of a section.
 pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
@@ -125,6 +138,7 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
                 epoch: last.epoch.0,
                 sequence: last.sequence,
                 final_of: final_of.map(|id| id.0),
+                changed: false,
             };
             (PARTITION, body.encode_to_vec())
         }
@@ -169,12 +183,14 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
     }
 }
 
-/// Decodes a section, or returns `None` if it is malformed or of an unknown kind. `taken` is the wall time in the
-/// file's header. The number is that of the section's entries in the file, including those that are no longer usable.
-pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Clock) -> Option<(Section, u64)> {
+/// Decodes a section, or returns `None` if it is malformed or of an unknown kind. The number is that of the section's
+/// entries in the file, including those that are no longer usable.
+pub(super) fn decode(kind: u8, body: Bytes, file: &mut Context, clock: Clock) -> Option<(Section, u64)> {
+    let kind = if file.format <= 2 && ENTRIES_WITH_COLLECTIONS.contains(&kind) { ENTRIES } else { kind };
     let section = match kind {
         HEADER => {
             let body = HeaderBody::decode(body).ok()?;
+            file.taken = body.wall;
             Section::Header(Header {
                 cluster: ClusterId(u128::from_le_bytes(body.cluster.as_ref().try_into().ok()?)),
                 name: MemberName::from(body.name.as_str()),
@@ -186,6 +202,7 @@ pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Cl
         }
         PARTITION => {
             let body = PartitionBody::decode(body).ok()?;
+            file.has_changed = body.changed;
             Section::Partition {
                 partition: Partition(body.partition.try_into().ok()?),
                 last: Version { epoch: PartitionEpoch(body.epoch), sequence: body.sequence },
@@ -194,7 +211,9 @@ pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Cl
         }
         DICTIONARY => {
             let DictionaryBody { rule, content } = DictionaryBody::decode(body).ok()?;
-            Section::Dictionary(Arc::new(Dictionary::new(RuleId(rule), &content)?))
+            let dictionary = Arc::new(Dictionary::new(RuleId(rule), &content)?);
+            file.dictionaries.insert(dictionary.id(), dictionary.clone());
+            Section::Dictionary(dictionary)
         }
         ENTRIES => {
             let entries = EntriesBody::decode(body).ok()?.entries;
@@ -202,14 +221,15 @@ pub(super) fn decode(kind: u8, body: Bytes, known: &Known, taken: u64, clock: Cl
             let mut records = Vec::with_capacity(entries.len());
             for entry in entries {
                 // An id is a hash of the content, so a damaged dictionary is not found.
-                let dictionary = entry.dictionary.map(|id| known.get(&DictionaryId(id)).cloned().ok_or(()));
-                records.extend(record(entry, dictionary.transpose().ok()?, taken, clock));
+                let dictionary = entry.dictionary.map(|id| file.dictionaries.get(&DictionaryId(id)).cloned().ok_or(()));
+                records.extend(record(entry, dictionary.transpose().ok()?, file.taken, clock));
             }
             return Some((Section::Entries(records), count));
         }
         PARTITION_END => {
             let body = PartitionEndBody::decode(body).ok()?;
-            Section::PartitionEnd { entries: body.entries, coverage: body.coverage.try_into().ok()? }
+            let coverage = if file.has_changed { Coverage::Changed } else { body.coverage.try_into().ok()? };
+            Section::PartitionEnd { entries: body.entries, coverage }
         }
         END => Section::End { partitions: CountBody::decode(body).ok()?.count.try_into().ok()? },
         _ => return None,

@@ -8,6 +8,13 @@
 //!
 //! A file is used entirely or not at all: one corrupt, missing or misplaced section invalidates it. Bodies are
 //! protobuf, so that later versions can add fields; a different order of sections needs a new format number.
+//!
+//! Every earlier format stays readable, and `node/server/tests/volumes` has files of each:
+//!
+//! | format | difference from the next one |
+//! |---|---|
+//! | 1 | `Partition` says whether the partition changed while it was read, instead of `PartitionEnd` |
+//! | 2 | has no `Dictionary`; sections of the kinds 6 and 7 are `Entries` with collections |
 
 mod body;
 mod reader;
@@ -29,7 +36,7 @@ use crate::{
 
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"MIZUYASN";
-/// The only format that this program writes and reads.
+/// The format that this program writes, and the newest that it reads.
 pub const FORMAT: u16 = 3;
 /// Maximum size of a section's body: enough for one entry with the largest value.
 pub const MAX_BODY_BYTES: usize = 72 << 20;

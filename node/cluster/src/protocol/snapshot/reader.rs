@@ -9,7 +9,7 @@ use mizuya_store::{
 
 use super::{
     CRC, FORMAT, FRAME_BYTES, MAGIC, MAX_BODY_BYTES, Section,
-    body::{self, Known},
+    body::{self, Context},
 };
 
 /// Why a file can't be used as a snapshot.
@@ -17,8 +17,8 @@ use super::{
 pub enum Unreadable {
     #[error("the file is not a snapshot")]
     NoSnapshot,
-    #[error("the file has format {0}, but this version reads only format {FORMAT}")]
-    Format(u16),
+    #[error("the file has format {0}, and this release reads up to format {FORMAT}")]
+    NewerFormat(u16),
     #[error("the file is damaged before byte {0}")]
     Damaged(u64),
     #[error("the section before byte {0} is out of order")]
@@ -47,12 +47,10 @@ pub struct Reader {
     input: BytesMut,
     consumed: u64,
     at: At,
-    /// Wall time in the header.
-    taken: u64,
+    context: Context,
     partitions: u16,
     last: Option<Partition>,
     seen: u16,
-    dictionaries: Known,
     expands_values: bool,
 }
 
@@ -78,7 +76,7 @@ impl Reader {
         }
         let Some((kind, body)) = self.frame()? else { return Ok(None) };
         let damaged = Unreadable::Damaged(self.consumed);
-        let (section, count) = body::decode(kind, body, &self.dictionaries, self.taken, self.clock).ok_or(damaged)?;
+        let (section, count) = body::decode(kind, body, &mut self.context, self.clock).ok_or(damaged)?;
         self.check(&section, count).ok_or(Unreadable::OutOfOrder(self.consumed))?;
         match section {
             Section::Entries(records) if self.expands_values && records.iter().any(is_damaged) => Err(damaged),
@@ -101,10 +99,14 @@ impl Reader {
             return Ok(false);
         }
         self.input.advance(MAGIC.len());
-        let format = self.input.get_u16_le();
+        self.context.format = self.input.get_u16_le();
         self.consumed += MAGIC.len() as u64 + 2;
         self.at = At::Header;
-        if format == FORMAT { Ok(true) } else { Err(Unreadable::Format(format)) }
+        match self.context.format {
+            0 => Err(Unreadable::Damaged(self.consumed)),
+            1..=FORMAT => Ok(true),
+            newer => Err(Unreadable::NewerFormat(newer)),
+        }
     }
 
     /// Returns the kind and body of the next section, if it has been pushed completely.
@@ -136,7 +138,6 @@ impl Reader {
     fn check(&mut self, section: &Section, count: u64) -> Option<()> {
         self.at = match (self.at, section) {
             (At::Header, Section::Header(header)) => {
-                self.taken = header.wall;
                 self.partitions = header.partitions;
                 At::BetweenPartitions
             }
@@ -147,10 +148,7 @@ impl Reader {
                 self.seen += 1;
                 At::InPartition { entries: 0 }
             }
-            (At::InPartition { .. }, Section::Dictionary(dictionary)) => {
-                self.dictionaries.insert(dictionary.id(), dictionary.clone());
-                self.at
-            }
+            (At::InPartition { .. }, Section::Dictionary(_)) => self.at,
             (At::InPartition { entries }, Section::Entries(_)) => {
                 At::InPartition { entries: entries.checked_add(count)? }
             }

@@ -102,7 +102,9 @@ proptest! {
         let mut file = file(&sections(&partitions));
         let at = at.index(file.len());
         file[at] ^= flip;
-        prop_assert!(read(&file, 100, CLOCK).is_err());
+        // No checksum covers the format, and these sections are the same in all formats.
+        let is_earlier_format = at == MAGIC.len() && (1..FORMAT).contains(&file[at].into());
+        prop_assert_eq!(read(&file, 100, CLOCK).ok(), is_earlier_format.then(|| sections(&partitions)));
     }
 
     #[test]
@@ -157,9 +159,31 @@ fn deadlines_go_on_at_wall_time_and_are_dropped_where_it_cannot_be_trusted() {
 fn other_formats_are_named() {
     let mut file = file(&sections(&[]));
     file[8] = 200;
-    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::Format(200)));
+    assert_eq!(read(&file, 64, CLOCK), Err(Unreadable::NewerFormat(200)));
     assert_eq!(read(b"REDIS0011", 64, CLOCK), Err(Unreadable::NoSnapshot));
     assert_eq!(read(b"", 64, CLOCK), Err(Unreadable::Torn(0)));
+}
+
+#[test]
+fn format_1_says_before_a_partition_whether_it_changed_while_it_was_read() {
+    /// The protobuf field 5, with the value `true`.
+    const CHANGED: [u8; 2] = [5 << 3, 1];
+    let mut file = [&MAGIC[..], &1_u16.to_le_bytes()].concat();
+    for mut section in sections(&[vec![put(b"a", b"1", None, 1)], vec![put(b"b", b"2", None, 2)]]) {
+        if let Section::PartitionEnd { coverage, .. } = &mut section {
+            // The default, which protobuf leaves out.
+            *coverage = Coverage::Exact;
+        }
+        let (kind, mut body) = super::body::encode(&section, CLOCK);
+        if matches!(section, Section::Partition { partition: Partition(0), .. }) {
+            body.extend(CHANGED);
+        }
+        let frame = [&[kind][..], &(body.len() as u32).to_le_bytes(), &body].concat();
+        file.extend([&frame[..], &super::CRC.checksum(&frame).to_le_bytes()].concat());
+    }
+    let coverage = |section| if let Section::PartitionEnd { coverage, .. } = section { Some(coverage) } else { None };
+    let found: Vec<_> = read(&file, 64, CLOCK).unwrap().into_iter().filter_map(coverage).collect();
+    assert_eq!(found, [Coverage::Changed, Coverage::Exact]);
 }
 
 #[test]
