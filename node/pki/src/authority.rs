@@ -41,7 +41,7 @@ impl Authority {
 
     /// Finds the CA of a private key in a bundle of certificates. Both are in PEM format.
     pub fn load(key: &[u8], bundle: &[u8]) -> Result<Self, Error> {
-        let key = KeyPair::from_pem(&String::from_utf8_lossy(key)).map_err(|_| Error::NoKey(CA_KEY))?;
+        let key = KeyPair::from_pem(&crate::text(key)).map_err(|_| Error::NoKey(CA_KEY))?;
         let mut certificates = Certificate::all(bundle, CA_CERTIFICATE)?.into_iter();
         let certificate = certificates.find(|certificate| certificate.public_key == key.public_key_raw());
         let mismatch = Error::KeyMismatch { key: CA_KEY, certificate: CA_CERTIFICATE };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use x509_parser::{extensions::GeneralName, pem::Pem};
 
-use crate::Error;
+use crate::{Error, text};
 
 /// Certificates are backdated by this much, to tolerate clock skew.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_hours(24);
@@ -27,13 +27,15 @@ pub struct Certificate {
 
 impl Certificate {
     /// Parses the first certificate of a PEM file. `name` is the file's name in errors.
-    pub fn first(text: &[u8], name: &'static str) -> Result<Self, Error> {
-        Ok(Self::all(text, name)?.swap_remove(0))
+    pub fn first(pem: &[u8], name: &'static str) -> Result<Self, Error> {
+        Ok(Self::all(pem, name)?.swap_remove(0))
     }
 
     /// Parses all certificates of a PEM file, which must have at least one. `name` is the file's name in errors.
-    pub fn all(text: &[u8], name: &'static str) -> Result<Vec<Self>, Error> {
-        let blocks = Pem::iter_from_buffer(text).map_while(Result::ok).filter(|block| block.label == "CERTIFICATE");
+    pub fn all(pem: &[u8], name: &'static str) -> Result<Vec<Self>, Error> {
+        let pem = text(pem);
+        let blocks =
+            Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).filter(|block| block.label == "CERTIFICATE");
         let all: Option<Vec<Self>> = blocks.map(|block| Self::parse(&block)).collect();
         all.filter(|all| !all.is_empty()).ok_or(Error::NoCertificate(name))
     }

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use crate::{Error, GOSSIP_KEY};
+use crate::{Error, GOSSIP_KEY, text};
 
 /// A key for ChaCha20-Poly1305.
 pub type Key = [u8; 32];
@@ -12,9 +12,9 @@ pub fn generate() -> Key {
 }
 
 /// Parses the file. Fails unless it has at least one key.
-pub fn parse(text: &[u8]) -> Result<Vec<Key>, Error> {
-    let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
-    let keys: Option<Vec<Key>> = lines.map(|line| STANDARD.decode(line).ok()?.try_into().ok()).collect();
+pub fn parse(content: &[u8]) -> Result<Vec<Key>, Error> {
+    let keys: Option<Vec<Key>> =
+        text(content).split_ascii_whitespace().map(|line| STANDARD.decode(line).ok()?.try_into().ok()).collect();
     let invalid = || Error::Unusable(GOSSIP_KEY, "each line must be 32 bytes in base64".to_owned());
     keys.filter(|keys| !keys.is_empty()).ok_or_else(invalid)
 }

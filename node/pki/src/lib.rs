@@ -71,6 +71,12 @@ pub fn file<'a>(files: &'a Files, name: &'static str) -> Result<&'a [u8], Error>
     files.get(name).map(Vec::as_slice).filter(|content| !content.is_empty()).ok_or(Error::Missing(name))
 }
 
+/// Returns the text of a file with certificates or keys. A rotation appends files to each other, so a byte order mark
+/// may precede any line, and would hide it.
+fn text(content: &[u8]) -> String {
+    mizuya_text::decode_lossy(content).replace('\u{feff}', "")
+}
+
 /// Hashes these files, so that two holders can compare them without revealing them.
 pub fn fingerprint(files: &Files, names: &[&str]) -> Vec<u8> {
     let digests = names.iter().map(|name| Sha256::digest(files.get(*name).map(Vec::as_slice).unwrap_or_default()));

@@ -10,7 +10,7 @@ use rustls::{
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::{CA_CERTIFICATE, CERTIFICATE, Error, Files, KEY, file, unverified::Unverified};
+use crate::{CA_CERTIFICATE, CERTIFICATE, Error, Files, KEY, file, text, unverified::Unverified};
 
 /// Whether a server asks its clients for a certificate that a CA in `ca.crt` has issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,8 @@ pub fn mutual_client(files: &Files) -> Result<ClientConfig, Error> {
 pub fn admin_client(files: &Files, server_name: &str) -> Result<ClientTlsConfig, Error> {
     Ok(ClientTlsConfig::new()
         .domain_name(server_name)
-        .ca_certificate(Certificate::from_pem(file(files, CA_CERTIFICATE)?))
-        .identity(Identity::from_pem(file(files, CERTIFICATE)?, file(files, KEY)?)))
+        .ca_certificate(Certificate::from_pem(text(file(files, CA_CERTIFICATE)?)))
+        .identity(Identity::from_pem(text(file(files, CERTIFICATE)?), text(file(files, KEY)?))))
 }
 
 /// Configures a client without a certificate that trusts the CAs in this PEM text.
@@ -73,18 +73,18 @@ fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error>
     ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(refused)
 }
 
-fn chain(text: &[u8], name: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+fn chain(pem: &[u8], name: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text(pem).as_bytes()).collect();
     chain.ok().filter(|chain| !chain.is_empty()).ok_or(Error::NoCertificate(name))
 }
 
 fn key(files: &Files) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_slice(file(files, KEY)?).map_err(|_| Error::NoKey(KEY))
+    PrivateKeyDer::from_pem_slice(text(file(files, KEY)?).as_bytes()).map_err(|_| Error::NoKey(KEY))
 }
 
-fn roots(text: &[u8]) -> Result<RootCertStore, Error> {
+fn roots(pem: &[u8]) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    for root in chain(text, CA_CERTIFICATE)? {
+    for root in chain(pem, CA_CERTIFICATE)? {
         roots.add(root).map_err(|error| Error::Unusable(CA_CERTIFICATE, error.to_string()))?;
     }
     Ok(roots)
@@ -101,6 +101,24 @@ fn refused(error: rustls::Error) -> Error {
 mod tests {
     use super::*;
     use crate::{Authority, Subject};
+
+    #[test]
+    fn files_from_windows_are_read_also_if_they_were_appended_to_each_other() {
+        let authorities = [0, 1].map(|now| Authority::generate(now).unwrap());
+        let marked = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+        let bundle: String = authorities.iter().map(|authority| marked(&authority.certificate().pem)).collect();
+        let subject = Subject { common_name: "node", names: Vec::new() };
+        let mut files = authorities[1].issue(&subject, 0, Authority::LIFETIME).unwrap();
+        for content in files.values_mut() {
+            *content = marked(&text(content)).encode_utf16().flat_map(u16::to_le_bytes).collect();
+        }
+        files.insert(CA_CERTIFICATE.to_owned(), bundle.clone().into_bytes());
+        assert!(server(&files, ClientCertificates::Required).is_ok());
+        assert_eq!(roots(bundle.as_bytes()).unwrap().len(), 2);
+        assert!(Authority::load(marked(&authorities[1].key_pem()).as_bytes(), bundle.as_bytes()).is_ok());
+        let key = crate::gossip::generate();
+        assert_eq!(crate::gossip::parse(marked(&text(&crate::gossip::encode(&[key]))).as_bytes()).unwrap(), [key]);
+    }
 
     #[test]
     fn a_file_that_cannot_be_used_is_named() {

@@ -23,40 +23,37 @@ pub struct LogFilter {
 }
 
 impl LogFilter {
-    /// Replaces the filter with one that the reload of the settings has checked.
+    /// Replaces the filter with one that the settings have checked.
     pub(crate) fn set(&mut self, filter: &str) {
         if self.current == filter {
             return;
         }
         filter.clone_into(&mut self.current);
-        match self.handle.reload(EnvFilter::new(filter)) {
+        match self.handle.reload(parse(filter)) {
             Ok(()) => tracing::info!(filter, "changed the log filter"),
             Err(error) => tracing::warn!(%error, filter, "cannot change the log filter"),
         }
     }
 }
 
-/// Starts the log with a filter such as `info` or `mizuya_node=debug`. An invalid filter is reported and replaced by
-/// `info`.
+/// Parses a filter that has passed `Settings::check`.
+fn parse(filter: &str) -> EnvFilter {
+    EnvFilter::new(mizuya_settings::log::filter(filter).as_deref().unwrap_or("info"))
+}
+
+/// Starts the log with a filter such as `info` or `mizuya_node=debug`.
 pub fn start(filter: &str, format: Format) -> LogFilter {
-    let (parsed, invalid) = match EnvFilter::try_new(filter) {
-        Ok(parsed) => (parsed, None),
-        Err(error) => (EnvFilter::new("info"), Some(error)),
-    };
     let terminal = std::io::stderr().is_terminal();
     let text = match format {
         Format::Auto => terminal,
         Format::Text => true,
         Format::Json => false,
     };
-    let (reloadable, handle) = reload::Layer::new(parsed);
+    let (reloadable, handle) = reload::Layer::new(parse(filter));
     // The log may be on a full disk. Reporting that error on stderr would fail too, and end the thread.
     let log = fmt::layer().with_writer(std::io::stderr).with_ansi(terminal).log_internal_errors(false);
     let log = if text { log.boxed() } else { log.json().flatten_event(true).boxed() };
     // `try_init` fails when a program that embeds the node has started its own log, which stays.
     let _ = Registry::default().with(reloadable).with(log).try_init();
-    if let Some(error) = invalid {
-        tracing::warn!(%error, filter, "the setting 'log' is not a valid filter; using 'info'");
-    }
     LogFilter { current: filter.to_owned(), handle }
 }

@@ -7,12 +7,17 @@
 //! ```
 //!
 //! becomes `{ mode: ha, replica_count: 2 }` before the file is parsed. Other settings, such as `name`, may stand beside
-//! `cache`.
+//! `cache`. The rest of the file configures the relay itself, and is skipped with a warning.
 
 use serde::Deserialize;
 use serde_yaml_ng::{Mapping, Value};
 
-use super::{SettingsError, unknown};
+use super::{SettingsError, log, unknown};
+
+/// The sections that configure the relay, and not its cache.
+const OF_THE_RELAY: [&str; 6] = ["server", "providers", "routing", "health", "metrics", "grpc"];
+/// The settings in the section `logging` that describe the relay's own log.
+const OF_THE_RELAYS_LOG: [&str; 4] = ["format", "output", "pretty", "debug_options"];
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -51,21 +56,24 @@ struct Logging {
     level: Option<String>,
 }
 
-/// Replaces the sections `cache` and `logging` by the settings that they contain.
-pub(super) fn flatten(yaml: &mut Value) -> Result<(), SettingsError> {
-    let Some(settings) = yaml.as_mapping_mut() else { return Ok(()) };
+/// Replaces the sections `cache` and `logging` by the settings that they contain. Returns warnings.
+pub(super) fn flatten(yaml: &mut Value) -> Result<Vec<String>, SettingsError> {
+    let Some(settings) = yaml.as_mapping_mut() else { return Ok(Vec::new()) };
+    let skipped = remove_settings_of_the_relay(settings);
     let sections: Mapping = ["cache", "logging"].into_iter().filter_map(|name| settings.remove_entry(name)).collect();
+    if serde_yaml_ng::to_string(&sections).is_ok_and(|text| text.contains("${")) {
+        return Err(SettingsError::Invalid(
+            "cache or logging has a ${VARIABLE}, which only cc-relay expands; write its value instead".to_owned(),
+        ));
+    }
     let file: File = unknown::parse(&mut Value::Mapping(sections))?;
     let mut nested = file.cache.map(Cache::settings).transpose()?.unwrap_or_default();
-    if let Some(level) = file.logging.and_then(|logging| logging.level) {
-        if !["trace", "debug", "info", "warn", "error"].contains(&level.as_str()) {
-            return Err(SettingsError::Invalid(format!(
-                "logging.level: '{level}' is unknown; use debug, info, warn or error"
-            )));
-        }
+    if let Some(name) = file.logging.and_then(|logging| logging.level) {
+        let level = log::level(&name).ok_or_else(|| {
+            SettingsError::Invalid(format!("logging.level: '{name}' is unknown; use debug, info, warn or error"))
+        })?;
         // Debug logs of dependencies would drown out the cache's own.
-        let filter = if level == "debug" { "info,mizuya=debug".to_owned() } else { level };
-        nested.push(("log", filter.into()));
+        nested.push(("log", if level == "debug" { "info,mizuya=debug" } else { level }.into()));
     }
     for (name, value) in nested {
         if settings.insert(name.into(), value).is_some() {
@@ -74,7 +82,25 @@ pub(super) fn flatten(yaml: &mut Value) -> Result<(), SettingsError> {
             )));
         }
     }
-    Ok(())
+    let warning = || format!("these settings are for cc-relay itself, and not used here: {}", skipped.join(", "));
+    Ok((!skipped.is_empty()).then(warning).into_iter().collect())
+}
+
+/// Returns the names of the removed settings. In a file that is not cc-relay's, the same names are typos.
+fn remove_settings_of_the_relay(settings: &mut Mapping) -> Vec<String> {
+    let mut removed = Vec::new();
+    if settings.contains_key("cache") || settings.contains_key("providers") {
+        removed.extend(OF_THE_RELAY.into_iter().filter(|name| settings.remove(name).is_some()).map(str::to_owned));
+        // Without the section, or with an empty one, cc-relay has a local cache.
+        if settings.get("cache").is_none_or(Value::is_null) {
+            settings.insert("cache".into(), Mapping::new().into());
+        }
+    }
+    if let Some(logging) = settings.get_mut("logging").and_then(Value::as_mapping_mut) {
+        let names = OF_THE_RELAYS_LOG.into_iter().filter(|name| logging.remove(name).is_some());
+        removed.extend(names.map(|name| format!("logging.{name}")));
+    }
+    removed
 }
 
 impl Cache {
@@ -125,9 +151,22 @@ mod tests {
                  replica_count: 3, read_quorum: 2, write_quorum: 3, member_count_quorum: 2, leave_timeout: 9s}",
             ),
             ("logging: {level: debug}", "log: info,mizuya=debug"),
+            ("logging: {level: WARNING}", "log: warn"),
+            ("providers: []", "mode: single"),
         ] {
             assert_eq!(Settings::load(nested).unwrap().settings, Settings::load(flat).unwrap().settings, "{nested}");
         }
+    }
+
+    #[test]
+    fn the_settings_of_the_relay_itself_are_skipped_with_a_warning() {
+        let whole = Settings::load(
+            "server: {listen: '127.0.0.1:8787'}\nproviders: [{name: a, keys: [{key: '${KEY}'}]}]\n\
+             logging: {level: warn, format: json}\ncache: {mode: single}",
+        )
+        .unwrap();
+        assert_eq!(whole.settings, Settings::load("{mode: single, log: warn}").unwrap().settings);
+        assert!(whole.warnings[0].ends_with("not used here: server, providers, logging.format"), "{whole:?}");
     }
 
     #[test]
@@ -139,7 +178,9 @@ mod tests {
             ("cache: {mode: ha, olric: {embedded: true, addresses: ['a:1']}}", "exactly one of"),
             ("{mode: ha, cache: {mode: single}}", "mode is set both"),
             ("cache: {ristretto: {max_cost: 0}}", "max_cost: 0 would store nothing"),
-            ("logging: {level: verbose}", "'verbose' is unknown"),
+            ("logging: {level: loud}", "'loud' is unknown"),
+            ("cache: {olric: {dmap_name: '${MAP}'}}", "which only cc-relay expands"),
+            ("{mode: ha, server: a}", "unknown setting 'server'"),
             ("cache: 7", "cannot parse the settings"),
         ] {
             let error = Settings::load(text).unwrap_err().to_string();

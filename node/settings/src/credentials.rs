@@ -41,56 +41,88 @@ const CONNECTION: [&str; 8] = ["endpoint", "host", "hostname", "port", "secret",
 /// A Redis ACL file. Read as a user, each of its lines would become a valid password.
 const ACL_FILE: &str = "users.acl";
 /// Extensions of other configuration files whose lines must not become passwords.
-const FILE_ENDINGS: [&str; 10] =
-    [".acl", ".conf", ".crt", ".env", ".json", ".key", ".pem", ".properties", ".yaml", ".yml"];
+const FILE_ENDINGS: [&str; 14] = [
+    ".acl",
+    ".conf",
+    ".crt",
+    ".env",
+    ".ini",
+    ".json",
+    ".key",
+    ".md",
+    ".pem",
+    ".properties",
+    ".txt",
+    ".yaml",
+    ".yml",
+    "README",
+];
+/// Endings of the copies that editors and people leave beside a file. A copy has the former passwords.
+const BACKUP_ENDINGS: [&str; 9] = ["~", "#", ".backup", ".bak", ".old", ".orig", ".save", ".swp", ".tmp"];
 /// Marks a PEM certificate or private key.
-const PEM: &[u8] = b"-----BEGIN ";
+const PEM: &str = "-----BEGIN ";
 
 /// Normalizes a key, so that `REDIS_PASSWORD`, `redis-password` and `redisPassword` are equal.
 fn plain(key: &str) -> String {
     key.replace(['-', '_', '.'], "").to_ascii_lowercase()
 }
 
+/// Returns the files of a Secret or folder without the backups among them.
+pub fn without_backups(files: &Files) -> impl Iterator<Item = (&str, &[u8])> {
+    let files = files.iter().map(|(name, content)| (name.as_str(), content.as_slice()));
+    files.filter(|(name, _)| !BACKUP_ENDINGS.iter().any(|ending| name.ends_with(ending)))
+}
+
+fn text_of(key: &str, content: &[u8]) -> Result<String, String> {
+    mizuya_text::decode(content).map(String::from).map_err(|error| format!("has the key {key}, which is {error}"))
+}
+
 /// Reads each file as one user. Fails if a file shows that the Secret has another purpose.
-fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
+fn users(files: &Files) -> Result<BTreeMap<String, String>, String> {
     const FIX: &str =
         "write the name of each user as a key and its password as the value, or use the keys username and password";
-    for (key, content) in files {
+    let mut users = BTreeMap::new();
+    for (key, content) in without_backups(files) {
         let name = plain(key);
+        let content = text_of(key, content)?;
         if name == NAMES[0] {
             return Err("has a username but no password: add the key password".to_owned());
         }
-        if content.windows(PEM.len()).any(|text| text == PEM) {
+        if content.contains(PEM) {
             return Err(format!("has a certificate or private key in {key}, not a password: {FIX}"));
         }
-        if FILE_ENDINGS.iter().any(|ending| key.ends_with(ending)) {
+        // File managers name a copy with a space, which no user of Redis has.
+        if FILE_ENDINGS.iter().any(|ending| key.ends_with(ending)) || key.contains(char::is_whitespace) {
             return Err(format!("has the key {key}, which is a file and not a user: {FIX}"));
         }
         if CONNECTION.contains(&name.as_str()) || name.ends_with("password") || name.ends_with("username") {
             return Err(format!("has the key {key}, which is a connection parameter and not a user name: {FIX}"));
         }
+        users.insert(key.to_owned(), content);
     }
-    Ok(files.iter().map(|(name, passwords)| (name.as_str(), passwords.as_slice())).collect())
+    if users.is_empty() { Err(format!("has no users: {FIX}")) } else { Ok(users) }
 }
 
 /// Returns each user's passwords, one per line. Usually each file is named after a user. A `kubernetes.io/basic-auth`
 /// Secret, or one made for Redis, holds a single login instead; reading it file by file would create a user `username`
 /// with a well-known password. The error message is meant to follow the name of the Secret or folder.
-pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
+pub fn logins(files: &Files) -> Result<BTreeMap<String, String>, String> {
     if files.contains_key(ACL_FILE) {
         return Err(format!(
             "has a Redis ACL file {ACL_FILE}: write the name of each user as a key instead, and its password as the \
              value"
         ));
     }
-    let file = |name: &&str| files.iter().find(|(key, _)| plain(key) == *name).map(|(_, content)| content);
-    let Some(password) = PASSWORDS.iter().find_map(file) else { return users(files) };
-    let name = NAMES.iter().find_map(file);
-    let name = name.map_or(Ok(DEFAULT_USER), |name| std::str::from_utf8(name).map(str::trim));
-    match name {
-        Ok(name) if !name.is_empty() && !name.contains(char::is_whitespace) => Ok([(name, password.as_slice())].into()),
-        _ => Err("has no valid user name in username: correct it, or remove the key for the user default".to_owned()),
+    let text = |name: &&str| {
+        without_backups(files).find(|(key, _)| plain(key) == *name).map(|(key, content)| text_of(key, content))
+    };
+    let Some(password) = PASSWORDS.iter().find_map(text).transpose()? else { return users(files) };
+    let name = NAMES.iter().find_map(text).transpose()?;
+    let name = name.as_deref().map_or(DEFAULT_USER, str::trim);
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        return Err("has no valid user name in username: correct it, or remove the key for the user default".to_owned());
     }
+    Ok([(name.to_owned(), password)].into())
 }
 
 /// Parses a password hash as `ACL LIST` shows it: `#` and 64 hex digits.
@@ -112,10 +144,22 @@ pub fn hash_in_acl(text: &[u8]) -> Option<[u8; 32]> {
 pub const SHORTEST_KEY: usize = 16;
 
 /// Parses the snapshot keys, one per line and newest first. Returns `None` if there is no key, or a key is too short.
-pub fn snapshot_keys(text: &[u8]) -> Option<Vec<&[u8]>> {
-    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
-    let keys: Vec<&[u8]> = lines.collect();
-    (!keys.is_empty() && keys.iter().all(|key| key.len() >= SHORTEST_KEY)).then_some(keys)
+///
+/// The lines of the undecoded file follow those of its text. A key need not be text, and stored snapshots may be
+/// encrypted with a line that includes a byte order mark.
+pub fn snapshot_keys(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let lines = |bytes: &[u8]| {
+        let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
+        let keys: Vec<Vec<u8>> = lines.map(<[u8]>::to_vec).collect();
+        keys.iter().all(|key| key.len() >= SHORTEST_KEY).then_some(keys).unwrap_or_default()
+    };
+    let mut keys = lines(mizuya_text::decode(file).unwrap_or_default().as_bytes());
+    for key in lines(file) {
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    (!keys.is_empty()).then_some(keys)
 }
 
 #[cfg(test)]
@@ -135,6 +179,23 @@ mod tests {
     }
 
     #[test]
+    fn a_password_in_a_legacy_encoding_is_refused() {
+        let error = logins(&Files::from([("shop".to_owned(), b"gr\xfcn".to_vec())])).unwrap_err();
+        assert_eq!(error, "has the key shop, which is not UTF-8 text; save it as UTF-8");
+    }
+
+    #[test]
+    fn a_snapshot_key_is_the_same_in_every_encoding_and_former_readings_still_decrypt() {
+        const KEY: &str = "the first random text";
+        let marked = format!("\u{feff}{KEY}");
+        assert_eq!(snapshot_keys(format!("{marked}\r\n").as_bytes()).unwrap(), [KEY.as_bytes(), marked.as_bytes()]);
+        let utf16: Vec<u8> = format!("{marked}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(snapshot_keys(&utf16).unwrap(), [KEY.as_bytes()]);
+        assert_eq!(snapshot_keys(&[0x80; 32]).unwrap(), [[0x80; 32]]);
+        assert_eq!(snapshot_keys(format!("{KEY}\nshort").as_bytes()), None);
+    }
+
+    #[test]
     fn a_secret_with_one_login_has_one_user() {
         for (files, expected) in [
             (&[("default", "a"), ("shop", "b")][..], Ok(&[("default", "a"), ("shop", "b")][..])),
@@ -149,6 +210,12 @@ mod tests {
             (&[("user", "shop"), ("pass", "b")], Ok(&[("shop", "b")])),
             (&[("USERNAME", "shop"), ("PASSWORD", "b")], Ok(&[("shop", "b")])),
             (&[("REDIS_HOST", "a"), ("REDIS_USER", "shop"), ("REDIS_PASSWORD", "b")], Ok(&[("shop", "b")])),
+            // Files as editors leave them.
+            (&[("username", "\u{feff}shop\r\n"), ("password", "\u{feff}b")], Ok(&[("shop", "b")])),
+            (&[("shop", "\u{feff}new"), ("shop~", "old"), ("#shop#", "ne"), ("left.bak", "a")], Ok(&[("shop", "new")])),
+            (&[("default~", "old")], Err("has no users")),
+            (&[("default", "new"), ("default - Copy", "old")], Err("has the key default - Copy, which is a file")),
+            (&[("default.txt", "a")], Err("has the key default.txt, which is a file")),
             // Secrets that were made for something else.
             (&[("tls.crt", "-----BEGIN CERTIFICATE-----\na")], Err("has a certificate or private key in tls.crt")),
             (&[("redis.conf", "port 6379")], Err("has the key redis.conf, which is a file")),
@@ -166,7 +233,7 @@ mod tests {
                 files.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect();
             match (logins(&files), expected) {
                 (Ok(found), Ok(expected)) => {
-                    let expected = expected.iter().map(|(name, text)| (*name, text.as_bytes()));
+                    let expected = expected.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned()));
                     assert_eq!(found, expected.collect::<BTreeMap<_, _>>());
                 }
                 (Err(found), Err(expected)) => assert!(found.starts_with(expected), "{found}"),

@@ -15,14 +15,17 @@
 //! | [`keyspace_flags`] | which keyspace events are published |
 //! | [`loads`], [`invalidation`] | which rows are read from PostgreSQL, and which changes invalidate keys |
 
+mod address;
 mod cc_relay;
 pub mod credentials;
+mod document;
 mod environment;
 mod ineffective;
 pub mod invalidation;
 pub mod keyspace_flags;
 mod live;
 pub mod loads;
+pub mod log;
 mod map_settings;
 pub mod memory;
 mod origin;
@@ -42,6 +45,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::{
+    address::host_and_port,
     environment::{Environment, Environments, Timing},
     ineffective::Host,
     live::SplitSettings,
@@ -304,7 +308,7 @@ pub struct Settings {
     /// Settings of mode `single`.
     #[serde(skip_serializing_if = "is_default")]
     pub single: Single,
-    /// Which messages are logged: a `tracing` filter such as `info` or `info,mizuya=debug`. A change takes effect
+    /// Which messages are logged: a [filter](log::filter) such as `info` or `info,mizuya=debug`. A change takes effect
     /// without a restart.
     pub log: String,
 }
@@ -465,7 +469,7 @@ impl ClientLimits {
             return Err("clients.max_connections: 0 would refuse every client".to_owned());
         }
         for (name, address) in [("announce", &self.announce), ("service", &self.service)] {
-            if let Some(address) = address.as_ref().filter(|address| !is_host_and_port(address)) {
+            if let Some(address) = address.as_ref().filter(|address| host_and_port(address).is_none()) {
                 return Err(format!(
                     "clients.{name}: '{address}' is not a host with a port; use a value such as cache.example.com:3320"
                 ));
@@ -478,14 +482,6 @@ impl ClientLimits {
             None => Ok(()),
         }
     }
-}
-
-fn is_host_and_port(address: &str) -> bool {
-    let is_name = |host: &str| {
-        !host.is_empty() && host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter))
-    };
-    let Some((host, port)) = address.rsplit_once(':') else { return false };
-    port.parse::<u16>().is_ok_and(|port| port > 0) && (is_name(host) || address.parse::<SocketAddr>().is_ok())
 }
 
 /// Expands `0.0.0.0` to the listen addresses to try in order. A pod may be dual-stack or IPv6-only. A socket on `::`
@@ -607,16 +603,13 @@ pub struct Loaded {
 impl Settings {
     /// Parses and validates the text of a settings file.
     pub fn load(text: &str) -> Result<Loaded, SettingsError> {
-        let yaml: serde_yaml_ng::Value =
-            serde_yaml_ng::from_str(text).map_err(|e| SettingsError::Yaml(e.to_string()))?;
-        let mut yaml = if yaml.is_null() { serde_yaml_ng::Value::Mapping(serde_yaml_ng::Mapping::new()) } else { yaml };
+        let mut yaml = document::parse(text)?;
         if let Some(version) = yaml.get("version").and_then(serde_yaml_ng::Value::as_u64)
             && version > u64::from(FORMAT_VERSION)
         {
             return Err(SettingsError::NewerFormat(version as u32));
         }
-        cc_relay::flatten(&mut yaml)?;
-        let mut warnings = Vec::new();
+        let mut warnings = cc_relay::flatten(&mut yaml)?;
         let generated = yaml.get("generated_by").is_some();
         let settings: Self = loop {
             match unknown::parse(&mut yaml) {
@@ -695,6 +688,7 @@ impl Settings {
         if let Some(bytes) = self.max_memory.filter(|bytes| *bytes < MIN_MAX_MEMORY) {
             return Err(format!("max_memory: {bytes} bytes hold almost nothing; add a unit, as in 512Mi"));
         }
+        log::filter(&self.log).map_err(|problem| format!("log: {problem}"))?;
         self.auth.check()?;
         if self.single.max_cost == Some(0) {
             return Err("max_cost: 0 would store nothing; give a size such as 100Mi, or use mode disabled".to_owned());
@@ -727,12 +721,13 @@ impl Settings {
     fn check_peers(&self) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
         for peer in &self.peers {
-            let address = peer.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-            match address.and_then(|(_, port)| port.parse::<u16>().ok()) {
+            match host_and_port(peer) {
                 None => {
-                    return Err(format!("peers: '{peer}' must be host:port with the gossip port"));
+                    return Err(format!(
+                        "peers: '{peer}' must be host:port with the gossip port, such as cache-2:3322 or [fd00::2]:3322"
+                    ));
                 }
-                Some(port) if port == self.client_address().port() => warnings.push(format!(
+                Some((_, port)) if port == self.client_address().port() => warnings.push(format!(
                     "peers: '{peer}' names the client port {port}; peers are reached on the gossip port {} (client \
                      port + 2)",
                     self.gossip_port()
@@ -768,7 +763,7 @@ impl Settings {
     /// Fails in a pod that was restored into another namespace with the original's settings and certificates, because
     /// it would join the original cluster.
     pub fn check_namespace(&self) -> Result<(), SettingsError> {
-        let peer = self.peers.first().and_then(|peer| peer.rsplit_once(':')).filter(|_| self.generated_by.is_some());
+        let peer = self.peers.first().and_then(|peer| host_and_port(peer)).filter(|_| self.generated_by.is_some());
         match peer.zip(self.name.as_deref()) {
             Some(((peer, _), name)) if domain_of(peer) != domain_of(name) => Err(SettingsError::Invalid(format!(
                 "these settings belong to the cache {}, and this node is {name}; the operator replaces them",
@@ -797,7 +792,7 @@ impl Settings {
     /// The settings that quorum rules apply to. Members are the peers and this node.
     pub fn quorums(&self) -> Quorums {
         let own = self.name.as_deref();
-        let listed = self.peers.iter().any(|peer| own.is_some() && peer.rsplit_once(':').map(|(host, _)| host) == own);
+        let listed = self.peers.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| Some(host) == own));
         Quorums {
             members: self.peers.len() as u32 + u32::from(!listed),
             factor: self.replica_count,
@@ -893,6 +888,8 @@ mod tests {
             ("{read_from: nearest, replica_count: 2, near_cache_ttl: 50ms}", "read_from: nearest needs"),
             ("peers: [nowhere]", "must be host:port"),
             ("{peers: ['a:3322'], former_size: 2}", "the number of peers"),
+            ("peers: ['tcp://a:3322']", "must be host:port"),
+            ("log: fatal", "log: 'fatal' is not a valid filter"),
             ("partitions: 0", "between 1 and 16384"),
             ("leave_timeout: soon", "is not a duration"),
             ("max_memory: lots", "is not a size"),

@@ -14,15 +14,22 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     Duration::try_from(length).ok().filter(|duration| duration.subsec_nanos().is_multiple_of(1_000_000))
 }
 
-/// Parses a number of bytes: a quantity such as `1000`, `64Mi`, `1.5Gi` or `1G`, or a size of Redis such as `100mb`,
-/// which is `100Mi`.
+/// Parses a number of bytes: a quantity such as `1000`, `64Mi`, `1.5Gi` or `1G`, or a size such as `256 MiB`. As in
+/// Redis, `100mb` is `100Mi`.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let of_redis = |(unit, binary): (&str, &str)| Some(format!("{}{binary}", lower.strip_suffix(unit)?));
-    let quantity = [("kb", "Ki"), ("mb", "Mi"), ("gb", "Gi")].into_iter().find_map(of_redis);
-    // `100m` is megabytes to Redis, and a tenth of a byte to Kubernetes.
-    let quantity = quantity.as_deref().or(Some(text)).filter(|it| !it.ends_with(['m', 'u', 'n']))?;
-    u64::try_from(parse_quantity(quantity)?.div_euclid(1000)).ok()
+    let number = text.trim().trim_end_matches(char::is_alphabetic);
+    let unit = &text.trim()[number.len()..];
+    let unit = match unit.to_ascii_lowercase().as_str() {
+        "b" => "",
+        "kb" | "ki" | "kib" => "Ki",
+        "mb" | "mi" | "mib" => "Mi",
+        "gb" | "gi" | "gib" => "Gi",
+        "tb" | "ti" | "tib" => "Ti",
+        // `100m` is megabytes to Redis, and a tenth of a byte to Kubernetes.
+        _ if ["m", "u", "n"].contains(&unit) => return None,
+        _ => unit,
+    };
+    u64::try_from(parse_quantity(&format!("{}{unit}", number.trim_end()))?.div_euclid(1000)).ok()
 }
 
 /// Parses a quantity of Kubernetes, such as `500m` or `1.5Gi`, in thousandths.
@@ -78,6 +85,7 @@ mod tests {
         {
             assert_eq!(parse_bytes(text), Some(bytes), "{text}");
         }
+        assert_eq!(["256MiB", "256 MiB", "256 mb", "256mi", "268435456B"].map(parse_bytes), [Some(256 << 20); 5]);
         assert_eq!(["", "100m", "-1", "mb", "lots"].map(parse_bytes), [None; 5]);
     }
 

@@ -78,7 +78,7 @@ impl PartialEq for Database {
 impl Database {
     /// Reads the files `uri` and `ca.crt`.
     pub fn read(dir: &Path) -> Result<Self, Error> {
-        let uri = fs::read_to_string(dir.join("uri")).map_err(Error::NoUri)?;
+        let uri = mizuya_text::read(dir.join("uri")).map_err(Error::NoUri)?;
         let authority = match fs::read(dir.join("ca.crt")) {
             Ok(file) => Some(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,

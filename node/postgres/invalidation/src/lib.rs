@@ -28,7 +28,6 @@ mod transactions;
 mod visibility;
 
 use std::{
-    fs,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -118,7 +117,7 @@ async fn clean_up(database: &Database, settings: &Settings) -> Result<()> {
 }
 
 fn read(file: &Path) -> Result<Settings> {
-    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = mizuya_text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let settings: Settings = serde_yaml_ng::from_str(&text)?;
     if settings.version > FORMAT_VERSION {
         bail!("format version {} needs a newer release; this release reads up to {FORMAT_VERSION}", settings.version);

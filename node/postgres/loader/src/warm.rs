@@ -2,10 +2,11 @@
 //! each loads the rows from its own database, through `PREFETCH`. Prefetched keys are not passed on, so two caches may
 //! warm each other.
 
-use std::{collections::BTreeMap, fs, io, time::Duration};
+use std::{fs, io, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use mizuya_settings::credentials::{Files, without_backups};
 use redis::{
     AsyncConnectionConfig, Client, ConnectionAddr, IntoConnectionInfo, RedisResult, TlsCertificates,
     aio::MultiplexedConnection,
@@ -28,9 +29,6 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(1);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const CA_FILE: &str = "ca.crt";
 
-/// The folder's files by name.
-type Files = BTreeMap<String, Vec<u8>>;
-
 /// Queues a loaded key for the caches to warm, if there are any.
 pub(crate) fn announce(shared: &Shared, key: &Bytes) {
     if let Some(sender) = shared.stored_keys.lock().as_ref().filter(|_| key.len() <= MAX_KEY_BYTES) {
@@ -50,7 +48,7 @@ pub(crate) async fn run(shared: &Shared) {
         }
         let sender = broadcast::Sender::new(MAX_WAITING_KEYS);
         let authorities = files.as_ref().ok().and_then(|files| files.get(CA_FILE));
-        let addresses = files.iter().flatten().filter(|(name, _)| *name != CA_FILE);
+        let addresses = files.iter().flat_map(without_backups).filter(|(name, _)| *name != CA_FILE);
         let caches = addresses.filter_map(|(name, address)| OtherCache::new(name, address, authorities));
         let warming = join_all(caches.map(|cache| cache.warm(shared, sender.subscribe())));
         *shared.stored_keys.lock() = Some(sender);
@@ -95,9 +93,10 @@ impl OtherCache {
     fn new(name: &str, address: &[u8], authorities: Option<&Vec<u8>>) -> Option<Self> {
         // `redis` uses the process's default crypto provider. This fails only if one is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = String::from_utf8_lossy(address).trim().into_connection_info().and_then(|info| {
+        let client = mizuya_text::decode_lossy(address).trim().into_connection_info().and_then(|info| {
             if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert: authorities.cloned() })
+                let root_cert = authorities.map(|pem| mizuya_text::decode_lossy(pem).into_owned().into_bytes());
+                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })
             } else {
                 Client::open(info)
             }

@@ -1,6 +1,6 @@
 //! The command line. A flag overrides the same setting in the settings file.
 
-use std::{fs, net::SocketAddr, num::NonZeroUsize, path::PathBuf, str::FromStr, time::Duration};
+use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, str::FromStr, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand, builder::BoolishValueParser};
@@ -202,7 +202,7 @@ impl Run {
     /// Reads the settings file, and applies the flags.
     pub(super) fn settings(&self) -> anyhow::Result<CheckedSettings> {
         let Some(file) = &self.config else { return self.settings_from("") };
-        let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let text = mizuya_text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         self.settings_from(&text).with_context(|| format!("{}", file.display()))
     }
 
@@ -282,6 +282,8 @@ fn bytes(text: &str) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use clap::CommandFactory;
 
     use super::*;

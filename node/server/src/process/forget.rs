@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Result, anyhow, bail, ensure};
 use mizuya_pki::{NODE_FILES, tls};
-use mizuya_settings::Settings;
+use mizuya_settings::{Settings, host_and_port};
 use mizuya_wire::admin::{
     ForgetRequest, MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient,
 };
@@ -19,7 +19,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{listeners::load_security, node_config::parse_peer};
+use super::listeners::load_security;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a node takes to report that a change has timed out.
@@ -119,8 +119,8 @@ fn addresses(settings: &Settings) -> Vec<Address> {
     let name = settings.name.clone().unwrap_or_else(|| "localhost".to_owned());
     let own = Address { host, port: settings.gossip_port(), name };
     let peers = settings.peers.iter().filter_map(|peer| {
-        let (host, port) = parse_peer(peer)?;
-        Some(Address { name: host.clone(), host, port })
+        let (host, port) = host_and_port(peer)?;
+        Some(Address { name: host.to_owned(), host: host.to_owned(), port })
     });
     std::iter::once(own).chain(peers).collect()
 }

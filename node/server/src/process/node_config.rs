@@ -8,7 +8,7 @@ use mizuya_cluster::{
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
-use mizuya_settings::{Mode, Settings, memory::REPLY_CREDIT, quorum::MemberQuorum};
+use mizuya_settings::{Mode, Settings, host_and_port, memory::REPLY_CREDIT, quorum::MemberQuorum};
 use mizuya_store::compression::Sampling;
 
 use crate::{memory::limit::MemoryLimits, threads::usable_cores};
@@ -29,9 +29,9 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
     let limits = MemoryLimits::read(settings.entries_limit());
     limits.warn_if_unexpected(settings.entries_limit());
     let max_bytes = limits.entries;
-    let configured = || settings.peers.iter().filter_map(|peer| parse_peer(peer));
-    let peers = configured().filter(|(host, _)| *host != name).collect();
-    let first_names = |count: u32| configured().take(count as usize).map(|(host, _)| host.as_str().into()).collect();
+    let configured = || settings.peers.iter().filter_map(|peer| host_and_port(peer));
+    let peers = configured().filter(|(host, _)| *host != name).map(|(host, port)| (host.to_owned(), port)).collect();
+    let first_names = |count: u32| configured().take(count as usize).map(|(host, _)| host.into()).collect();
     Config {
         identity: Identity {
             cluster_name: settings.cluster_name.clone(),
@@ -78,11 +78,4 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     if name.trim().is_empty() { "localhost".to_owned() } else { name.trim().to_owned() }
-}
-
-/// Parses `host:port`. An IPv6 address may be in brackets.
-pub(super) fn parse_peer(peer: &str) -> Option<(String, u16)> {
-    let (host, port) = peer.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((host.to_owned(), port.parse().ok()?))
 }

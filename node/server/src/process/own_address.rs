@@ -5,7 +5,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use mizuya_settings::Settings;
+use mizuya_settings::{Settings, host_and_port};
 use nix::ifaddrs::getifaddrs;
 use tokio::{net::lookup_host, time::timeout};
 
@@ -19,7 +19,7 @@ pub async fn remove_from_peers(settings: &mut Settings) -> Vec<String> {
     let own: Vec<IpAddr> = if bound.is_unspecified() { interfaces() } else { vec![bound] };
     let mut removed = Vec::new();
     for peer in std::mem::take(&mut settings.peers) {
-        let port = peer.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let port = host_and_port(&peer).map(|(_, port)| port);
         if port == Some(settings.gossip_port()) && is_own(&peer, &own).await {
             removed.push(peer);
         } else {

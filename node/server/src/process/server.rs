@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
-use mizuya_settings::{Mode, Settings, SettingsError};
+use mizuya_settings::{Mode, Settings, SettingsError, host_and_port};
 use nix::time::ClockId;
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     listeners::{ListenError, Listeners, load_security},
-    node_config::{node_config, parse_peer},
+    node_config::node_config,
     settings_file::{Reloader, SettingsFile},
     watchdog::Watchdog,
 };
@@ -220,7 +220,7 @@ impl Server {
                         log_filter.set(&settings.log);
                     }
                     let removed = running.peers.iter().filter(|peer| !settings.peers.contains(peer));
-                    let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(peer)?.0.as_str())));
+                    let names = removed.filter_map(|peer| Some(MemberName::from(host_and_port(peer)?.0)));
                     engine.node().peers().remove_peers(names, engine.clock());
                     reloads.send_replace(settings.clone());
                     running.clone_from(settings);

@@ -3,12 +3,11 @@
 //! A version of the file is used as a whole or not at all. While it can't be used, the node keeps the last good one and
 //! reports the problem `SettingsInvalid`.
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use mizuya_settings::Settings;
 use mizuya_wire::{Reason, admin::Problem};
-use tracing_subscriber::EnvFilter;
 
 use super::arguments::Run;
 use crate::client::gate::reload;
@@ -65,7 +64,7 @@ impl Reloader {
     }
 
     fn reload(&mut self) -> anyhow::Result<Option<Settings>> {
-        let text = fs::read_to_string(&self.file.path).context("cannot read the file")?;
+        let text = mizuya_text::read(&self.file.path).context("cannot read the file")?;
         if self.accepted_text.as_ref() == Some(&text) {
             return Ok(None);
         }
@@ -83,8 +82,6 @@ impl Reloader {
             !text.trim().is_empty() || reloaded == self.running,
             "the file is empty; write {{}} to return to the defaults"
         );
-        EnvFilter::try_new(&reloaded.log)
-            .with_context(|| format!("log: '{}' is not a valid filter; keeping the previous filter", reloaded.log))?;
         // The operator checks the Secrets, and replaces the pods for the other settings.
         if !self.running.is_from_operator() {
             // `former_size` counts the peers of the start.
@@ -105,6 +102,8 @@ impl Reloader {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use tempfile::NamedTempFile;
 
     use super::*;

@@ -18,7 +18,7 @@ const READ_EVERY: Duration = Duration::from_millis(100);
 pub(super) async fn read(file: &Path, limit: Duration) -> String {
     let began = Instant::now();
     loop {
-        let text = std::fs::read_to_string(file).unwrap_or_default();
+        let text = mizuya_text::read(file).unwrap_or_default();
         match text.trim() {
             "" if began.elapsed() < limit => {}
             "" => {

@@ -130,7 +130,10 @@ impl Security {
         let secret = match (self, settings.hash_seed) {
             (_, Some(seed)) => return Ok(seed),
             (Self::Mutual { dir, .. }, None) => {
-                mizuya_pki::read(dir, &[HASH_SEED]).map_err(SecurityError::in_folder(dir))?
+                let files = mizuya_pki::read(dir, &[HASH_SEED]).map_err(SecurityError::in_folder(dir))?;
+                // A copy that gained a BOM or CRLF on its way to one machine must give the same seed as the original.
+                let as_created = |file: Vec<u8>| gossip::parse(&file).map_or(file, |keys| gossip::encode(&keys));
+                files.into_iter().map(|(name, file)| (name, as_created(file))).collect()
             }
             (Self::Insecure, None) => Files::new(),
         };
@@ -199,6 +202,9 @@ mod tests {
         fs::remove_file(dir.path().join(GOSSIP_KEY)).unwrap();
         init(dir.path(), &["b".to_owned()]).unwrap();
         assert_eq!(seed, seed_of(dir.path()));
+        let file = dir.path().join(HASH_SEED);
+        fs::write(&file, format!("\u{feff}{}\r\n", fs::read_to_string(&file).unwrap().trim())).unwrap();
+        assert_eq!(seed, seed_of(dir.path()), "a copy that was saved on Windows");
     }
 
     fn settings(dir: Option<&Path>, insecure: bool) -> Settings {

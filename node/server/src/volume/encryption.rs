@@ -57,7 +57,7 @@ impl Keys {
             cipher: ChaCha20Poly1305::new(&Sha256::digest(text)),
             id: fingerprint(&[b"mizuya snapshot key ", text].concat()),
         };
-        Ok(Self(keys.into_iter().map(key).collect()))
+        Ok(Self(keys.iter().map(Vec::as_slice).map(key).collect()))
     }
 
     /// Records the ID of the key for the next snapshot. Call this before the old snapshot is replaced, while its key is
@@ -123,8 +123,8 @@ pub(super) enum Undecrypted {
     NoKey,
     #[error("it is encrypted with another key; add that key to the file of data_key, or remove the snapshot")]
     OtherKey,
-    #[error("it is damaged, or its encryption format is not {FORMAT}")]
-    Format,
+    #[error("its encryption has format {0}, and this release reads up to format {FORMAT}")]
+    NewerFormat(u16),
     #[error("its encrypted block {0} is damaged")]
     Damaged(u32),
 }
@@ -149,8 +149,10 @@ impl<'a> BlockReader<'a> {
             return Ok(Ok(Self { folder, from, keys, start, encrypted: None, blocks: 0 }));
         };
         let encrypted = file.first_chunk().copied();
-        if encrypted.is_none() || u16::from_le_bytes(*format) != FORMAT {
-            return Ok(Err(Undecrypted::Format));
+        match u16::from_le_bytes(*format) {
+            newer if newer > FORMAT => return Ok(Err(Undecrypted::NewerFormat(newer))),
+            FORMAT if encrypted.is_some() => {}
+            _ => return Ok(Err(Undecrypted::Damaged(0))),
         }
         if keys.0.is_empty() {
             return Ok(Err(Undecrypted::NoKey));

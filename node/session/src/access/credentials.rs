@@ -21,20 +21,21 @@ fn hash_of_line(line: &[u8]) -> Hash {
 
 impl Passwords {
     /// Parses a password file: each line is a password, or `#` and its SHA-256 hash. Spaces are part of the password.
-    pub(super) fn read(text: &[u8]) -> Self {
-        let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        Self(lines.filter(|line| !line.is_empty()).map(hash_of_line).collect())
+    pub(super) fn read(text: &str) -> Self {
+        let lines = text.lines().map(|line| line.trim_end_matches('\r')).filter(|line| !line.is_empty());
+        Self(lines.map(|line| hash_of_line(line.as_bytes())).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Ignores line endings after the password, as in the file. An application that reads the same Secret sends them.
+    /// Ignores a byte order mark and line endings, as in the file. An application that reads the same Secret sends them.
     pub(super) fn contain(&self, password: &[u8]) -> bool {
-        let length = password.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
+        let text = mizuya_text::decode(password).unwrap_or_default();
+        let line = text.trim_end_matches(['\r', '\n']);
         // The comparison's timing can leak only the hash, which reveals nothing about the password.
-        self.0.contains(&hash(password)) || length > 0 && self.0.contains(&hash(&password[..length]))
+        self.0.contains(&hash(password)) || !line.is_empty() && self.0.contains(&hash(line.as_bytes()))
     }
 }
 
@@ -45,11 +46,12 @@ mod tests {
     #[test]
     fn a_password_may_be_given_as_redis_shows_it() {
         let hash = "#16367aacb67a4a017c8da8ab95682ccb390863780f7114dda0a0e0c55644c7c4";
-        let passwords = Passwords::read(format!("{hash}\r\n#first\n").as_bytes());
+        let passwords = Passwords::read(&format!("{hash}\r\n#first\n"));
         for (password, is_right) in [
             ("second", true),
             ("second\n", true),
             ("second\r\n", true),
+            ("\u{feff}second\r\n", true),
             ("second ", false),
             ("\n", false),
             ("#first", true),

@@ -107,11 +107,11 @@ impl Users {
         };
         let mut by_name = BTreeMap::new();
         for (name, content) in logins {
-            let passwords = Passwords::read(content);
+            let passwords = Passwords::read(&content);
             if passwords.is_empty() {
-                return Err(UsersError::NoPassword { dir: dir.into(), user: name.to_owned() });
+                return Err(UsersError::NoPassword { dir: dir.into(), user: name });
             }
-            by_name.insert(name.to_owned(), user(name, passwords)?);
+            by_name.insert(name.clone(), user(&name, passwords)?);
         }
         let anonymous = match (auth.anonymous, by_name.get(DEFAULT_USER)) {
             (false, _) => None,

@@ -1,6 +1,7 @@
 //! The NetworkPolicies of the nodes and of the invalidation pod (rule O33, network policies). Together they allow all
 //! traffic that a cache needs in a default-deny namespace.
 
+use http::Uri;
 use serde_json::{Value, json};
 
 use super::DesiredState;
@@ -78,12 +79,10 @@ fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {
 /// Policies also see the target port of a Service, which may differ. So if the host may be a Service, its whole
 /// namespace is open.
 fn to_url(url: &str, own_namespace: &str) -> Vec<Value> {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    // A dot in a password would otherwise turn a part of the password into a namespace.
-    let authority = authority.rsplit('@').next().unwrap_or_default();
-    let with_port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = with_port.unwrap_or((authority, if scheme == "https" { 443 } else { 80 }));
+    // The nodes can't connect to such a URL either.
+    let Ok(url) = url.parse::<Uri>() else { return Vec::new() };
+    let host = url.host().unwrap_or_default().to_ascii_lowercase();
+    let port = url.port_u16().map_or(if url.scheme_str() == Some("https") { 443 } else { 80 }, i32::from);
     let namespace = match host.split('.').collect::<Vec<_>>()[..] {
         [_] if !host.starts_with('[') => Some(own_namespace),
         [_, namespace] | [_, namespace, "svc", ..] => Some(namespace),

@@ -81,6 +81,7 @@ impl ClientSecrets<'_> {
         let endpoint = Identity::of(self.cluster).endpoint(spec);
         let (host, port) = endpoint.rsplit_once(':')?;
         let login = if spec.auth.is_some() { login(&self.users?.files) } else { None };
+        let login = login.as_ref().map(|(user, password)| (user.as_str(), password.as_str()));
         let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
         let user_info = login.map(|(user, password)| format!("{}:{}@", encode(user), encode(password)));
         let scheme = if spec.tls.is_some() { "rediss" } else { "redis" };
@@ -105,12 +106,12 @@ fn asks_less(old: &Files, new: &Files) -> bool {
 }
 
 /// Returns the user `default` or the only user, with the newest password. `None` if only the password's hash is known.
-fn login(files: &Files) -> Option<(&str, &str)> {
+fn login(files: &Files) -> Option<(String, String)> {
     let logins = logins(files).ok()?;
     let only = logins.first_key_value().filter(|_| logins.len() == 1);
     let (user, passwords) = logins.get_key_value(DEFAULT_USER).or(only)?;
-    let newest = str::from_utf8(passwords).ok()?.lines().rfind(|line| !line.is_empty())?;
-    hash_in_acl(newest.as_bytes()).is_none().then_some((user, newest))
+    let newest = passwords.lines().rfind(|line| !line.is_empty())?;
+    hash_in_acl(newest.as_bytes()).is_none().then(|| (user.clone(), newest.to_owned()))
 }
 
 fn can_issue(files: &Files, now: i64) -> bool {

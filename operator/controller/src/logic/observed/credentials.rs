@@ -7,7 +7,9 @@ use mizuya_pki::{
     CA_CERTIFICATE, CERTIFICATE, Certificate, file,
     tls::{self, ClientCertificates},
 };
-use mizuya_settings::credentials::{DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys};
+use mizuya_settings::credentials::{
+    DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys, without_backups,
+};
 
 use crate::{
     crd::{CacheCluster, CacheClusterSpec, Loads},
@@ -75,7 +77,7 @@ impl Credentials {
         let problem = problem.or_else(|| tls_problem(spec, tls)).or_else(|| storage_problem(spec, storage));
         let names = users.and_then(|secret| logins(&secret.files).ok()).into_iter().flatten().map(|(name, _)| name);
         let has_anonymous = spec.auth.as_ref().is_none_or(|auth| auth.allow_anonymous);
-        let users = names.chain(has_anonymous.then_some(DEFAULT_USER)).map(str::to_owned).collect();
+        let users = names.chain(has_anonymous.then(|| DEFAULT_USER.to_owned())).collect();
         let certificate_expiry = tls.and_then(|secret| expiry(&secret.files));
         Self {
             problem,
@@ -138,7 +140,7 @@ fn auth_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option
         Ok(logins) => logins,
         Err(problem) => return Some(format!("{FIELD}: the Secret {name} {problem}")),
     };
-    let is_empty = |password: &[u8]| password.iter().all(u8::is_ascii_control);
+    let is_empty = |password: &str| password.chars().all(|c| c.is_ascii_control());
     let (user, _) = logins.into_iter().find(|(_, password)| is_empty(password))?;
     Some(format!("{FIELD}: the Secret {name} has no password for {user}: add one, or remove the key"))
 }
@@ -191,7 +193,7 @@ fn load_servers(spec: &Loads, secrets: LoadSecrets<'_>) -> Result<BTreeSet<Strin
     if let Some(name) = &spec.warm_caches_secret_name {
         let field = "postgres.loads.warmCachesSecretName";
         let files = &secrets.warm_caches.ok_or_else(|| missing(field, name, CACHES))?.files;
-        for (key, address) in files.iter().filter(|(key, _)| *key != CA_CERTIFICATE) {
+        for (key, address) in without_backups(files).filter(|(key, _)| *key != CA_CERTIFICATE) {
             let server = server_in(address, &["redis", "rediss"], 6379);
             servers.insert(server.ok_or_else(|| format!("{field}: the Secret {name} needs {CACHES}; {key} has none"))?);
         }
@@ -202,7 +204,8 @@ fn load_servers(spec: &Loads, secrets: LoadSecrets<'_>) -> Result<BTreeSet<Strin
 /// Extracts `host:port` from an address. Everything up to the last `@` is dropped first, so that no part of a password
 /// remains.
 fn server_in(address: &[u8], schemes: &[&str], default_port: u16) -> Option<String> {
-    let (scheme, rest) = str::from_utf8(address).ok()?.trim().split_once("://")?;
+    let address = mizuya_text::decode(address).ok()?;
+    let (scheme, rest) = address.trim().split_once("://")?;
     let server = rest.rsplit('@').next()?.split(['/', '?']).next()?;
     let (host, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
         Some((host, port)) => (host, port.parse().ok()?),
