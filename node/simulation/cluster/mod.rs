@@ -47,8 +47,8 @@ pub(crate) struct Cluster {
     calls: Calls,
     rough_clients: Option<RoughClients>,
     pub(crate) faults: Faults,
-    /// Newest peer protocol of the processes that start now.
-    pub(crate) newest_protocol: u32,
+    /// Peer protocols of the processes that start now.
+    pub(crate) protocols: ProtocolRange,
     /// The isolation setting of the processes that start now.
     pub(crate) isolation: Isolation,
     /// Further settings of the processes that start now. Hosts get the zones in turn.
@@ -89,7 +89,7 @@ impl Cluster {
             calls: Calls::default(),
             rough_clients: None,
             faults: Faults::new(spec.members),
-            newest_protocol: ProtocolRange::SUPPORTED.newest,
+            protocols: ProtocolRange { oldest: 1, ..ProtocolRange::SUPPORTED },
             isolation: Isolation::Auto,
             repair: RepairPolicy { rejoin_timeout: Duration::from_mins(1), ..RepairPolicy::default() },
             maps: if spec.compresses { compressing_maps() } else { Vec::new() },

@@ -6,7 +6,7 @@ use mizuya_cluster::{
     NearCacheConfig, Node,
     config::{Config, Identity},
     effects::Effects,
-    membership::member::{Generation, ProtocolRange},
+    membership::member::Generation,
     topology::LiveSettings,
     tracking,
 };
@@ -102,7 +102,7 @@ impl Cluster {
                 default_map: MAPS[0].to_owned(),
                 zone: self.zones[host % self.zones.len()].to_owned(),
                 machine: String::new(),
-                protocols: ProtocolRange { oldest: 1, newest: self.newest_protocol },
+                protocols: self.protocols,
             },
             hash_seed: spec.hash_seed(),
             partitions: spec.partitions,

@@ -670,6 +670,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::planned_changes::a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_that",
     ),
     mutant(
+        "refused_node_starts_a_cluster",
+        "scenarios::planned_changes::a_node_that_its_peer_refuses_starts_no_second_cluster",
+    ),
+    mutant(
         "newest_protocol_of_any_member_is_used",
         "scenarios::planned_changes::a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_that",
     ),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mizuya_cluster::{
     LeaveLimits,
-    membership::member::{Intent, MemberState},
+    membership::member::{Intent, MemberState, ProtocolRange},
     protocol::message::TopologyChange,
     topology::LiveSettings,
 };
@@ -133,17 +133,36 @@ fn the_first_node_with_a_slower_environment_makes_no_command_fail() {
 #[test]
 fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_that() {
     let mut cluster = Cluster::seeded(ClusterSpec::THREE_NODES, 41);
-    cluster.newest_protocol = 1;
+    cluster.protocols.newest = 1;
     cluster.wait_until_healthy();
     cluster.start_clients();
     let in_use = |cluster: &Cluster| cluster.nodes.topology().map(|topology| topology.protocols().newest);
     for (newest, host, expected) in [(2, 2, 1), (2, 1, 1), (2, 0, 2), (1, 1, 1), (2, 1, 2)] {
-        cluster.newest_protocol = newest;
+        cluster.protocols.newest = newest;
         restart(&mut cluster, host);
         assert_eq!(in_use(&cluster), Some(expected), "node-{host} speaks {newest}");
     }
     ignore_errors_of_joining_nodes(&mut cluster);
     cluster.check_without_errors();
+}
+
+/// Rule V3, a start without all. With two nodes the member quorum is 1, so either may start a cluster alone.
+#[test]
+fn a_node_that_its_peer_refuses_starts_no_second_cluster() {
+    let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 42);
+    cluster.faults.no_automatic_restarts = true;
+    cluster.ask(0, "SET key value");
+    let compatible = cluster.protocols;
+    cluster.protocols = ProtocolRange { oldest: compatible.newest + 1, newest: compatible.newest + 1 };
+    cluster.crash(1);
+    cluster.start(1);
+    let has_started = |cluster: &Cluster| cluster.nodes.node(1).is_none_or(|node| node.routing().topology.is_some());
+    assert!(!cluster.run_until(120_000, has_started));
+    cluster.protocols = compatible;
+    cluster.crash(1);
+    cluster.start(1);
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.ask(1, "GET key"), Reply::Bulk("value".into()));
 }
 
 /// A client of one member keeps writing a key of another, which restarts. One link is slow.

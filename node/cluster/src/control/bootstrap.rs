@@ -108,6 +108,8 @@ pub(crate) struct Bootstrap<'a> {
     /// Names of the configured peers, excluding this node.
     pub(crate) peers: Vec<MemberName>,
     pub(crate) hellos: &'a BTreeMap<MemberName, ReceivedHello>,
+    /// Whether a configured peer runs, but is incompatible with this node.
+    pub(crate) is_refused: bool,
     /// When this node started.
     pub(crate) started: Millis,
     /// Replaces `bootstrap_timeout` if only the silent peers can show that a final snapshot is current.
@@ -161,7 +163,7 @@ impl Bootstrap<'_> {
 
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
     /// configured names, and not only the nodes that a scale-up has added. With a quorum of 1, any node may start,
-    /// except during a scale-up.
+    /// except during a scale-up, or beside a peer that refuses it: that peer would serve a second cluster.
     pub(crate) fn suffice(&self) -> bool {
         if self.lacks_former_members() && !mutant!("scale_up_needs_no_former_majority") {
             return false;
@@ -173,7 +175,8 @@ impl Bootstrap<'_> {
         let has_elder = self.config.elders.is_empty()
             || self.config.elders.iter().any(|name| !missing.contains(&name))
             || mutant!("added_nodes_start_a_cluster");
-        quorum == 1 || (present >= quorum && present * 2 > configured && has_elder)
+        let may_start_alone = quorum == 1 && (!self.is_refused || mutant!("refused_node_starts_a_cluster"));
+        may_start_alone || (present >= quorum && present * 2 > configured && has_elder)
     }
 
     /// The configured peers that have not answered yet.

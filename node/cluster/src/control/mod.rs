@@ -455,10 +455,12 @@ impl Control {
     }
 
     pub(crate) fn bootstrap<'a>(&'a self, config: &'a Config, now: Millis) -> Bootstrap<'a> {
+        let peers = config.other_peers();
         Bootstrap {
             own: self.hello(config, now),
             config,
-            peers: config.other_peers(),
+            is_refused: self.handshakes.refusals().any(|(name, _)| peers.contains(name)),
+            peers,
             hellos: self.handshakes.hellos(),
             started: self.started,
             restore_timeout: self.missing.policy.restore_timeout,

@@ -147,6 +147,7 @@ fn a_cluster_starts_without_some_peers_only_with_a_quorum_that_is_a_majority() {
             config: &config,
             peers: (1..configured).map(name).collect(),
             hellos: handshakes.hellos(),
+            is_refused: false,
             started: START,
             restore_timeout: SILENCE_LIMIT,
             now,

@@ -98,6 +98,7 @@ fn problem(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     let Some(pod) = observed.kubernetes.pods.get(&ordinal) else { return does_not_exist(observed, ordinal) };
     on_lost_node(observed, pod)
         .or_else(|| does_not_start(observed, ordinal, pod))
+        .or_else(|| cannot_join(observed, ordinal, pod))
         .or_else(|| sidecar_is_not_ready(observed, pod))
         .or_else(|| does_not_stop(observed, pod))
 }
@@ -177,6 +178,15 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         _ => (message.clone(), format!("see kubectl describe pod {name}")),
     };
     Some(PodProblem::of(pod, waiting_reason(reason), format!("{reason}: {cause}"), remedy))
+}
+
+/// Explains a pod whose release shares no peer protocol with the nodes that serve (rule T12, protocol versions).
+fn cannot_join(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<PodProblem> {
+    let member = observed.id().member(ordinal);
+    let mut problems = observed.nodes.successful().filter(|(_, reply)| reply.ready).flat_map(|(_, it)| &it.problems);
+    let refusal = problems.find(|it| it.subject == member && it.code == Reason::ProtocolMismatch.as_str())?;
+    let remedy = "set spec.image back, and see 'Upgrading' in the changelog".to_owned();
+    (!pod.ready).then(|| PodProblem::of(pod, Reason::ProtocolMismatch, refusal.message.clone(), remedy))
 }
 
 /// Maps a container's waiting reason to ours. Unknown reasons become `PodNotStarting`, and appear in the message.

@@ -8,10 +8,15 @@ use mizuya_operator::{
         observed::Intent,
         plan::{
             plan,
+            progress::ClusterProgress,
             step::{KubernetesWrite, NodeCall, Step},
         },
         preview::preview,
     },
+};
+use mizuya_wire::{
+    Reason,
+    admin::{Problem, StatusReply},
 };
 
 use super::{
@@ -238,6 +243,36 @@ fn a_wrong_image_stops_at_the_first_pod_although_the_cluster_could_do_without_mo
     world.edit(|spec| spec.image = Some("good:3".into()));
     world.run_until_rest(600);
     world.assert_healthy();
+}
+
+#[test]
+fn a_roll_stalls_at_the_first_pod_that_cannot_join() {
+    for replicas in [2, 3, 5] {
+        let mut world = World::settled(replicas);
+        world.edit(|spec| spec.image = Some("bad:2".into()));
+        world.run(400);
+        let last = replicas as u32 - 1;
+        let mut observed = world.observe();
+        let refusal = Problem::new(Reason::ProtocolMismatch, observed.id().member(last), "no common protocol");
+        let pod = observed.kubernetes.pods.get_mut(&last).unwrap();
+        pod.running = true;
+        pod.waiting = None;
+        let reply = |ordinal| world.nodes.reply(ordinal, &world.cluster, true);
+        let members =
+            (0..last).map(|ordinal| (ordinal, Ok(StatusReply { problems: vec![refusal.clone()], ..reply(ordinal) })));
+        observed.nodes.extend(members.chain([(last, Ok(StatusReply::default()))]).collect());
+        let decided = plan(&observed);
+        let takes_a_pod_down = |step: &Step| {
+            matches!(step, Step::Node(NodeCall::Drain { .. }) | Step::Kubernetes(KubernetesWrite::EvictPod { .. }))
+        };
+        assert!(!decided.steps.iter().any(takes_a_pod_down), "{:?}", decided.steps);
+        assert!(
+            matches!(decided.progress, ClusterProgress::Blocked { reason: Reason::ProtocolMismatch, .. }),
+            "{:?}",
+            decided.progress
+        );
+        assert!(message(&decided.progress).contains("set spec.image back"), "{:?}", decided.progress);
+    }
 }
 
 #[test]
