@@ -121,7 +121,7 @@ demo-autoscale: $(if $(PLOT),install-measured,install) ## Show a cache that size
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 ##@ Long suites without Kubernetes
-.PHONY: sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql oldest-kubernetes
+.PHONY: test-install sim sim-operator sim-porcupine sim-mutants linearizability fuzz sanitize miri http-cache-tests newest-postgresql oldest-kubernetes
 
 # Unlike `make test`, these targets play histories that no earlier run has played. Each suite prints its seeds.
 sim sim-operator sim-porcupine: export FIRST ?= $(shell date +%s)000
@@ -175,6 +175,10 @@ newest-postgresql: ## Run the tests with PostgreSQL against the newest version o
 		mkdir "$$prefix/bin" && ln -s "$$prefix"/env/bin/postgres "$$prefix"/env/bin/initdb "$$prefix"/env/bin/pg_* "$$prefix/bin" && \
 		"$$prefix/bin/postgres" --version && PATH="$$prefix/bin:$$PATH" FILTER="database:: loads::" .ci/test
 
+test-install: ## Install the node and the plugin of the last commit with `cargo install --git`, as documented, and use them.
+	@.ci/tools git
+	@scripts/cargo test $(CI_PROFILE) --workspace --test release -- --nocapture cargo_install
+
 oldest-kubernetes: ## Validate the CRD with the API server's code of the oldest supported Kubernetes.
 	@.ci/tools go
 	@cd tools/kubernetes/oldest-api && go run . < $(CURDIR)/$(CRD)
@@ -217,7 +221,7 @@ keda: install ## Test that KEDA scales a cache to its recommended size. Builds K
 	@.ci/tools go prometheus
 	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
 
-update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
+update: images ## Test compatibility with an earlier version, the upgrade from it under load, and the rollback. FROM=tag or commit (the last release).
 	@scripts/update
 
 kind-check: build ## Test the demo on kind without Docker: builds kind and its node image, and cleans up afterwards.
@@ -314,7 +318,7 @@ audit: ## Check spelling, shell scripts, workflows and dependencies, including u
 dockerfile: ## Build both images from source with Docker, and test them. ARCHITECTURE=amd64 or arm64, BUILDER=image with Rust.
 	@scripts/check-dockerfile $(if $(BUILDER),--build-arg "BUILDER=$(BUILDER)")
 
-release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
+release: ## Build the images, and archives of the node and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
 	@scripts/release
 
 compose: ## Test the README's `docker run` and the Docker Compose examples with the image that `make release` built.

@@ -1,6 +1,7 @@
 //! Tests a release as a user would: builds it, pushes it to a registry, and installs, updates and removes it with Helm.
 //! Uses a real registry and Helm. First removes an installed operator, with its caches.
 
+mod installed;
 mod platform;
 mod programs;
 
@@ -32,7 +33,7 @@ async fn a_release_is_installed_updated_and_removed_with_helm() -> Result<()> {
     let kubernetes = Kubernetes::connect().await?;
     operator::uninstall(&kubernetes).await?;
     let registry = Registry::start()?;
-    publish(&registry, VERSION).await?;
+    installed::unpack_and_use(&publish(&registry, VERSION).await?).await?;
     let helm = Helm::new(&kubernetes, &registry)?;
     // Cleans up even after a failure, so that the next test finds a cluster without an operator.
     let clean_up = async |result: Result<()>| {

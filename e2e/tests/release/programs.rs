@@ -5,12 +5,15 @@ use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::Kubernetes;
 use mizuya_e2e::testbed::program::{run, run_successfully};
 use mizuya_local_kubernetes::test_program;
+use std::env;
 use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
+
+pub(crate) const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 /// An empty registry on this machine, which containerd uses without TLS.
 pub(crate) struct Registry {
@@ -45,21 +48,27 @@ impl Registry {
     }
 }
 
-/// `make release` and `make push`, for this machine's architecture and with the programs that the tests use.
-pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<()> {
-    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+/// Removes the variables of `cargo test`. Libraries are built again if they reach their build scripts.
+pub(crate) fn as_outside_of_cargo(command: &mut Command) -> &mut Command {
+    let of_cargo = env::vars().map(|(name, _)| name).filter(|name| name.starts_with("CARGO_"));
+    for name in of_cargo.filter(|name| name != "CARGO_TARGET_DIR" && name != "CARGO_HOME") {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// `make release` and `make push`, for this machine's architecture and with the programs that the tests use. Returns the
+/// release's folder.
+pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<PathBuf> {
     for script in ["release", "push"] {
         let mut command = Command::new(source_tree().join("scripts").join(script));
+        as_outside_of_cargo(&mut command);
         command.env("VERSION", version).env("REGISTRY", format!("{}/mizuya", registry.address));
-        command.env("PROFILE", "ci").env("ARCHITECTURES", architecture).env("HELM", test_program("helm")?);
-        // Libraries are built again if these variables of `cargo test` reach their build scripts.
-        let of_cargo = std::env::vars().map(|(name, _)| name).filter(|name| name.starts_with("CARGO_"));
-        for name in of_cargo.filter(|name| name != "CARGO_TARGET_DIR" && name != "CARGO_HOME") {
-            command.env_remove(name);
-        }
+        command.env("PROFILE", "ci").env("ARCHITECTURES", ARCHITECTURE).env("HELM", test_program("helm")?);
         println!("{}", run_successfully(command, "").await?);
     }
-    Ok(())
+    let target = env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    Ok(source_tree().join(target).join(format!("release-{version}")))
 }
 
 /// Publishes the same images under another version, with a chart whose CRD has one more short name.
