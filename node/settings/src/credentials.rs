@@ -151,7 +151,7 @@ pub fn snapshot_keys(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     let lines = |bytes: &[u8]| {
         let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
         let keys: Vec<Vec<u8>> = lines.map(<[u8]>::to_vec).collect();
-        keys.iter().all(|key| key.len() >= SHORTEST_KEY).then_some(keys).unwrap_or_default()
+        if keys.iter().all(|key| key.len() >= SHORTEST_KEY) { keys } else { Vec::new() }
     };
     let mut keys = lines(mizuya_text::decode(file).unwrap_or_default().as_bytes());
     for key in lines(file) {

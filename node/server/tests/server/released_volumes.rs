@@ -138,8 +138,12 @@ fn copy_files(from: &Path, to: &Path) {
 
 fn stop_together(cluster: &mut Cluster) {
     let members: Vec<u8> = cluster.running().collect();
-    members.iter().for_each(|member| cluster.terminate(*member));
-    members.iter().for_each(|member| assert!(cluster.exited(*member).success()));
+    for member in &members {
+        cluster.terminate(*member);
+    }
+    for member in members {
+        assert!(cluster.exited(member).success());
+    }
 }
 
 fn large_hash() -> impl Iterator<Item = (String, String)> {
@@ -204,7 +208,9 @@ fn assert_whole(cluster: &Cluster, format: u16) {
 #[test]
 fn the_volumes_of_every_format_open_whole() {
     if let Ok(format) = env::var("RECORD_VOLUMES") {
-        Layout::ALL.into_iter().for_each(|layout| record(format.parse().unwrap(), layout));
+        for layout in Layout::ALL {
+            record(format.parse().unwrap(), layout);
+        }
         return;
     }
     for format in 1..=FORMAT {
