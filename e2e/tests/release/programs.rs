@@ -57,8 +57,8 @@ pub(crate) fn as_outside_of_cargo(command: &mut Command) -> &mut Command {
     command
 }
 
-/// `make release` and `make push`, for this machine's architecture and with the programs that the tests use. Returns the
-/// release's folder.
+/// `make release` and `make push`, for this machine's architecture and with the programs that the tests use. Returns
+/// the release's folder.
 pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<PathBuf> {
     for script in ["release", "push"] {
         let mut command = Command::new(source_tree().join("scripts").join(script));

@@ -74,8 +74,8 @@ const LOAD_STALLS_AFTER: Duration = Duration::from_mins(2);
 
 /// Why a node doesn't start.
 pub(crate) enum StartError {
-    /// The snapshot's key is missing or invalid, its pinned entries exceed the memory of the process, or a newer release
-    /// wrote the volume. The files are left untouched.
+    /// The snapshot's key is missing or invalid, its pinned entries exceed the memory of the process, or a newer
+    /// release wrote the volume. The files are left untouched.
     Snapshot(String),
     Threads(io::Error),
 }

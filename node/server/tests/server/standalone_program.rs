@@ -152,14 +152,14 @@ fn the_log_level_changes_while_the_node_runs() {
     assert!(!node.log().contains(DETAIL), "{}", node.log());
     until_logged(node, DETAIL, hang_up);
 
-    set_log_filter(node, "mizuya=loud", "not a valid filter; keeping the previous filter");
+    set_log_filter(node, "mizuya=loud", "is not a valid filter");
     until_logged(node, DETAIL, hang_up);
 
     set_log_filter(node, "info", "changed the log filter");
     let before = node.log().matches(DETAIL).count();
     hang_up();
     // This is logged later than the connection's end would be.
-    set_log_filter(node, "mizuya=loud", "not a valid filter; keeping the previous filter");
+    set_log_filter(node, "mizuya=loud", "is not a valid filter");
     assert_eq!(node.log().matches(DETAIL).count(), before, "{}", node.log());
 }
 
