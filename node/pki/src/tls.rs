@@ -74,8 +74,16 @@ fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error>
 }
 
 fn chain(pem: &[u8], name: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text(pem).as_bytes()).collect();
-    chain.ok().filter(|chain| !chain.is_empty()).ok_or(Error::NoCertificate(name))
+    let text = text(pem);
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(Error::NoCertificate(name))?;
+    // The parser takes a malformed certificate for a comment. UTF-16 that was appended to the file has NULs.
+    let is_end = |line: &&str| !line.starts_with('#') && line.replace('\0', "").contains("END CERTIFICATE");
+    if text.lines().filter(is_end).count() > chain.len() {
+        let reason = "one of its certificates is indented, lacks a line break before it, or has another encoding";
+        return Err(Error::Unusable(name, reason.to_owned()));
+    }
+    Ok(chain)
 }
 
 fn key(files: &Files) -> Result<PrivateKeyDer<'static>, Error> {
@@ -118,6 +126,18 @@ mod tests {
         assert!(Authority::load(marked(&authorities[1].key_pem()).as_bytes(), bundle.as_bytes()).is_ok());
         let key = crate::gossip::generate();
         assert_eq!(crate::gossip::parse(marked(&text(&crate::gossip::encode(&[key]))).as_bytes()).unwrap(), [key]);
+    }
+
+    #[test]
+    fn no_certificate_of_a_bundle_is_skipped_in_silence() {
+        let [old, new] = [0, 1].map(|now| Authority::generate(now).unwrap().certificate().pem.clone());
+        let prefixed = |prefix| new.lines().flat_map(|line| [prefix, line, "\n"]).collect::<String>().into_bytes();
+        let utf16 = format!("\u{feff}{new}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let bundle = |first: &str, second: &[u8]| roots(&[first.as_bytes(), second].concat()).map(|roots| roots.len());
+        for (first, second) in [(&old[..], utf16), (&old, prefixed("  ")), (old.trim_end(), prefixed(""))] {
+            assert!(matches!(bundle(first, &second), Err(Error::Unusable(CA_CERTIFICATE, _))));
+        }
+        assert_eq!(bundle(&old, &prefixed("# ")).unwrap(), 1);
     }
 
     #[test]

@@ -55,10 +55,13 @@ const FILE_ENDINGS: [&str; 14] = [
     ".txt",
     ".yaml",
     ".yml",
-    "README",
+    "readme",
 ];
-/// Endings of the copies that editors and people leave beside a file. A copy has the former passwords.
-const BACKUP_ENDINGS: [&str; 9] = ["~", "#", ".backup", ".bak", ".old", ".orig", ".save", ".swp", ".tmp"];
+/// The extensions by which editors, package managers and people mark a file's copy, which has the former passwords.
+const BACKUP_EXTENSIONS: [&str; 11] =
+    ["backup", "bak", "dpkg-dist", "dpkg-old", "old", "orig", "rpmsave", "save", "swo", "swp", "tmp"];
+/// Windows notes the origin of a download in a stream of this name, which WSL turns into a file.
+const ORIGIN_NOTE: &str = ":zone.identifier";
 /// Marks a PEM certificate or private key.
 const PEM: &str = "-----BEGIN ";
 
@@ -70,11 +73,43 @@ fn plain(key: &str) -> String {
 /// Returns the files of a Secret or folder without the backups among them.
 pub fn without_backups(files: &Files) -> impl Iterator<Item = (&str, &[u8])> {
     let files = files.iter().map(|(name, content)| (name.as_str(), content.as_slice()));
-    files.filter(|(name, _)| !BACKUP_ENDINGS.iter().any(|ending| name.ends_with(ending)))
+    files.filter(|(name, _)| !is_backup(name))
+}
+
+/// A number or a date may follow the extension, as in `shop.bak2` and `shop.bak.20260105`.
+fn is_backup(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let unnumbered = name.trim_end_matches(|last: char| last.is_ascii_digit() || ".-_".contains(last));
+    name.ends_with(['~', '#'])
+        || name.ends_with(ORIGIN_NOTE)
+        || unnumbered.rsplit_once('.').is_some_and(|(_, extension)| BACKUP_EXTENSIONS.contains(&extension))
 }
 
 fn text_of(key: &str, content: &[u8]) -> Result<String, String> {
-    mizuya_text::decode(content).map(String::from).map_err(|error| format!("has the key {key}, which is {error}"))
+    let text = mizuya_text::decode(content).map_err(|error| format!("has the key {key}, which is {error}"))?;
+    // Files that were appended to each other have a byte order mark in the middle.
+    Ok(text.replace('\u{feff}', ""))
+}
+
+/// Returns the passwords in a file's text, one per line. Refuses the lines that are not meant as one, because a
+/// stranger could guess them, or their owner could not type them.
+fn passwords_in(key: &str, text: &str) -> Result<String, String> {
+    let lines = text.lines().map(|line| line.trim_end_matches('\r')).filter(|line| !line.trim().is_empty());
+    let passwords = lines.map(|line| {
+        let lowercase = line.to_ascii_lowercase();
+        if line.contains(['\0', '\r']) {
+            Err(format!(
+                "has a NUL or a carriage return within a password of {key}; save it as UTF-8 with Unix line ends"
+            ))
+        } else if line.starts_with("# ") {
+            Err(format!("has a comment in {key}, but every line is a password; remove it"))
+        } else if hash_in_acl(lowercase.as_bytes()).is_some() {
+            Ok(lowercase)
+        } else {
+            Ok(line.to_owned())
+        }
+    });
+    Ok(passwords.collect::<Result<Vec<_>, _>>()?.join("\n"))
 }
 
 /// Reads each file as one user. Fails if a file shows that the Secret has another purpose.
@@ -92,13 +127,15 @@ fn users(files: &Files) -> Result<BTreeMap<String, String>, String> {
             return Err(format!("has a certificate or private key in {key}, not a password: {FIX}"));
         }
         // File managers name a copy with a space, which no user of Redis has.
-        if FILE_ENDINGS.iter().any(|ending| key.ends_with(ending)) || key.contains(char::is_whitespace) {
+        if FILE_ENDINGS.iter().any(|ending| key.to_ascii_lowercase().ends_with(ending))
+            || key.contains(char::is_whitespace)
+        {
             return Err(format!("has the key {key}, which is a file and not a user: {FIX}"));
         }
         if CONNECTION.contains(&name.as_str()) || name.ends_with("password") || name.ends_with("username") {
             return Err(format!("has the key {key}, which is a connection parameter and not a user name: {FIX}"));
         }
-        users.insert(key.to_owned(), content);
+        users.insert(key.to_owned(), passwords_in(key, &content)?);
     }
     if users.is_empty() { Err(format!("has no users: {FIX}")) } else { Ok(users) }
 }
@@ -122,7 +159,7 @@ pub fn logins(files: &Files) -> Result<BTreeMap<String, String>, String> {
     if name.is_empty() || name.contains(char::is_whitespace) {
         return Err("has no valid user name in username: correct it, or remove the key for the user default".to_owned());
     }
-    Ok([(name.to_owned(), password)].into())
+    Ok([(name.to_owned(), passwords_in(name, &password)?)].into())
 }
 
 /// Parses a password hash as `ACL LIST` shows it: `#` and 64 hex digits.
@@ -153,7 +190,7 @@ pub fn snapshot_keys(file: &[u8]) -> Option<Vec<Vec<u8>>> {
         let keys: Vec<Vec<u8>> = lines.map(<[u8]>::to_vec).collect();
         if keys.iter().all(|key| key.len() >= SHORTEST_KEY) { keys } else { Vec::new() }
     };
-    let mut keys = lines(mizuya_text::decode(file).unwrap_or_default().as_bytes());
+    let mut keys = lines(text_of("", file).unwrap_or_default().as_bytes());
     for key in lines(file) {
         if !keys.contains(&key) {
             keys.push(key);
@@ -185,12 +222,19 @@ mod tests {
     }
 
     #[test]
+    fn a_hash_in_capitals_is_no_password() {
+        let logins = logins(&Files::from([("shop".to_owned(), format!("#{}", "AB".repeat(32)).into_bytes())])).unwrap();
+        assert_eq!(hash_in_acl(logins["shop"].as_bytes()), Some([0xab; 32]));
+    }
+
+    #[test]
     fn a_snapshot_key_is_the_same_in_every_encoding_and_former_readings_still_decrypt() {
         const KEY: &str = "the first random text";
         let marked = format!("\u{feff}{KEY}");
         assert_eq!(snapshot_keys(format!("{marked}\r\n").as_bytes()).unwrap(), [KEY.as_bytes(), marked.as_bytes()]);
         let utf16: Vec<u8> = format!("{marked}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(snapshot_keys(&utf16).unwrap(), [KEY.as_bytes()]);
+        assert_eq!(snapshot_keys(format!("a newer random text\n{marked}").as_bytes()).unwrap()[1], KEY.as_bytes());
         assert_eq!(snapshot_keys(&[0x80; 32]).unwrap(), [[0x80; 32]]);
         assert_eq!(snapshot_keys(format!("{KEY}\nshort").as_bytes()), None);
     }
@@ -213,6 +257,12 @@ mod tests {
             // Files as editors leave them.
             (&[("username", "\u{feff}shop\r\n"), ("password", "\u{feff}b")], Ok(&[("shop", "b")])),
             (&[("shop", "\u{feff}new"), ("shop~", "old"), ("#shop#", "ne"), ("left.bak", "a")], Ok(&[("shop", "new")])),
+            (&[("a", "new"), ("a.BAK", "1"), ("a.save.1", "2"), ("a:Zone.Identifier", "3")], Ok(&[("a", "new")])),
+            (&[("a.bakery", "1"), ("bak2", "2")], Ok(&[("a.bakery", "1"), ("bak2", "2")])),
+            (&[("shop", "\u{feff}old\r\n\u{feff}new \r\n \r\n")], Ok(&[("shop", "old\nnew ")])),
+            (&[("shop", "# production\nnew")], Err("has a comment in shop")),
+            (&[("password", "n\0e\0w\0")], Err("has a NUL or a carriage return within a password of default")),
+            (&[("shop", "new"), ("Readme", "text")], Err("has the key Readme, which is a file")),
             (&[("default~", "old")], Err("has no users")),
             (&[("default", "new"), ("default - Copy", "old")], Err("has the key default - Copy, which is a file")),
             (&[("default.txt", "a")], Err("has the key default.txt, which is a file")),

@@ -1,6 +1,7 @@
 //! Reads the text of a settings file as a YAML mapping.
 
-use serde_yaml_ng::{Mapping, Value};
+use serde::Deserialize;
+use serde_yaml_ng::{Deserializer, Mapping, Value};
 
 use super::SettingsError;
 
@@ -8,7 +9,19 @@ use super::SettingsError;
 pub(super) fn parse(text: &str) -> Result<Value, SettingsError> {
     let yaml_error = |error: serde_yaml_ng::Error| SettingsError::Yaml(error.to_string());
     // A program that embeds the cache passes the text with its byte order mark.
-    let mut yaml: Value = serde_yaml_ng::from_str(&mizuya_text::decode_lossy(text.as_bytes())).map_err(yaml_error)?;
+    let text = mizuya_text::decode_lossy(text.as_bytes());
+    let mut yaml = Value::Null;
+    for document in Deserializer::from_str(&text) {
+        match Value::deserialize(document).map_err(yaml_error)? {
+            Value::Null => {}
+            first if yaml.is_null() => yaml = first,
+            _ => {
+                return Err(SettingsError::Yaml(
+                    "expected one YAML document, without '---' between settings".to_owned(),
+                ));
+            }
+        }
+    }
     // One call resolves one level: a merged mapping may bring a merge key of its own.
     let mut before = Value::Null;
     while yaml != before {
@@ -33,7 +46,7 @@ mod tests {
         let merged = "max_memory: 256 MiB\nmaps:\n- rules:\n  - &a {prefix: a, serve_stale: 1m}\n  - &b {<<: *a, prefix: b}\n  - {<<: *b, prefix: c}\n";
         let load = |text: &str| Settings::load(text).unwrap().settings;
         for text in
-            [format!("\u{feff}{clean}"), clean.replace('\n', "\r\n"), format!("---\n{clean}"), merged.to_owned()]
+            [format!("\u{feff}{clean}"), clean.replace('\n', "\r\n"), format!("---\n{clean}---\n"), merged.to_owned()]
         {
             assert_eq!(load(&text), load(clean), "{text}");
         }

@@ -30,7 +30,7 @@ impl Passwords {
         self.0.is_empty()
     }
 
-    /// Ignores a byte order mark and line endings, as in the file. An application that reads the same Secret sends them.
+    /// Ignores a byte order mark and line endings, as in the file. An application that reads the Secret sends them.
     pub(super) fn contain(&self, password: &[u8]) -> bool {
         let text = mizuya_text::decode(password).unwrap_or_default();
         let line = text.trim_end_matches(['\r', '\n']);
