@@ -221,6 +221,7 @@ impl Volume {
             return;
         }
         cx.log(Level::Warn, "the snapshot on the volume belongs to another cluster and is not used");
+        cx.effects.keep_unserved = Some(self.saved.topology.clone().unwrap_or_else(|| Arc::new(topology.clone())));
         for kept in &snapshot.partitions {
             cx.shared.partitions.change(kept.partition, PartitionCopy::drop_loaded);
         }

@@ -228,6 +228,18 @@ fn the_volumes_of_every_format_open_whole() {
 }
 
 #[test]
+fn a_snapshot_that_has_lost_its_topology_is_kept() {
+    let cluster = Layout::Encrypted.restored(FORMAT);
+    let volume = cluster.volume(1);
+    let snapshot = fs::read(volume.join(SNAPSHOT)).unwrap();
+    for file in ["table", "table.copy"] {
+        fs::remove_file(volume.join(file)).unwrap();
+    }
+    stop_together(&mut cluster.started());
+    assert!(fs::read(volume.join("unserved").join(SNAPSHOT)).unwrap() == snapshot);
+}
+
+#[test]
 fn a_node_refuses_the_files_of_a_newer_release_and_changes_none_of_them() {
     for (layout, file) in [(Layout::Plain, SNAPSHOT), (Layout::Encrypted, SNAPSHOT), (Layout::Plain, "table")] {
         let cluster = layout.restored(FORMAT);
