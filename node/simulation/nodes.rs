@@ -39,6 +39,7 @@ pub(crate) struct Process {
     /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
     pub(crate) ticks: u64,
+    pub(crate) is_slow_lane_due: bool,
     pub(crate) balancer: Balancer,
 }
 

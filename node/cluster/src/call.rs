@@ -28,6 +28,7 @@ use crate::{
     },
     recent_reads::{Reads, RecentReads},
     replica::{PartitionCopy, ReadyReply},
+    slow_lane::{self, SlowLane},
     task_resources::TaskResources,
     topology::{memory_map::Size, view::View},
 };
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) partitions: Partitions,
     pub(crate) outboxes: Outboxes,
     pub(crate) counters: Counters,
+    pub(crate) slow_lane: SlowLane,
     pub(crate) task_resources: Arc<TaskResources>,
 }
 
@@ -172,9 +174,25 @@ pub(crate) struct CallContext<'a> {
     /// A random number that the server draws for each call.
     pub(crate) random: u64,
     pub(crate) effects: &'a mut Effects,
+    pub(crate) serves_slow_lane: bool,
 }
 
 impl<'a> CallContext<'a> {
+    #[inline]
+    pub(crate) fn new(shared: &'a Shared, clock: Clock, random: u64, effects: &'a mut Effects) -> Self {
+        Self { shared, clock, random, effects, serves_slow_lane: false }
+    }
+
+    /// Whether a command that may be slow has to wait (rule M6, slow lane).
+    #[inline]
+    pub(crate) fn is_busy(&self) -> bool {
+        if self.serves_slow_lane {
+            self.effects.work > slow_lane::MAX_WORK
+        } else {
+            self.shared.slow_lane.is_busy() && !mutant!("slow_commands_never_wait")
+        }
+    }
+
     pub(crate) fn now(&self) -> Millis {
         self.clock.now
     }

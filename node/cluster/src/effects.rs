@@ -34,6 +34,9 @@ pub struct Effects {
     /// Events, a gap or a confirmed interest are ready for this member's clients: see
     /// [`SubscriptionsApi::take_events`](crate::api::SubscriptionsApi::take_events).
     pub has_events: bool,
+    /// The server must call [`RequestsApi::serve_slow_lane`](crate::api::RequestsApi::serve_slow_lane), after the other
+    /// ready tasks of a connection thread.
+    pub has_slow_work: bool,
     /// Log lines.
     pub notices: Vec<Notice>,
     /// A new topology is committed: other peers may have to be dialled.

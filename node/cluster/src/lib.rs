@@ -59,6 +59,7 @@ mod recent_reads;
 pub mod replica;
 pub mod reports;
 pub mod requests;
+mod slow_lane;
 pub mod task_resources;
 #[cfg(test)]
 mod tests;
@@ -93,6 +94,7 @@ use crate::{
     replica::CopyReports,
     reports::{sizing, status},
     requests::Requests,
+    slow_lane::SlowLane,
     task_resources::TaskResources,
     topology::{Routing, copy_report::Demotion, view::View},
 };
@@ -137,6 +139,7 @@ impl Node {
                 partitions: Partitions::new(&config),
                 outboxes: Outboxes::new(config.partitions, config.min_transfer_rate),
                 counters: Counters::default(),
+                slow_lane: SlowLane::default(),
                 task_resources: Arc::new(TaskResources::new(&config)),
                 config,
             },
@@ -144,7 +147,7 @@ impl Node {
     }
 
     fn call<'a>(&'a self, clock: Clock, random: u64, effects: &'a mut Effects) -> CallContext<'a> {
-        CallContext { shared: &self.shared, clock, random, effects }
+        CallContext::new(&self.shared, clock, random, effects)
     }
 
     /// Executes or forwards the commands of clients.

@@ -121,14 +121,29 @@ struct Thread {
     pulse: Arc<Pulse>,
     /// A task of [`Threads::run_on_each`] is pending on this thread.
     has_work: Arc<AtomicBool>,
-    /// The last beat that [`Threads::longest_stall`] has seen, and how many calls have seen it again.
-    stall: Mutex<(Millis, u32)>,
+    /// The last progress that [`Threads::longest_stall`] has seen, and how many calls have seen it again.
+    stall: Mutex<(Progress, u32)>,
+}
+
+/// Changes as long as a thread finishes tasks.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Progress {
+    /// Stands still on a busy thread, because the pulse waits behind all ready tasks.
+    last_beat: Millis,
+    /// Tokio adds to it after every [`EVENT_INTERVAL`] tasks.
+    busy: Duration,
 }
 
 impl Thread {
     fn new(handle: Handle) -> Self {
         let pulse = start_pulse(&handle);
         Self { handle, pulse, has_work: Arc::default(), stall: Mutex::default() }
+    }
+
+    fn progress(&self) -> Progress {
+        let metrics = self.handle.metrics();
+        let busy = (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker)).sum();
+        Progress { last_beat: self.pulse.last_beat(), busy }
     }
 }
 
@@ -158,6 +173,10 @@ impl Threads {
         self.all.len()
     }
 
+    pub(crate) fn handles(&self) -> impl Iterator<Item = &Handle> {
+        self.all.iter().map(|thread| &thread.handle)
+    }
+
     /// Runs `work` on each connection thread, between two of its tasks, and waits until all are done. Skips a thread on
     /// which an earlier call's work is still pending.
     pub(crate) async fn run_on_each(&self, work: fn()) {
@@ -173,13 +192,14 @@ impl Threads {
         join_all(self.all.iter().filter_map(start)).await;
     }
 
-    /// Returns the highest number of consecutive calls between which a thread's pulse has not beaten, because a command
+    /// Returns the highest number of consecutive calls between which a thread has made no progress, because a command
     /// doesn't end or waits for a lock. Counting calls instead of time keeps a pause of the whole process from looking
     /// like a hang.
     pub(crate) fn longest_stall(&self) -> u32 {
-        let stall = |Thread { pulse, stall, .. }: &Thread| {
-            let (beat, mut stall) = (pulse.last_beat(), stall.lock());
-            *stall = (beat, if stall.0 == beat { stall.1 + 1 } else { 0 });
+        let stall = |thread: &Thread| {
+            let progress = thread.progress();
+            let mut stall = thread.stall.lock();
+            *stall = (progress, if stall.0 == progress { stall.1 + 1 } else { 0 });
             stall.1
         };
         self.all.iter().map(stall).max().unwrap_or_default()
@@ -386,6 +406,32 @@ mod tests {
         go.send(()).unwrap();
         timeout(LIMIT, beats(&threads.all[1])).await.unwrap();
         assert_eq!(threads.longest_stall(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_works_through_a_long_queue_does_not_hang() {
+        let threads = Threads::start(1).unwrap();
+        let (step, steps) = mpsc::channel();
+        let steps = Arc::new(Mutex::new(steps));
+        let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+        // Spawned from the thread itself, so that the pulse's timer queues behind them.
+        threads.all[0].handle.spawn(async move {
+            for _ in 0..10 * EVENT_INTERVAL {
+                let (started, steps) = (started.clone(), steps.clone());
+                tokio::spawn(async move {
+                    started.send(()).unwrap();
+                    let _ = steps.lock().recv();
+                });
+            }
+        });
+        timeout(LIMIT, starts.recv()).await.unwrap();
+        for _ in 0..5 {
+            assert_eq!(threads.longest_stall(), 0);
+            for _ in 0..EVENT_INTERVAL {
+                step.send(()).unwrap();
+                timeout(LIMIT, starts.recv()).await.unwrap();
+            }
+        }
     }
 
     #[test]

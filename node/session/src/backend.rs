@@ -11,6 +11,7 @@ use mizuya_cluster::{
     config::Identity,
     effects::{Effects, LongReply},
     protocol::origin::RequestId,
+    replica::given_up,
 };
 use mizuya_settings::{Mode, Settings, Timing};
 use mizuya_store::{
@@ -93,9 +94,7 @@ pub(crate) enum Lateness {
 impl Lateness {
     pub(crate) fn error(self) -> Reply {
         let (obstacle, reason) = match self {
-            Self::ClientHasClosed => {
-                (Obstacle::Unavailable, "the command was delayed, and its client has closed the connection")
-            }
+            Self::ClientHasClosed => return given_up(),
             Self::NodeWasDown => {
                 (Obstacle::Unavailable, "the node was declared down while the command waited; try again")
             }

@@ -59,6 +59,12 @@ impl Cluster {
                 }
             }
             Arrival::Datagram(bytes) => self.deliver_datagram(host, &bytes),
+            Arrival::SlowLane => {
+                // Draws no random number, because the work of a script, which causes this call, is real time.
+                node.requests().serve_slow_lane(clock, self.world.now, &mut effects);
+                process.is_slow_lane_due = false;
+                self.apply_effects(host, effects);
+            }
         }
     }
 
@@ -107,6 +113,12 @@ impl Cluster {
             if let Some(stream) = world.network.stream(host, to).map(|stream| stream.id) {
                 world.schedule(world.now, Event::StreamBroke(host, to, stream));
             }
+        }
+        if let Some(process) = self.nodes.process_mut(host).filter(|_| effects.has_slow_work)
+            && !std::mem::replace(&mut process.is_slow_lane_due, true)
+        {
+            let event = Event::Deliver(host, process.generation, Arrival::SlowLane);
+            world.schedule(world.now + self.slow_work_millis, event);
         }
         match (effects.training, &mut self.delayed_trainings) {
             (Some(training), Some(delayed)) => delayed.push(*training),

@@ -58,6 +58,8 @@ pub(crate) struct Cluster {
     pub(crate) former_size: usize,
     /// Whether every message passes through the protobuf codec. Most random histories save that time.
     pub(crate) encodes_messages: bool,
+    /// How long a node's thread is busy with each slice of slow commands.
+    pub(crate) slow_work_millis: u64,
     /// If set, trainings wait here instead of running at once.
     pub(crate) delayed_trainings: Option<Vec<Training>>,
     /// The replies to the scenario's commands.
@@ -93,6 +95,7 @@ impl Cluster {
             isolation: Isolation::Auto,
             repair: RepairPolicy { rejoin_timeout: Duration::from_mins(1), ..RepairPolicy::default() },
             maps: if spec.compresses { compressing_maps() } else { Vec::new() },
+            slow_work_millis: 0,
             delayed_trainings: None,
             zones: &[""],
             former_size: 0,

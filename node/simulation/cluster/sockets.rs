@@ -302,7 +302,7 @@ impl Socket {
         } else if is_readable {
             let bytes = self.kernel.to_node.split_to(wait.read.min(self.kernel.to_node.len()));
             connection.buffers().0.reserve(wait.read).extend_from_slice(&bytes);
-            connection.received(bytes.len());
+            connection.received(bytes.len(), &self.kernel);
         } else if is_over {
             connection.timed_out();
         } else {

@@ -454,6 +454,19 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "costly_command_runs_without_room",
         "scenarios::transactions::commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process",
     ),
+    // M6: slow lane
+    mutant(
+        "slow_commands_never_wait",
+        "scenarios::overload::a_busy_node_answers_quick_commands_and_refuses_old_slow_ones",
+    ),
+    mutant(
+        "slow_pipeline_times_out",
+        "scenarios::overload::a_pipeline_of_slow_commands_may_take_longer_than_the_timeout",
+    ),
+    mutant(
+        "waiter_outlasts_its_client",
+        "scenarios::overload::a_slow_write_starts_only_if_its_client_has_not_given_it_up",
+    ),
     // M5: memory of tasks
     mutant(
         "reads_are_not_reserved",

@@ -15,6 +15,7 @@ mod levels;
 mod load;
 mod losses;
 mod not_executed;
+mod overload;
 mod pauses;
 mod pinned;
 mod planned_changes;

@@ -23,6 +23,8 @@ pub(crate) enum Arrival {
         messages: Vec<Message>,
     },
     Datagram(Bytes),
+    /// The thread has come round to the slow commands that wait.
+    SlowLane,
     /// The simulated failure detector says that a generation of a host is up, or down.
     MemberStatus {
         host: usize,

@@ -190,6 +190,8 @@ pub enum Reason {
     NotIsolated,
     /// A cross-slot command waited too long for its locks.
     LockContention,
+    /// A node gets more slow commands than it can run, and refuses some.
+    Overloaded,
     /// A node can't use the new version of its settings file, and keeps the last good one.
     SettingsInvalid,
     /// A volume can't be written.

@@ -172,9 +172,15 @@ impl RequestsApi<'_> {
         self.node.requests.delayed.unblock_fetches_of(connection, &mut self.node.call(clock, 0, effects));
     }
 
-    /// Fails the writes of a closed connection that have been queued for [`LATE_AFTER`](crate::LATE_AFTER).
-    pub fn cancel_writes_of(self, connection: u64, clock: Clock, effects: &mut Effects) {
-        self.node.requests.cancel_writes_of(connection, &mut self.node.call(clock, 0, effects));
+    /// Fails the writes and slow reads of a connection that had been queued for [`LATE_AFTER`](crate::LATE_AFTER) when
+    /// its client closed it.
+    pub fn cancel_requests_of(self, connection: u64, closed: Millis, clock: Clock, effects: &mut Effects) {
+        self.node.requests.cancel_requests_of(connection, closed, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Runs slow commands that wait, for a few milliseconds. Call it after [`Effects::has_slow_work`], with new effects.
+    pub fn serve_slow_lane(self, clock: Clock, random: u64, effects: &mut Effects) {
+        self.node.requests.serve_slow_lane(&mut self.node.call(clock, random, effects));
     }
 
     /// Discards the replies that other members buffer for a closed connection.

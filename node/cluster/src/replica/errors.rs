@@ -23,6 +23,16 @@ pub(crate) fn overloaded() -> Reply {
     Reply::not_executed(Obstacle::Overloaded, "too many pending requests; try again later")
 }
 
+/// The command was certainly not executed (rule M6, slow lane).
+pub(crate) fn too_busy() -> Reply {
+    Reply::not_executed(Obstacle::Overloaded, "the command waited too long behind other slow commands; try again later")
+}
+
+/// The command was certainly not executed (rule C10, late writes).
+pub fn given_up() -> Reply {
+    unavailable("the command was delayed, and its client has closed the connection".to_owned())
+}
+
 /// The command was certainly not executed (rule U3, last holders).
 pub(crate) fn awaits_holder(partition: Partition) -> Reply {
     unavailable(format!("partition {} waits for the node that has its keys; try again later", partition.0))

@@ -70,7 +70,7 @@ pub use self::{
     stream::{CopyReports, FrameLimit, Unsent},
 };
 pub use self::{
-    errors::{not_a_member, not_begun, outcome_unknown},
+    errors::{given_up, not_a_member, not_begun, outcome_unknown},
     primary::ServeFrom,
 };
 use self::{following::Following, locks::Locks, log::Log, observe::PartitionEvents, primary::Primary, undo::Undo};

@@ -134,7 +134,7 @@ impl Requests {
             order.push(index as u16);
         }
         let mut gather = Gather { lists: SmallVec::new(), order, has_failed: false };
-        let cx = &mut CallContext { shared, clock: batch.clock, random: batch.random, effects };
+        let cx = &mut CallContext::new(shared, batch.clock, batch.random, effects);
         for (UnsentList { member, partition, keys, length }, part) in unsent.into_iter().zip(0..) {
             let keys = Bytes::from(keys);
             gather.lists.push(List { keys: keys.clone(), length, values: None });

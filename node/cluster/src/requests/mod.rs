@@ -6,6 +6,7 @@
 //!                                └ forward, in a batch ─ reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
 //! a key is locked ──────── queue ─ tried again when a lock ends
+//! the node is busy ─────── queue ─ a command that may be slow runs after the thread's other tasks
 //! another client fills the key ── delayed, with FETCH … WAIT
 //! ```
 //!
@@ -192,6 +193,19 @@ impl Envelope {
         self.keeps_order() && self.access() == Access::Write
     }
 
+    /// The name under which a client knows the request.
+    fn name(&self) -> String {
+        match self.body {
+            Request::Script(_) => "EVAL".to_owned(),
+            Request::Transaction(_) => "EXEC".to_owned(),
+            _ => self.command.map_or("a command".to_owned(), |command| command.name.to_uppercase()),
+        }
+    }
+
+    fn connection(&self, cx: &CallContext<'_>) -> u64 {
+        self.origin.connection(cx.shared.config.identity.generation)
+    }
+
     fn is_costly(&self) -> bool {
         self.command.map_or_else(|| self.body.cost(), |command| command.cost) == Cost::Large
     }
@@ -249,8 +263,8 @@ enum Execution {
     AwaitsCopies,
     /// The command was not executed, and may be retried until this time.
     RetryUntil(Millis),
-    /// The command was not executed, and waits for locks on these keys (rule X6, waiters), or for memory if there are
-    /// none. Other connections overtake it.
+    /// The command was not executed, and waits for locks on these keys (rule X6, waiters). If there are none, it waits
+    /// for memory or in the slow lane. Other connections overtake it.
     Locked(KeySet),
 }
 
@@ -304,7 +318,7 @@ impl BatchContext {
 
     /// The context for the next command.
     fn call<'a>(&mut self, shared: &'a Shared, effects: &'a mut Effects) -> CallContext<'a> {
-        CallContext { shared, clock: self.clock, random: self.next_random(), effects }
+        CallContext::new(shared, self.clock, self.next_random(), effects)
     }
 
     /// Returns a random number for the next command. A Weyl sequence is uniform enough for sampling.
@@ -352,7 +366,7 @@ impl Requests {
             Envelope { options, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         if self.queues.can_execute_locally(&batch.routing, partition) {
-            let mut cx = CallContext { shared, clock, random, effects };
+            let mut cx = CallContext::new(shared, clock, random, effects);
             let deadline = clock + MAX_QUEUE_WAIT;
             match execute(&Origin::Client(request_id), routed, &self.near_cache, deadline, &mut cx) {
                 Execution::Answered { reply, .. }
@@ -370,7 +384,7 @@ impl Requests {
             return None;
         }
         if routed.source != ReadSource::Primary && batch.reads_replica(command, partition) {
-            let cx = &mut CallContext { shared, clock, random, effects };
+            let cx = &mut CallContext::new(shared, clock, random, effects);
             if let Some(reply) = read_from_replica(&Origin::Client(request_id), routed, cx) {
                 return Some(reply);
             }
@@ -388,7 +402,7 @@ impl Requests {
         };
         if hot || fetch_deadline.waits() || batch.unsent.add(&batch.routing, request_id, routed, shared).is_none() {
             self.send_forwards(batch, shared, effects);
-            self.serve_in_order(to_envelope(hot), &mut CallContext { shared, clock, random, effects });
+            self.serve_in_order(to_envelope(hot), &mut CallContext::new(shared, clock, random, effects));
         }
         None
     }

@@ -5,8 +5,8 @@
 //! never reordered. Requests that another member has forwarded have their own lane: one of them may be the request that
 //! the queue waits for, returning from a former primary.
 //!
-//! Requests that wait for a locked key have their own lane. They block only their connection, and new locks on their
-//! keys (rule X6, waiters).
+//! Requests that wait for a locked key, for memory or for the CPU have their own lane. They block only their
+//! connection, and new locks on their keys (rule X6, waiters).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -47,7 +47,7 @@ impl Waiters {
 
     pub(super) fn has_connection_of(&self, request: &Envelope, cx: &CallContext<'_>) -> bool {
         !self.connections.is_empty()
-            && self.connections.contains(&request.origin.connection(cx.shared.config.identity.generation))
+            && self.connections.contains(&request.connection(cx))
             && !mutant!("command_overtakes_a_waiter_of_its_connection")
     }
 
@@ -59,7 +59,7 @@ impl Waiters {
         );
         self.keys.extend(&keys);
         if request.call().is_none() {
-            self.connections.insert(request.origin.connection(cx.shared.config.identity.generation));
+            self.connections.insert(request.connection(cx));
         }
         self.requests.push((request, keys));
     }
@@ -140,9 +140,8 @@ impl Lanes {
     /// Whether the request is a call that may bypass the queued requests (rule X5, lock holders). A call must not
     /// overtake a forward of its own connection, which may have timed out at its sender (rule F2, order of commands).
     pub(super) fn lets_call_pass(&self, request: &Envelope, cx: &CallContext<'_>) -> bool {
-        let connection = |request: &Envelope| request.origin.connection(cx.shared.config.identity.generation);
         let follows_forward = || {
-            self.from_peers.iter().any(|queued| connection(queued) == connection(request))
+            self.from_peers.iter().any(|queued| queued.connection(cx) == request.connection(cx))
                 && !mutant!("call_overtakes_a_late_forward_of_its_connection")
         };
         !request.keeps_order() && (request.ends_attempt() || !follows_forward())

@@ -2,6 +2,7 @@
 //! [queue](super::queue). Queued requests are tried again in order (rule F2, order of commands).
 
 use mizuya_store::{
+    clock::Millis,
     commands::request::{KeySet, Request},
     partition::Partition,
     resp::{Declined, Reply},
@@ -17,7 +18,9 @@ use super::{
 use crate::{
     call::CallContext,
     protocol::origin::Origin,
-    replica::errors::{awaits_holder, copies_behind, growing_too_fast, not_begun, overloaded, still_locked},
+    replica::errors::{
+        awaits_holder, copies_behind, given_up, growing_too_fast, not_begun, overloaded, still_locked, too_busy,
+    },
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -28,8 +31,8 @@ const MAX_WORK_PER_CALL: usize = 20_000_000;
 enum NotServed {
     /// No request of its partition can be served now.
     Later(Envelope),
-    /// The request waits for locks on these keys. With an empty set, it waits for memory, or behind an earlier
-    /// request of its connection.
+    /// The request waits for locks on these keys. With an empty set, it waits for memory, in the slow lane, or
+    /// behind an earlier request of its connection.
     Locked(Envelope, KeySet),
 }
 
@@ -67,7 +70,12 @@ impl Requests {
                     cx.reply(request.origin, overloaded());
                 }
                 Err(NotServed::Later(request)) => lanes.keep(request, cx),
-                Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),
+                Err(NotServed::Locked(request, keys)) => {
+                    if keys.is_empty() {
+                        cx.shared.slow_lane.record_arrival(cx.effects);
+                    }
+                    lanes.for_locks.push(request, keys, cx);
+                }
             }
         });
     }
@@ -139,29 +147,26 @@ impl Requests {
         Ok(())
     }
 
-    /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
+    /// Serves the waiters that can run now, and fails those that have timed out.
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
         let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
         for (request, keys) in former.by_ref() {
+            let connection = request.connection(cx);
             // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
             // retried, so that it notices a handover.
-            let is_locked = || cx.shared.partitions.lock(request.partition).is_locked(&keys);
+            let is_locked = || !keys.is_empty() && cx.shared.partitions.lock(request.partition).is_locked(&keys);
             let result = if keys.conflicts_with(lanes.for_locks.keys()) || request.call().is_none() && is_locked() {
                 Err(NotServed::Locked(request, keys))
             } else {
                 self.serve(request, &lanes.for_locks, cx)
             };
             match result {
+                Ok(()) if cx.serves_slow_lane => cx.shared.slow_lane.record_served(connection, cx.now()),
                 Ok(()) => {}
-                Err(NotServed::Locked(request, keys)) if cx.now() >= request.deadline => {
-                    let reply = match request.call() {
-                        Some(_) => Declined::Conflict.reply(),
-                        None if keys.is_empty() && cx.shared.partitions.is_out_of_room() => growing_too_fast(),
-                        None => still_locked(request.partition),
-                    };
-                    cx.reply(request.origin, reply);
-                }
-                Err(NotServed::Locked(request, keys)) => lanes.for_locks.push(request, keys, cx),
+                Err(NotServed::Locked(request, keys)) => match waiter_timeout(&request, &keys, cx) {
+                    Some(error) => cx.reply(request.origin, error),
+                    None => lanes.for_locks.push(request, keys, cx),
+                },
                 Err(NotServed::Later(request)) => {
                     lanes.keep(request, cx);
                     break;
@@ -184,20 +189,43 @@ impl Requests {
         }
     }
 
-    /// Fails a closed connection's late writes. Their repetitions through other members could overtake them.
-    pub(crate) fn cancel_writes_of(&self, connection: u64, cx: &mut CallContext<'_>) {
-        let now = cx.now();
-        let is_late = |request: &Envelope| {
+    /// Serves waiting slow commands, from one partition after another, until the time is used up (rule M6, slow lane).
+    pub(crate) fn serve_slow_lane(&self, cx: &mut CallContext<'_>) {
+        cx.serves_slow_lane = true;
+        if cx.shared.slow_lane.begin_serving(cx.now()) {
+            for partition in self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition)) {
+                if cx.is_busy() {
+                    self.queues.resume_at(partition);
+                    break;
+                }
+                self.serve_queue(partition, cx);
+            }
+        }
+        cx.shared.slow_lane.finish_serving(cx.effects);
+    }
+
+    /// Fails the requests for which a client has waited in vain before it closed its connection. The repetition of such
+    /// a write through another member could overtake it, and a slow read would only waste time.
+    pub(crate) fn cancel_requests_of(&self, connection: u64, closed: Millis, cx: &mut CallContext<'_>) {
+        let is_given_up = |request: &Envelope| {
             matches!(request.origin, Origin::Client(id) if id.connection == connection)
-                && request.is_plain_write()
-                && now >= request.arrived + LATE_AFTER
+                && request.keeps_order()
+                && closed >= request.arrived + LATE_AFTER
         };
         for partition in self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition)) {
             self.queues.change(partition, |lanes| {
-                let (late, others) = std::mem::take(&mut lanes.from_clients).into_iter().partition(is_late);
+                let is_late_write = |request: &Envelope| is_given_up(request) && request.is_plain_write();
+                let (late, others) = std::mem::take(&mut lanes.from_clients).into_iter().partition(is_late_write);
                 lanes.from_clients = others;
                 for request in late {
                     cx.reply(request.origin, not_begun(partition));
+                }
+                for (request, keys) in std::mem::take(&mut lanes.for_locks).requests {
+                    if is_given_up(&request) && !mutant!("waiter_outlasts_its_client") {
+                        cx.reply(request.origin, given_up());
+                    } else {
+                        lanes.for_locks.push(request, keys, cx);
+                    }
                 }
             });
         }
@@ -239,6 +267,27 @@ impl Requests {
             let reply = timeout_error(partition, cx);
             cx.reply(request.origin, reply);
         }
+    }
+}
+
+/// Returns the error for a request that has waited too long for locks on `keys`, for memory or in the slow lane.
+fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Option<Reply> {
+    let now = cx.now();
+    let is_pipeline_running =
+        || cx.shared.slow_lane.is_serving(request.connection(cx), now) && !mutant!("slow_pipeline_times_out");
+    if now < request.deadline {
+        None
+    } else if request.call().is_some() {
+        Some(Declined::Conflict.reply())
+    } else if keys.is_empty() && cx.shared.partitions.is_out_of_room() {
+        Some(growing_too_fast())
+    } else if keys.is_empty() && is_pipeline_running() {
+        None
+    } else if !keys.is_empty() || !cx.is_busy() {
+        Some(still_locked(request.partition))
+    } else {
+        cx.shared.task_resources.report.overloaded(&request.name(), now);
+        Some(too_busy())
     }
 }
 

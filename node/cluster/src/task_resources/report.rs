@@ -1,4 +1,5 @@
-//! Counters and problems of commands with keys in several partitions (rule X10, limits of isolation).
+//! Counters and problems of slow commands, and of those with keys in several partitions (rule X10, limits of
+//! isolation).
 
 use std::{
     collections::BTreeMap,
@@ -137,6 +138,15 @@ impl Report {
             partition.0
         );
         self.add_problem(Reason::LockContention, command, message, now);
+    }
+
+    /// Reports that `command` has timed out in the slow lane (rule M6, slow lane).
+    pub(crate) fn overloaded(&self, command: &str, now: Millis) {
+        let message = format!(
+            "{command} was refused with OVERLOADED, because it waited 2 s behind slow commands; send fewer of those \
+             that SLOWLOG GET lists, or give the node more CPU"
+        );
+        self.add_problem(Reason::Overloaded, command, message, now);
     }
 
     fn add_problem(&self, code: Reason, command: &str, message: String, now: Millis) {

@@ -211,7 +211,7 @@ impl Driver {
         if !self.connection.is_closing() {
             self.socket.throttle.charge(count);
         }
-        self.connection.received(count);
+        self.connection.received(count, &self.socket);
         Poll::Ready(Ok(()))
     }
 

@@ -15,7 +15,7 @@ use tokio::{
     time,
 };
 
-use super::{links::Links, read_clock, reply_router::ReplyRouter, volume_queue::VolumeQueue};
+use super::{links::Links, read_clock, reply_router::ReplyRouter, slow_lane::SlowLaneTasks, volume_queue::VolumeQueue};
 
 /// Discarded entries are freed this many at a time; after this many steps the task first sleeps for [`FREE_PAUSE`].
 const FREE_ENTRIES: usize = 16;
@@ -27,6 +27,7 @@ pub(super) struct ServerHost {
     pub(super) links: Links,
     pub(super) volume: Option<VolumeQueue>,
     pub(super) has_events: Notify,
+    pub(super) slow_lane: SlowLaneTasks,
     /// This process can't rejoin its cluster.
     pub(super) must_restart: SetOnce<Restart>,
     pub(super) started: Instant,
@@ -76,6 +77,9 @@ impl Host for ServerHost {
         }
         if effects.has_events {
             self.has_events.notify_one();
+        }
+        if effects.has_slow_work {
+            self.slow_lane.wake();
         }
         for notice in effects.notices {
             log(&notice);

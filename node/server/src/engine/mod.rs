@@ -9,6 +9,7 @@ pub mod links;
 pub mod local_client;
 pub mod problems;
 pub mod reply_router;
+mod slow_lane;
 pub mod volume_queue;
 
 use std::{
@@ -33,9 +34,15 @@ use nix::{
     sys::time::TimeValLike,
     time::{ClockId, clock_gettime},
 };
-use tokio::sync::{Notify, SetOnce};
+use tokio::{
+    sync::{Notify, SetOnce},
+    task::yield_now,
+};
 
-use self::{host::ServerHost, links::Links, problems::Problems, reply_router::ReplyRouter, volume_queue::VolumeQueue};
+use self::{
+    host::ServerHost, links::Links, problems::Problems, reply_router::ReplyRouter, slow_lane::SlowLaneTasks,
+    volume_queue::VolumeQueue,
+};
 
 /// A node whose last tick is older than this is unhealthy.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(5);
@@ -67,6 +74,7 @@ impl Engine {
             links: Links::new(now.now),
             volume,
             has_events: Notify::new(),
+            slow_lane: SlowLaneTasks::default(),
             must_restart: SetOnce::new(),
             started: Instant::now(),
         });
@@ -127,6 +135,18 @@ impl Engine {
     /// Only one task may call this.
     pub(crate) async fn until_events(&self) {
         self.host.has_events.notified().await;
+    }
+
+    /// Runs waiting slow commands on the calling thread, whenever its other tasks have run. Never returns.
+    pub(crate) async fn serve_slow_lane(self: Arc<Self>) {
+        let has_work = self.host.slow_lane.register();
+        loop {
+            self.call(|node, clock, random, effects| node.requests().serve_slow_lane(clock, random, effects));
+            has_work.notified().await;
+            // A connection needs one turn to read a command or take a reply, and another to write.
+            yield_now().await;
+            yield_now().await;
+        }
     }
 
     /// Runs the timers of heartbeats, leases and votes. Called every 20 ms.

@@ -158,6 +158,7 @@ impl Server {
         server.spawn_on(threads.least_busy(), clients.clone().dispatch_events());
         server.spawn_on(threads.least_busy(), clients.clone().check_tracking());
         server.spawn_on(threads.least_busy(), clients.loads().clone().run());
+        threads.handles().for_each(|thread| server.spawn_on(thread, engine.clone().serve_slow_lane()));
         let origins = Arc::<Origins>::default();
         let (reloads, live) = watch::channel(engine.settings().clone());
         server.spawn(http_cache::run(engine.clone(), threads.clone(), gate.clone(), origins.clone(), live.clone()));

@@ -39,6 +39,7 @@ mod near_cache;
 mod not_executed;
 mod olric;
 mod ordinary_clients;
+mod overload;
 mod pinned;
 mod protected_mode;
 mod pubsub;

@@ -61,7 +61,7 @@ pub enum Step {
     Continue,
     /// Let the thread's other connections run.
     Yield,
-    /// Write as much of the output as the socket takes without blocking.
+    /// Yield, and then write as much of the output as the socket takes without blocking.
     Write,
     /// Wait for one event.
     Wait(Wait),
@@ -178,7 +178,7 @@ impl Connection {
     }
 
     /// Records that `count` bytes were read into the input. 0 means that the client has closed its sending side.
-    pub fn received(&mut self, count: usize) {
+    pub fn received(&mut self, count: usize, socket: &impl Socket) {
         self.has_input_ended |= count == 0;
         if self.state.is_closing() {
             return;
@@ -190,7 +190,8 @@ impl Connection {
             draining.received(self.session.now());
         }
         if count == 0 && !self.is_answered() {
-            self.release_requests();
+            // A busy thread reads the close late, and would take a client that has left at once for one that timed out.
+            self.release_requests(socket.ages().and_then(|ages| ages.close).unwrap_or_default());
         }
     }
 
@@ -237,7 +238,7 @@ impl Connection {
             _ => {
                 self.state = mutant!("failed_socket_ends_its_pipeline", State::orphaned(self.now()), State::Closed);
                 self.session.discard_replies();
-                self.release_requests();
+                self.release_requests(Duration::ZERO);
             }
         }
     }
@@ -270,18 +271,21 @@ impl Connection {
                 self.reservation = None;
             }
         }
+        let must_close = matches!(self.state, State::Open { .. })
+            && (self.must_drain.load(Ordering::Acquire) || self.session.ends_with_this_reply());
+        let writes = !self.session.outbox.is_delayed(|| self.session.port.backend.clock().now)
+            && self.session.outbox.has_output()
+            && matches!(self.state, State::Open { .. })
+            && !must_close;
         if yields {
             self.stop_waiting_for_memory();
-            return Some(Step::Yield);
+            // Writing yields too. Finished replies don't wait for the slow commands behind them.
+            return Some(if writes { Step::Write } else { Step::Yield });
         }
-        if matches!(self.state, State::Open { .. })
-            && (self.must_drain.load(Ordering::Acquire) || self.session.ends_with_this_reply())
-        {
+        if must_close {
             self.begin_draining();
         }
-        let writes = !self.session.outbox.is_delayed(|| self.session.port.backend.clock().now)
-            && self.session.outbox.has_output();
-        (writes && matches!(self.state, State::Open { .. })).then(|| {
+        writes.then(|| {
             self.last_step = LastStep::Write;
             Step::Write
         })
@@ -493,14 +497,15 @@ impl Connection {
         }
     }
 
-    /// Ends the requests that wait on behalf of a client that has left.
-    fn release_requests(&self) {
+    /// Ends the requests that wait on behalf of a client that has left this long ago.
+    fn release_requests(&self, ago: Duration) {
         let id = self.session.client.id;
         self.session.port.backend.call(|node, clock, _, effects| {
             node.requests().unblock_fetches_of(id, clock, effects);
             // The writes of a running task are part of a command that has begun.
             if !self.session.waits.is_blocked() {
-                node.requests().cancel_writes_of(id, clock, effects);
+                let closed = Millis(clock.now.0.saturating_sub(ago.as_millis() as u64));
+                node.requests().cancel_requests_of(id, closed, clock, effects);
             }
         });
     }

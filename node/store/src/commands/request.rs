@@ -303,6 +303,14 @@ impl Request {
         }
     }
 
+    /// Whether it is a script, or a transaction with a step that [may be slow](Command::may_be_slow).
+    pub fn may_be_slow(&self) -> bool {
+        match self {
+            Self::Transaction(it) => it.steps.iter().any(|step| step.command().is_none_or(Command::may_be_slow)),
+            _ => matches!(self, Self::Script(_)),
+        }
+    }
+
     /// Returns all command names, keys and values.
     pub fn words(&self) -> Vec<&[u8]> {
         match self {

@@ -74,7 +74,9 @@ impl<'a> Scope<'a> {
             Err(execution) => return execution,
         };
         let before = copy.last().sequence;
+        let work_before = cx.effects.work;
         let result = run(&mut copy, cx);
+        cx.shared.slow_lane.count(work_before, cx.effects);
         if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
             cx.shared.partitions.accounted(&mut copy, PartitionCopy::undo_changes);
         }

@@ -88,6 +88,9 @@ pub(super) fn execute(
     if command.id == CommandId::Dump && cx.shared.partitions.is_growing_too_fast() {
         return Execution::RetryUntil(deadline);
     }
+    if cx.is_busy() && command.may_be_slow() {
+        return Execution::Locked(KeySet::default());
+    }
     let requirements = Requirements { access: command.access, may_grow: command.may_copy_much(args.len()), args };
     let mut copy = match requirements.admit(partition, deadline, cx) {
         Ok(copy) => copy,
@@ -100,7 +103,9 @@ pub(super) fn execute(
     }
     let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
     let near_cache_ms = if wants_near_cache { near_cache.allow(&copy, routed, cx) } else { 0 };
+    let work_before = cx.effects.work;
     let reply = execute_locked(origin, &mut copy, routed, cx);
+    cx.shared.slow_lane.count(work_before, cx.effects);
     reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
 }
 

@@ -168,6 +168,9 @@ pub(crate) fn try_local_script(
     let requirements = Requirements { access, may_grow: true, args: &words };
     let scope = Scope { origin: &Origin::Client(request_id), partition, options };
     let cx = &mut batch.call(shared, effects);
+    if cx.is_busy() {
+        return LocalScript::NeedsTask;
+    }
     let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |copy, cx| {
         copy.begin_undoable();
         invocation.run(copy, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)

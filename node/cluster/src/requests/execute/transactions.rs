@@ -5,7 +5,7 @@ use mizuya_store::{
     commands::{
         Access, borrow_args,
         command_table::{self, Cost, FEW_ARGS},
-        request::{AtLimit, Request, Step, Transaction, WatchedKey, size_of_args},
+        request::{AtLimit, KeySet, Request, Step, Transaction, WatchedKey, size_of_args},
         transaction::MAX_READ_BYTES,
     },
     entries::MIN_SHARED_VALUE,
@@ -28,6 +28,9 @@ use crate::{
 /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
 pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> Execution {
     let body = &request.body;
+    if cx.is_busy() && body.may_be_slow() {
+        return Execution::Locked(KeySet::default());
+    }
     let words = body.words();
     let reads_much = || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
     let may_grow = body.cost() == Cost::Large || cx.shared.partitions.is_out_of_room() && reads_much();

@@ -230,6 +230,11 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
+    /// Whether the command waits while its node is busy (rule M6, slow lane).
+    pub fn may_be_slow(&self) -> bool {
+        self.cost == Cost::Large || self.may_take_long()
+    }
+
     /// Counts the arguments for which the reply may copy a value.
     pub fn read_args(&self, args: &[impl AsRef<[u8]>]) -> usize {
         let gets =

@@ -15,12 +15,13 @@ const CRITICAL: [Reason; 6] = [
     Reason::CertificateExpired,
 ];
 /// Lost keys come first, then harm to single commands, then risks.
-const WARNINGS: [Reason; 14] = [
+const WARNINGS: [Reason; 15] = [
     Reason::PartitionsLost,
     Reason::ClustersMerged,
     Reason::ProtectedEntriesEvicted,
     Reason::EvictedForCopies,
     Reason::InvalidationGap,
+    Reason::Overloaded,
     Reason::NotIsolated,
     Reason::LockContention,
     Reason::PinnedMemoryFull,

@@ -1,0 +1,85 @@
+//! More slow commands than the nodes can run (rule M6, slow lane).
+
+use std::thread;
+
+use mizuya_testkit::{Client, Network, Process, Words, parse, root::Cgroup, workload};
+
+const KEYS: usize = 3000;
+const MEMBERS: usize = 100_000;
+/// Takes about 40 ms.
+const SCRIPT: &str = r#"EVAL "local n = 0 for i = 1, 3000000 do n = n + i end return 100000" 1 {slow}a"#;
+
+/// Creates two equal sets in one partition.
+fn create_sets(client: &mut Client) {
+    for key in ["{slow}a", "{slow}b"] {
+        for first in (0..MEMBERS).step_by(1000) {
+            let members = (first..first + 1000).map(|member| format!("member-{member}"));
+            let command: Words = ["SADD", key].map(str::to_owned).into_iter().chain(members).collect();
+            assert_eq!(client.pipeline(&[command])[0].text, ":1000");
+        }
+    }
+}
+
+#[test]
+fn replies_do_not_wait_for_the_slow_commands_behind_them() {
+    let network = Network::default();
+    let _process = Process::start(&network.single());
+    network.until_ready(1);
+    let mut client = network.client(1);
+    create_sets(&mut client);
+    let slow = "SINTERCARD 2 {slow}a {slow}b\n".repeat(30);
+    client.send_all(&parse(&format!("{slow}SET {{slow}}end 1")));
+
+    assert_eq!(client.receive().text, format!(":{MEMBERS}"));
+    assert_eq!(network.client(1).ask_text("EXISTS {slow}end"), ":0");
+    (1..30).for_each(|_| assert_eq!(client.receive().text, format!(":{MEMBERS}")));
+    assert_eq!(client.receive().text, "+OK");
+}
+
+mod as_root {
+    use super::*;
+
+    const MILLICORES: u64 = 250;
+    const CLIENTS_PER_NODE: usize = 40;
+    const ATTEMPTS: usize = 4;
+
+    /// Returns whether one of the attempts was answered.
+    fn ask_with_retries(mut client: Client, command: &str) -> bool {
+        (0..ATTEMPTS).any(|_| {
+            let reply = client.ask_text(command);
+            assert!(reply == format!(":{MEMBERS}") || reply.starts_with("-OVERLOADED"), "{reply}");
+            reply.starts_with(':')
+        })
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_crowd_of_slow_commands_under_a_cpu_limit_costs_no_node_and_no_key() {
+        let network = Network::default();
+        let cgroups = [(); 3].map(|()| Cgroup::with_cpu_limit(MILLICORES));
+        let start = |(member, cgroup): (u8, &Cgroup)| cgroup.start(&network.settings(member, 3));
+        let _processes: Vec<_> = (1..).zip(&cgroups).map(start).collect();
+        network.until_settled(1..=3);
+        workload::fill(network.client(1), 0..KEYS);
+        create_sets(&mut network.client(1));
+        let generations = || network.status(1).members.iter().map(|member| member.generation).collect::<Vec<_>>();
+        let before = generations();
+
+        for (command, name) in [("SINTERCARD 2 {slow}a {slow}b", "SINTERCARD"), (SCRIPT, "EVAL")] {
+            let clients: Vec<_> = (1..=3).cycle().take(3 * CLIENTS_PER_NODE).map(|it| network.client(it)).collect();
+            let answered = thread::scope(|scope| {
+                let ask = |client| scope.spawn(move || ask_with_retries(client, command));
+                let crowd: Vec<_> = clients.into_iter().map(ask).collect();
+                assert_eq!(workload::count(network.client(2), 0..KEYS), KEYS);
+                crowd.into_iter().map(|client| usize::from(client.join().unwrap())).sum::<usize>()
+            });
+            assert!(answered >= ATTEMPTS, "{answered} clients got a reply to {name}");
+            let mut problems = (1..=3).flat_map(|member| network.status(member).problems);
+            assert!(problems.any(|problem| problem.code == "Overloaded" && problem.message.starts_with(name)));
+        }
+
+        network.until_settled(1..=3);
+        assert_eq!(generations(), before);
+        assert_eq!(workload::count(network.client(3), 0..KEYS), KEYS);
+    }
+}
