@@ -99,7 +99,10 @@ use crate::{
     topology::{Routing, copy_report::Demotion, view::View},
 };
 pub use crate::{
-    budget::headroom::{Headroom, Shedding},
+    budget::{
+        headroom::{Headroom, Shedding},
+        lasting::LastingMemory,
+    },
     call::ProcessUsage,
     config::NearCacheConfig,
     control::{

@@ -157,6 +157,11 @@ impl ClientMemory {
         self.replies.limit.load(Ordering::Relaxed)
     }
 
+    /// Returns the bytes of unread replies.
+    pub fn reply_bytes(&self) -> usize {
+        self.replies.bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the bytes of requests in flight, which are short-lived.
     pub fn sent(&self) -> usize {
         // A request may be in both accounts.

@@ -48,6 +48,11 @@ impl MemoryApi<'_> {
         outboxes.max_copied.store(outboxes.copied.reserved() + bytes, Ordering::Relaxed);
     }
 
+    /// Returns the bytes that the replies for other members have copied from the store.
+    pub fn reply_bytes(self) -> usize {
+        self.node.shared.outboxes.copied.reserved()
+    }
+
     /// Whether the messages of other members must wait for the next [`Self::allow_replies`].
     pub fn has_too_many_replies(self) -> bool {
         self.node.shared.outboxes.has_copied_too_much()

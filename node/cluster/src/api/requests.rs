@@ -178,7 +178,7 @@ impl RequestsApi<'_> {
         self.node.requests.cancel_requests_of(connection, closed, &mut self.node.call(clock, 0, effects));
     }
 
-    /// Runs slow commands that wait, for a few milliseconds. Call it after [`Effects::has_slow_work`], with new effects.
+    /// Runs slow commands that wait, for a few milliseconds. Call after [`Effects::has_slow_work`], with new effects.
     pub fn serve_slow_lane(self, clock: Clock, random: u64, effects: &mut Effects) {
         self.node.requests.serve_slow_lane(&mut self.node.call(clock, random, effects));
     }

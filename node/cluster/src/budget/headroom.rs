@@ -200,6 +200,13 @@ impl Headroom {
         (self.is_short(resident) && accounted < self.max / 4 * 3).then_some(Shedding::Stalled)
     }
 
+    /// Returns the size that [`Self::budget_for`] should react to. Memory that doesn't [last](super::lasting) counts
+    /// only as far as it takes the process [near its limit](Self::is_near_limit).
+    pub fn relevant_size(&self, resident: u64, lasting: u64) -> u64 {
+        let ceiling = self.ceiling();
+        lasting.max(resident.saturating_sub(ceiling.at(SLOW_ABOVE) - ceiling.at(CUT_ABOVE)))
+    }
+
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
     /// that the process grows little between calls.
     ///
@@ -246,6 +253,13 @@ mod tests {
         // The cut starts from the accounted bytes, not from an unused budget.
         assert_eq!(headroom.budget_for(880, 500), 470);
         assert_eq!(headroom.budget_for(2000, 500), MAX / FLOOR);
+    }
+
+    #[test]
+    fn short_lived_memory_cuts_only_by_what_takes_the_process_near_its_limit() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        let budgets = [870, 920, 930].map(|resident| headroom.budget_for(headroom.relevant_size(resident, 800), 700));
+        assert_eq!(budgets, [700, 700, 690]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 pub mod headroom;
+pub mod lasting;
 pub(crate) mod load_plan;
 pub mod lottery;
 pub(crate) mod pinned_room;

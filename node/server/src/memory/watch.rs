@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_cluster::{Headroom, Shedding};
+use mizuya_cluster::{Headroom, LastingMemory, Shedding};
 use mizuya_session::{LogLimit, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
@@ -42,6 +42,7 @@ pub(crate) struct Watch {
     cgroup: CgroupLimit,
     settings: watch::Receiver<Settings>,
     headroom: Headroom,
+    lasting: LastingMemory,
     huge_pages: HugePages,
     defrag: Defrag,
     /// Resident memory after free memory was last returned. `returned` is the time of that.
@@ -74,6 +75,7 @@ impl Watch {
             cgroup: CgroupLimit::open(),
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
+            lasting: LastingMemory::default(),
             huge_pages: HugePages::default(),
             defrag: Defrag::new(),
             held: 0,
@@ -172,10 +174,11 @@ impl Watch {
         let before = node.memory().budget();
         // Discount in-flight data, which is bounded and short-lived. Entries evicted for it would be missed for much
         // longer.
-        let on_its_way = (self.clients.sent() + node.memory().log_bytes()) as u64;
-        let lasting =
-            if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
-        let budget = self.headroom.budget_for(lasting, entries);
+        let replies = self.clients.reply_bytes() + node.memory().reply_bytes();
+        let on_its_way = (self.clients.sent() + node.memory().log_bytes() + replies) as u64;
+        let held = if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
+        let lasting = self.lasting.measure(held, self.engine.written_bytes(), now);
+        let budget = self.headroom.budget_for(self.headroom.relevant_size(resident, lasting), entries);
         node.memory().set_budget(budget);
         if budget < before && entries > budget && self.logs.budget.allows(now, LOG_EVERY) {
             tracing::warn!(

@@ -156,8 +156,13 @@ async fn apply_messages(
     let received = clock.now;
     let mut random = rand::random::<u64>();
     let mut has_entries = false;
-    for mut message in messages.into_iter().filter_map(|message| decode(message, from, received)) {
+    for encoded in messages {
+        let bytes = prost::Message::encoded_len(&encoded);
+        let Some(mut message) = decode(encoded, from, received) else { continue };
         has_entries |= matches!(message, Message::Chunk(_));
+        if matches!(message, Message::Appends(_) | Message::Chunk(_)) {
+            effects.written += bytes;
+        }
         if let Message::Appends(Appends { sent, .. }) = &mut message {
             // The time since the frame arrived must not prolong TTLs (rule W9, time left).
             sent.0 = sent.0.wrapping_add(clock.now.since(received));

@@ -255,6 +255,30 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root"]
+    fn bursts_of_long_replies_evict_at_most_a_hundredth_of_a_full_cache() {
+        const CLIENTS: usize = 100;
+        const VALUES: usize = 2000;
+        let pods = Pods::three_full();
+        let mut observer = pods.network.client(1);
+        let mut count_keys = || observer.ask_text("DBSIZE")[1..].parse::<usize>().unwrap();
+        let before = count_keys();
+        let read = |number: usize| {
+            let mut client = pods.network.client(1 + (number % 3) as u8);
+            let keys = (0..VALUES).map(|key| format!("page:{}", 259_999 - number * 500 - key));
+            let command: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
+            for _ in 0..5 {
+                let values = client.pipeline(std::slice::from_ref(&command)).remove(0).items;
+                assert_eq!(values.iter().filter(|value| value.text.starts_with('$')).count(), VALUES);
+            }
+        };
+        std::thread::scope(|scope| (0..CLIENTS).for_each(|number| drop(scope.spawn(move || read(number)))));
+        pods.assert_alive();
+        let after = count_keys();
+        assert!(after >= before / 100 * 99, "{after} of {before} keys are left");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn full_nodes_serve_60_copies_of_a_long_value() {
         let pods = Pods::three_full();
         let value = vec![b'v'; 9 * MIB];

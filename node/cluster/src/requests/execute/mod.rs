@@ -257,8 +257,9 @@ pub(super) fn execute_on_store(
     if outcome.changes.is_empty() {
         return Executed::unchanged(reply);
     }
-    let written = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
+    let written: usize = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
+    cx.effects.written += written.max(size_of_args(args));
     let may_grow = command.cost == Cost::Large && !copy.is_private();
     let growth = if may_grow { written + copied_by(&outcome.changes, copy, clock.now) } else { 0 };
     if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut outcome.changes[..]) {
