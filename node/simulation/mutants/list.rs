@@ -845,6 +845,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::late_pods::the_forwards_of_a_node_that_was_declared_down_overwrite_no_later_writes",
     ),
     mutant(
+        "write_awaits_no_copy",
+        "scenarios::late_pods::five_seconds_after_a_crash_a_write_waits_for_its_copy_unless_that_does_not_fit",
+    ),
+    mutant(
         "unused_copy_evicts",
         "scenarios::late_pods::a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause",
     ),

@@ -715,6 +715,25 @@ fn a_write_quorum_evicts_only_for_writes_and_not_in_a_short_pause() {
 }
 
 #[test]
+fn five_seconds_after_a_crash_a_write_waits_for_its_copy_unless_that_does_not_fit() {
+    let mut cache = Cache::new(Layout { write_quorum: 2, ..Layout::FULL }, 0);
+    cache.cluster.crash(0);
+    cache.run_for(9000);
+    for command in commands("DEL key:#") {
+        let replies = cache.send_to(1, &[command]);
+        assert!(!replies[0].is_error(), "{replies:?}");
+    }
+
+    let mut cache = Cache::new(Layout { write_quorum: 2, ..SESSIONS }, 0);
+    cache.cluster.crash(0);
+    cache.run_for(9000);
+    cache.send_to(1, &commands("DEL key:#"));
+    let began = cache.cluster.world.now;
+    assert!(cache.send_to(1, &commands("DEL key:#")).iter().any(|reply| format!("{reply:?}").contains("WRITEQUORUM")));
+    assert!(cache.cluster.world.now < began + 100);
+}
+
+#[test]
 fn the_snapshot_of_an_earlier_stop_is_restored_only_if_it_missed_no_write() {
     for (late, write_quorum, has_writer) in [(0, 1, false), (2, 1, false), (1, 2, false), (0, 1, true)] {
         let mut cache = Cache::new(Layout { write_quorum, ..VOLUMES }, 0);

@@ -16,13 +16,12 @@ use crate::{
     call::CallContext,
     config::{Config, RepairPolicy, SILENCE_LIMIT},
     membership::member::{Member, MemberId, MemberState},
+    replica::PAUSE_TOLERATED,
     topology::{Topology, next_topology::Overdue},
 };
 
 /// A longer time between two ticks means that this member was paused.
 const LONGEST_TICK: Duration = Duration::from_millis(500);
-/// How long writes are refused before keys are evicted for the copies of a silent member, which may only be paused.
-const PAUSE_TOLERATED: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Default)]
 struct Absence {

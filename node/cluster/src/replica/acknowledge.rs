@@ -20,7 +20,7 @@ use mizuya_store::{
 
 use super::{
     MAX_WAIT_FOR_NEW_COPY, PartitionCopy, ReadyReply, Role, ServeFrom, Victims, WRITE_TIMEOUT,
-    primary::{PendingRead, PendingWrite},
+    primary::{PendingRead, PendingWrite, Shortage},
 };
 use crate::{
     protocol::origin::Origin,
@@ -120,16 +120,20 @@ impl PartitionCopy {
         primary.copies.iter_mut().filter_map(|copy| copy.eviction_request.take()).max()
     }
 
-    /// As [`PartitionCopy::write_quorum_error`], for a write that gets the error. The coordinator is then asked for a
-    /// copy.
-    pub fn refuse_write(&mut self, now: Millis) -> Option<Reply> {
+    /// Call this for each write. If the partition has too few copies, it asks the coordinator for one. Returns whether
+    /// the write should wait for that copy, instead of getting the [error](PartitionCopy::write_quorum_error).
+    #[inline]
+    pub fn request_missing_copy(&mut self, now: Millis) -> bool {
         /// Long enough for several reports.
         const WANTED_FOR: Duration = Duration::from_secs(1);
-        let error = self.write_quorum_error(now)?;
-        if let Role::Primary(primary) = &mut self.role {
+        let Role::Primary(primary) = &mut self.role else { return false };
+        if primary.shortage.is_some() || primary.building_since.is_some() {
             primary.wants_copy_until = Some(now + WANTED_FOR);
         }
-        Some(error)
+        if matches!(primary.shortage, Some(Shortage::RefusesUntil(end)) if now >= end) {
+            primary.shortage = Some(Shortage::WaitsUntil(now + MAX_WAIT_FOR_NEW_COPY));
+        }
+        matches!(primary.shortage, Some(Shortage::WaitsUntil(end)) if now < end) && !mutant!("write_awaits_no_copy")
     }
 
     /// Returns the error for writes if the partition has too few copies, or building them takes too long.

@@ -85,7 +85,9 @@ pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 pub const MAX_QUEUE_WAIT: Duration = Duration::from_secs(2);
 /// How long a write waits for its copies before it is answered with `OUTCOMEUNKNOWN`.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long new writes are accepted while the write quorum depends on replicas that are still being built.
+/// How long writes are refused before keys are evicted for the copies of a silent member, which may only be paused.
+pub(crate) const PAUSE_TOLERATED: Duration = Duration::from_secs(5);
+/// How long writes wait for the build of a copy that the write quorum needs to begin, and then for it to end.
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
 /// A replica that has not confirmed within this time is probed for its position.
 pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(200);

@@ -23,7 +23,9 @@ pub(super) struct Primary {
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.
     pub(super) building_since: Option<Millis>,
-    /// Until when the coordinator is told that a write was refused for lack of copies.
+    /// Set while the topology has fewer copies than the write quorum.
+    pub(super) shortage: Option<Shortage>,
+    /// Until when the coordinator is told that a write needs another copy.
     pub(super) wants_copy_until: Option<Millis>,
     pub(super) reads: VecDeque<PendingRead>,
     /// The highest acknowledged sequence. A replica must confirm it to become in sync.
@@ -42,6 +44,15 @@ pub(super) struct Primary {
     pub(super) last_commit: Option<u64>,
     /// The epoch whose primary has handed over to this one, with all its commits (rule X9, handovers).
     pub(super) inherited_epoch: Option<PartitionEpoch>,
+}
+
+/// What happens to the writes of a partition with too few copies (rule U1, spare copies).
+#[derive(Clone, Copy)]
+pub(super) enum Shortage {
+    /// The missing member may only be paused, so no key is evicted for a copy before this time.
+    RefusesUntil(Millis),
+    /// A write has asked for a copy. If none is being built by this time, it doesn't fit.
+    WaitsUntil(Millis),
 }
 
 pub(super) struct PendingWrite {

@@ -13,11 +13,11 @@ use mizuya_store::{
 };
 
 use super::{
-    FREEZE, MAX_LOG_BYTES, PartitionCopy, ReadyReply, Role, ServingState,
+    FREEZE, MAX_LOG_BYTES, PAUSE_TOLERATED, PartitionCopy, ReadyReply, Role, ServingState,
     copy_progress::{CopyProgress, Reader},
     following::{Following, Missing, NextConfirmation},
     hits::Hits,
-    primary::Primary,
+    primary::{Primary, Shortage},
 };
 use crate::{
     config::SILENCE_LIMIT,
@@ -246,6 +246,8 @@ impl PartitionCopy {
             primary.copies.push(progress);
         }
         primary.copies.sort_unstable_by_key(|copy| copy.copy_id.member);
+        let is_short = 1 + primary.copies.len() < primary.write_quorum;
+        primary.shortage = is_short.then(|| primary.shortage.unwrap_or(Shortage::RefusesUntil(now + PAUSE_TOLERATED)));
         if !primary.waits_for_builds() {
             primary.building_since = None;
         }

@@ -264,7 +264,7 @@ enum Execution {
     /// The command was not executed, and may be retried until this time.
     RetryUntil(Millis),
     /// The command was not executed, and waits for locks on these keys (rule X6, waiters). If there are none, it waits
-    /// for memory or in the slow lane. Other connections overtake it.
+    /// for memory, for a copy or in the slow lane. Other connections overtake it.
     Locked(KeySet),
 }
 

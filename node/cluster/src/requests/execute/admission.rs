@@ -54,8 +54,11 @@ impl Requirements<'_> {
         if writes && partitions.are_replicas_behind(&mut copy) {
             return Err(Execution::RetryUntil(deadline));
         }
+        if writes && copy.request_missing_copy(now) {
+            return Err(Execution::Locked(KeySet::default()));
+        }
         let refusal = match self.access {
-            Access::Write => copy.refuse_write(now).or_else(|| too_large(self.args, partitions.budget())),
+            Access::Write => copy.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
             Access::Read => copy.read_quorum_error(),
         };
         match refusal {

@@ -215,10 +215,13 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
     } else if commands.access() == Access::Read {
         return copy.read_quorum_error();
     }
+    if copy.request_missing_copy(cx.now()) {
+        return Some(Declined::NotNow.reply());
+    }
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());
-    (copy.refuse_write(cx.now()).or_else(|| copy.read_quorum_error()))
+    (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Declined::NotNow.reply()))
 }
