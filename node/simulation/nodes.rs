@@ -39,7 +39,8 @@ pub(crate) struct Process {
     /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
     pub(crate) ticks: u64,
-    pub(crate) is_slow_lane_due: bool,
+    /// When the slow lane is served next, if the node has asked for it.
+    pub(crate) slow_lane_at: Option<u64>,
     pub(crate) balancer: Balancer,
 }
 

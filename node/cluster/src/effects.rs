@@ -18,6 +18,7 @@ pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
 type Peers = SmallVec<[MemberName; 2]>;
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent requests to the server")]
 pub struct Effects {
     /// Replies to write to clients.
     pub replies: Vec<(RequestId, Reply)>,

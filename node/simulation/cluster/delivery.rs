@@ -62,7 +62,7 @@ impl Cluster {
             Arrival::SlowLane => {
                 // Draws no random number, because the work of a script, which causes this call, is real time.
                 node.requests().serve_slow_lane(clock, self.world.now, &mut effects);
-                process.is_slow_lane_due = false;
+                process.slow_lane_at = None;
                 self.apply_effects(host, effects);
             }
         }
@@ -115,10 +115,10 @@ impl Cluster {
             }
         }
         if let Some(process) = self.nodes.process_mut(host).filter(|_| effects.has_slow_work)
-            && !std::mem::replace(&mut process.is_slow_lane_due, true)
+            && process.slow_lane_at.is_none()
         {
-            let event = Event::Deliver(host, process.generation, Arrival::SlowLane);
-            world.schedule(world.now + self.slow_work_millis, event);
+            let at = *process.slow_lane_at.insert(world.now + self.slow_work_millis);
+            world.schedule(at, Event::Deliver(host, process.generation, Arrival::SlowLane));
         }
         match (effects.training, &mut self.delayed_trainings) {
             (Some(training), Some(delayed)) => delayed.push(*training),

@@ -70,7 +70,7 @@ impl Cluster {
             restarts: false,
             inbox: Vec::new(),
             ticks: 0,
-            is_slow_lane_due: false,
+            slow_lane_at: None,
             balancer: Balancer::default(),
         };
         self.nodes.insert(host, process);
