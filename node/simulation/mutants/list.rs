@@ -467,6 +467,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "waiter_outlasts_its_client",
         "scenarios::overload::a_slow_write_starts_only_if_its_client_has_not_given_it_up",
     ),
+    mutant("slow_pipeline_keeps_its_place", "scenarios::overload::pipelines_of_slow_commands_take_turns"),
     // M5: memory of tasks
     mutant(
         "reads_are_not_reserved",

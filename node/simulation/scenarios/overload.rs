@@ -95,6 +95,16 @@ fn a_pipeline_of_slow_commands_may_take_longer_than_the_timeout() {
 }
 
 #[test]
+fn pipelines_of_slow_commands_take_turns() {
+    let mut set = SlowSet::new(5);
+    let pipeline = vec![set.read(); 12].join("\n");
+    let sockets = [0; 4].map(|host| set.cluster.send_lines(host, &pipeline));
+    for socket in sockets {
+        assert_eq!(set.cluster.replies(socket, 12), vec![Reply::Integer(0); 12]);
+    }
+}
+
+#[test]
 fn a_quick_command_does_not_overtake_a_slow_one_of_its_connection() {
     for host in [0, 1] {
         let mut set = SlowSet::new(3);

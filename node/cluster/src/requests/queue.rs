@@ -64,6 +64,14 @@ impl Waiters {
         self.requests.push((request, keys));
     }
 
+    /// Lets the other connections go before the rest of this one's pipeline (rule M6, slow lane).
+    pub(super) fn move_to_back(&mut self, connection: u64, cx: &CallContext<'_>) {
+        let is_of_it =
+            |(request, _): &mut (Envelope, _)| request.call().is_none() && request.connection(cx) == connection;
+        let rest: Vec<_> = self.requests.extract_if(.., is_of_it).collect();
+        self.requests.extend(rest);
+    }
+
     /// Removes the `Lock` of a finished attempt, which would otherwise hold its keys for a whole lease.
     pub(super) fn remove(&mut self, attempt: AttemptId) -> Option<Envelope> {
         let is_of_it = |(request, _): &(Envelope, _)| request.call().is_some_and(|call| call.attempt == attempt);

@@ -150,6 +150,7 @@ impl Requests {
     /// Serves the waiters that can run now, and fails those that have timed out.
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
         let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
+        let mut last_served = None;
         for (request, keys) in former.by_ref() {
             let connection = request.connection(cx);
             // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
@@ -161,7 +162,10 @@ impl Requests {
                 self.serve(request, &lanes.for_locks, cx)
             };
             match result {
-                Ok(()) if cx.serves_slow_lane => cx.shared.slow_lane.record_served(connection, cx.now()),
+                Ok(()) if cx.serves_slow_lane => {
+                    cx.shared.slow_lane.record_served(connection, cx.now());
+                    last_served = Some(connection);
+                }
                 Ok(()) => {}
                 Err(NotServed::Locked(request, keys)) => match waiter_timeout(&request, &keys, cx) {
                     Some(error) => cx.reply(request.origin, error),
@@ -174,6 +178,9 @@ impl Requests {
             }
         }
         former.for_each(|(request, _)| lanes.keep(request, cx));
+        if let Some(connection) = last_served.filter(|_| cx.is_busy() && !mutant!("slow_pipeline_keeps_its_place")) {
+            lanes.for_locks.move_to_back(connection, cx);
+        }
     }
 
     /// Serves the queued requests of all partitions, as far as possible.

@@ -114,6 +114,9 @@ fn a_batch_that_takes_long_is_executed_in_several_calls() {
         }
     }
     assert!(calls > 2, "{calls}");
+    while net.nodes[1].0.reports().backlog().requests > 0 {
+        net.nodes[1].0.requests().serve_slow_lane(net.clock, 1, &mut Effects::default());
+    }
     assert_eq!(net.replies_in_order(Effects::default()), vec![Reply::Integer(2_000_000); 200]);
 }
 
