@@ -151,11 +151,9 @@ impl Session {
                 Err(output) => (Wait::Output(output), None),
             },
             Err(Wait::List(_)) if self.outbox.discards => return true,
-            // The values of a step take memory before any account shows them, so only some steps run at once.
             Err(Wait::List(list))
                 if self.may_emit(batch)
                     && self.outbox.queue.is_empty()
-                    && !self.port.memory.in_flight.is_full()
                     && !self.awaits_memory(CommandId::Mget.row(), MAX_KEYS_AT_ONCE) =>
             {
                 self.read_step(batch, list);
