@@ -55,6 +55,6 @@ async fn use_programs(folder: &Path) -> Result<()> {
     plugin.args(["sql", "-f", "-"]).current_dir(folder);
     let sql =
         run_successfully(plugin, &fs::read_to_string(source_tree().join("manifests/samples/loads.yaml"))?).await?;
-    ensure!(sql.contains("public.users"), "{sql}");
+    ensure!(sql.contains(r#""public"."users""#), "{sql}");
     Ok(())
 }
