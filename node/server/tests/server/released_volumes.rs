@@ -235,7 +235,8 @@ fn a_snapshot_that_has_lost_its_topology_is_kept() {
     for file in ["table", "table.copy"] {
         fs::remove_file(volume.join(file)).unwrap();
     }
-    stop_together(&mut cluster.started());
+    let mut cluster = cluster.started();
+    stop_together(&mut cluster);
     assert!(fs::read(volume.join("unserved").join(SNAPSHOT)).unwrap() == snapshot);
 }
 
