@@ -78,9 +78,13 @@ fn chain(pem: &[u8], name: &'static str) -> Result<Vec<CertificateDer<'static>>,
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(Error::NoCertificate(name))?;
     // The parser takes a malformed certificate for a comment. UTF-16 that was appended to the file has NULs.
-    let is_end = |line: &&str| !line.starts_with('#') && line.replace('\0', "").contains("END CERTIFICATE");
+    let is_end = |line: &&str| {
+        let line = line.replace('\0', "");
+        !line.starts_with('#') && line.contains("-----END") && line.contains("CERTIFICATE-----")
+    };
     if text.lines().filter(is_end).count() > chain.len() {
-        let reason = "one of its certificates is indented, lacks a line break before it, or has another encoding";
+        let reason =
+            "one of its certificates is indented, lacks a line break before it, or has another encoding or label";
         return Err(Error::Unusable(name, reason.to_owned()));
     }
     Ok(chain)
@@ -138,6 +142,8 @@ mod tests {
             assert!(matches!(bundle(first, &second), Err(Error::Unusable(CA_CERTIFICATE, _))));
         }
         assert_eq!(bundle(&old, &prefixed("# ")).unwrap(), 1);
+        assert!(bundle(&old, new.replace("CERTIFICATE", "TRUSTED CERTIFICATE").as_bytes()).is_err());
+        assert_eq!(bundle(&old, new.replace("CERTIFICATE", "CERTIFICATE REQUEST").as_bytes()).unwrap(), 1);
     }
 
     #[test]
