@@ -239,8 +239,7 @@ scale: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 # These measure the released node, so only their clients need optimizing.
 bench bench-zones bench-instructions bench-pods: BUILD += --config profile.ci.package.mizuya-e2e.opt-level=2
 # A release build, because without link-time optimization its crates can't inline each other's functions.
-# Profiles need its symbols.
-BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
+BUILD_MEASURED_NODE := scripts/cargo build --release --package mizuya-node --bin mizuya-node
 MEASURED_NODE = $(RELEASE)/mizuya-node
 endif
 # The node of `make release`. Its first build takes twice as long.
