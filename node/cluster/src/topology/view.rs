@@ -127,8 +127,8 @@ impl View {
 
     pub(crate) fn publish(&self, topology: &Arc<Topology>, me: Option<MemberId>, now: Millis) {
         let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.ballot > topology.ballot;
-        debug_assert!(
-            !self.routing().topology.as_ref().is_some_and(is_newer),
+        assert!(
+            !self.routing().topology.as_ref().is_some_and(is_newer) || cfg!(mutants),
             "rule T1: topology {:?} replaces a higher one",
             topology.ballot
         );

@@ -76,8 +76,8 @@ impl Voter {
         if breaks_promise && !mutant!("promises_are_not_kept") {
             return Acceptance::Refused(self.promised);
         }
-        debug_assert!(
-            first_of_cluster || topology.ballot >= self.accepted_ballot(),
+        assert!(
+            first_of_cluster || topology.ballot >= self.accepted_ballot() || cfg!(mutants),
             "rule T1: {:?} was accepted before {:?}",
             self.accepted_ballot(),
             topology.ballot
@@ -124,10 +124,10 @@ impl Voter {
     }
 
     fn check_invariants(&self) {
-        if cfg!(debug_assertions) {
+        if !cfg!(mutants) {
             let committed = self.committed.as_ref().map(|topology| topology.ballot).unwrap_or_default();
             let ballots = [committed, self.accepted_ballot(), self.promised];
-            debug_assert!(ballots.is_sorted(), "rule T1: the committed, accepted and promised ballots are {ballots:?}");
+            assert!(ballots.is_sorted(), "rule T1: the committed, accepted and promised ballots are {ballots:?}");
         }
     }
 }
