@@ -32,6 +32,8 @@ use crate::{
     local_leases::check_key,
 };
 
+const POISONED: &str = "the node has stopped after a panic; close this cache, and open a new one";
+
 pub(crate) struct Member {
     engine: Arc<Engine>,
     /// `None` after [`Cache::close`].
@@ -58,6 +60,11 @@ impl Member {
         if self.server.lock().is_none() { Err(CacheError::Closed) } else { Ok(()) }
     }
 
+    fn check_running(&self) -> Result<(), CacheError> {
+        self.check_open()?;
+        if self.engine.poison().is_set() { Err(CacheError::Unavailable(POISONED.to_owned())) } else { Ok(()) }
+    }
+
     /// Executes a command whose first argument is its only key.
     async fn call(&self, command: CommandId, args: &[&[u8]]) -> Result<Reply, CacheError> {
         self.checked(args[0], self.client.call(command, args)).await
@@ -68,9 +75,10 @@ impl Member {
     }
 
     async fn checked(&self, key: &[u8], call: impl Future<Output = Reply>) -> Result<Reply, CacheError> {
-        self.check_open()?;
+        self.check_running()?;
         check_key(key)?;
         match call.await {
+            _ if self.engine.poison().is_set() => Err(CacheError::Unknown(POISONED.to_owned())),
             Reply::Error(error) => self.check_open().and(Err(CacheError::from_reply(error.to_string()))),
             reply => Ok(reply),
         }
@@ -152,22 +160,50 @@ impl Cache for Member {
             evictions: sum.evictions + totals.evictions,
             timeouts: 0,
         });
-        ready(self.check_open().map(|()| stats)).boxed()
+        ready(self.check_running().map(|()| stats)).boxed()
     }
 
     fn ping(&self) -> CacheFuture<'_, ()> {
-        ready(self.check_open().and_then(|()| self.engine.ready().map_err(CacheError::Unavailable))).boxed()
+        ready(self.check_running().and_then(|()| self.engine.ready().map_err(CacheError::Unavailable))).boxed()
     }
 
     fn close(&self) -> CacheFuture<'_, ()> {
         async move {
             let server = self.server.lock().take();
             if let Some(server) = server {
-                shutdown::leave(server, Duration::ZERO).await;
+                if self.engine.poison().is_set() {
+                    // A handover would spread the damaged state.
+                    server.stop().await;
+                } else {
+                    shutdown::leave(server, Duration::ZERO).await;
+                }
                 self.client.close();
             }
             Ok(())
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use mizuya_testkit::{Network, wait_until_async};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_member_serves_nothing_after_a_panic_and_can_be_closed() {
+        let network = Network::default();
+        let member = Member::start(network.settings(1, 1)).await.unwrap();
+        let set = async || member.set_with_ttl("key", "value".into(), Duration::ZERO).await;
+        wait_until_async("the member takes writes", set, Result::is_ok).await.unwrap();
+        assert!(catch_unwind(AssertUnwindSafe(|| member.engine.call(|_, _, _, _| panic!("a bug")))).is_err());
+        let stopped = CacheError::Unavailable(POISONED.to_owned());
+        assert_eq!(member.get("key").await, Err(stopped.clone()));
+        assert_eq!(member.ping().await, Err(stopped));
+        assert_eq!(member.close().await, Ok(()));
+        assert_eq!(member.get("key").await, Err(CacheError::Closed));
     }
 }

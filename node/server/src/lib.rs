@@ -38,16 +38,20 @@
 //! | [`thread_cache`] | lets the threads that serve connections reuse freed blocks |
 //! | `open_files` | how many connections the process may have |
 //! | [`security`] | certificates and the gossip key |
+//! | [`panics`] | decides whether a bug ends the node or one connection |
+//! | `injected_faults` | lets tests cause such bugs |
 
 pub mod client;
 pub mod engine;
 mod gossip;
 mod http;
 mod http_cache;
+mod injected_faults;
 mod loads;
 pub mod log;
 pub mod memory;
 mod open_files;
+pub mod panics;
 pub mod peer;
 pub mod process;
 pub mod security;

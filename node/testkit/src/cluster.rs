@@ -22,6 +22,7 @@ pub struct Cluster {
     founders: u8,
     change: Box<dyn Fn(Settings) -> Settings + Send + Sync>,
     has_volumes: bool,
+    has_faults: bool,
     zones: &'static [&'static str],
     names: Option<NameService>,
     millicores: Option<u64>,
@@ -37,6 +38,7 @@ impl Cluster {
             founders,
             change: Box::new(|settings| settings),
             has_volumes: false,
+            has_faults: false,
             zones: &[""],
             names: None,
             millicores: None,
@@ -59,6 +61,11 @@ impl Cluster {
     /// Gives each member a data folder that outlives its processes.
     pub fn with_volumes(self) -> Self {
         Self { has_volumes: true, ..self }
+    }
+
+    /// Lets the nodes accept [`Self::inject`].
+    pub fn with_faults(self) -> Self {
+        Self { has_faults: true, ..self }
     }
 
     /// Assigns these zones to the members in turn.
@@ -113,8 +120,22 @@ impl Cluster {
             (Some(_), Some(_)) => panic!("a cluster can't have both host names and a CPU limit"),
         };
         command.args(["--threads", "2", "--zone", self.zones[usize::from(member - 1) % self.zones.len()]]);
+        command.envs(self.has_faults.then(|| ("MIZUYA_TEST_FAULTS", self.faults(member))));
         mark_packets(&mut command, member);
         self.processes.insert(member, Process::start_with(&mut command, &self.settings_of(member)));
+    }
+
+    fn faults(&self, member: u8) -> PathBuf {
+        self.folder().join(format!("faults-{member}"))
+    }
+
+    /// Makes a node fail when it next passes the place with this name in `node/server`.
+    #[track_caller]
+    pub fn inject(&self, member: u8, fault: &str) {
+        assert!(self.has_faults, "the cluster was not started with_faults");
+        self.process(member).allow_panics();
+        std::fs::create_dir_all(self.faults(member)).unwrap();
+        std::fs::write(self.faults(member).join(fault), "").unwrap();
     }
 
     /// Starts the program that streams changes from PostgreSQL, with this settings file.

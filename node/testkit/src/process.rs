@@ -5,6 +5,7 @@ use std::{
     fs::{self, File},
     path::PathBuf,
     process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
@@ -40,6 +41,7 @@ pub fn node_after(script: &str) -> Command {
 pub struct Process {
     child: Child,
     folder: TempDir,
+    may_panic: AtomicBool,
 }
 
 impl Process {
@@ -71,7 +73,13 @@ impl Process {
         // A node must not take itself for a pod if the tests run in one.
         command.env_remove("KUBERNETES_SERVICE_HOST");
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        Self { child: command.spawn().unwrap_or_else(|error| panic!("can't start {command:?}: {error}")), folder }
+        let child = command.spawn().unwrap_or_else(|error| panic!("can't start {command:?}: {error}"));
+        Self { child, folder, may_panic: AtomicBool::new(false) }
+    }
+
+    /// Keeps a panic in the log from failing the test.
+    pub(crate) fn allow_panics(&self) {
+        self.may_panic.store(true, Ordering::Relaxed);
     }
 
     pub fn id(&self) -> u32 {
@@ -182,7 +190,8 @@ impl Drop for Process {
             let state = exit.map_or_else(|| "running".to_owned(), |status| status.to_string());
             eprintln!("--- log of process {} ({state})\n{log}", self.id());
         }
-        assert!(thread::panicking() || !log.contains("panicked at"), "the program has panicked:\n{log}");
+        let is_excused = thread::panicking() || *self.may_panic.get_mut();
+        assert!(is_excused || !log.contains("panicked at"), "the program has panicked:\n{log}");
     }
 }
 

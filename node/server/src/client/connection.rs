@@ -4,6 +4,7 @@ use std::{
     future::poll_fn,
     io,
     net::{Shutdown, SocketAddr},
+    pin::pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
@@ -55,9 +56,10 @@ pub(super) fn run(
             driver = Box::pin(begin_tls(stream, peer, context, late)).await;
         }
         let Some(open) = &mut driver else { return };
-        open.serve().await;
+        let poison = open.registration.context.engine.poison().clone();
+        poison.guard_polls(pin!(open.serve())).await;
         let _turn = Box::pin(acquire_close_permit()).await;
-        drop(driver.take());
+        poison.guard(|| drop(driver.take()));
     }
 }
 
@@ -249,7 +251,7 @@ impl Driver {
             }),
             Job::Compare(key) => context.loads.loader.compare(&key),
             Job::Compute(id, job) => drop(spawn_blocking(move || {
-                job();
+                context.engine.poison().guard(job);
                 context.engine.answer(id, Reply::OK);
             })),
         }
@@ -258,6 +260,6 @@ impl Driver {
     fn spawn(&mut self, job: impl Future<Output = ()> + Send + 'static) {
         let jobs = self.jobs.get_or_insert_default();
         while jobs.try_join_next().is_some() {}
-        jobs.spawn(job);
+        jobs.spawn(self.registration.context.engine.poison().guard_task(job));
     }
 }

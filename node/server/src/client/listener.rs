@@ -21,7 +21,7 @@ use super::{
     port::{ClientPort, PortContext},
     stream::{Stream, ages},
 };
-use crate::{engine::now, threads::start_pulse};
+use crate::{engine::now, injected_faults::panic_if_injected, threads::start_pulse};
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -50,6 +50,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     let mut queued_during = None;
     let data_port = || DataPort::Client { needs_password: context.gate.access.needs_password() };
     loop {
+        panic_if_injected("listener");
         tokio::select! {
             accepted = accept(&listener, &pulse, &mut queued_during) => match accepted {
                 Ok((stream, _)) if !context.port.admits() => drop(stream),

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::{gate::Gate, peers::Peers};
 use crate::{
     engine::{Engine, unix_micros},
+    injected_faults::is_injected,
     loads::Loads,
     memory::{limit::resident, read_throttle::ReadThrottle},
     security::Security,
@@ -114,7 +115,7 @@ impl ClientPort {
 
     /// Never returns.
     pub(crate) async fn check_tracking(self) {
-        loop {
+        while !is_injected("tracking-returns") {
             until_next(tracking::CHECK_INTERVAL).await;
             self.shared().check_tracking();
         }

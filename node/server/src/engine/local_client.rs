@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     iter,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -83,7 +84,7 @@ impl LocalClient {
         let waiting = Waiting::default();
         let calls = waiting.clone();
         let answering = engine.clone();
-        let receiver = tokio::spawn(async move {
+        let receive = engine.poison().guard_task(async move {
             while let Some((id, reply)) = replies.next().await {
                 // Also for a call that has timed out, or the other member would keep the reply.
                 if let LateReply::Long(LongReply::Remote { id, bytes }) = reply {
@@ -96,6 +97,12 @@ impl LocalClient {
                     let _ = call.sender.send(reply);
                 }
             }
+        });
+        let receive = engine.poison().stop_token().run_until_cancelled_owned(receive);
+        let unanswered = waiting.clone();
+        let receiver = tokio::spawn(async move {
+            receive.await;
+            unanswered.lock().clear();
         });
         Self { engine, connection, requests: AtomicU64::new(0), waiting, _receiver: AbortOnDropHandle::new(receiver) }
     }
@@ -118,7 +125,10 @@ impl LocalClient {
             ..RoutedCommand::new(command, partition, options, &with_name)
         };
         let request_id = RequestId { connection: self.connection, request, part: 0 };
-        let reply = match self.engine.submit(request_id, routed) {
+        let submit = || self.engine.poison().guard(|| self.engine.submit(request_id, routed));
+        // The caller may be the main thread of a program that embeds the node, which a panic would end.
+        let submitted = catch_unwind(AssertUnwindSafe(submit));
+        let reply = match submitted.unwrap_or_else(|_| Some(Reply::outcome_unknown("the node has panicked"))) {
             Some(reply) => reply,
             None => match timeout(REPLY_TIMEOUT, receiver).await {
                 Ok(Ok(reply)) => reply,

@@ -21,7 +21,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_cluster::{Node, config::Config, effects::Restart};
+use mizuya_cluster::{
+    Node,
+    config::Config,
+    effects::{Effects, Restart},
+};
 use mizuya_session::Backend;
 use mizuya_settings::{Origin, Settings, memory::REPLY_CREDIT};
 use mizuya_store::{
@@ -43,6 +47,7 @@ use self::{
     host::ServerHost, links::Links, problems::Problems, reply_router::ReplyRouter, slow_lane::SlowLaneTasks,
     volume_queue::VolumeQueue,
 };
+use crate::{injected_faults::panic_if_injected, panics::Poison};
 
 /// A node whose last tick is older than this is unhealthy.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(5);
@@ -52,6 +57,7 @@ pub struct Engine {
     backend: Arc<Backend>,
     host: Arc<ServerHost>,
     problems: Problems,
+    poison: Poison,
     last_control_tick: AtomicU64,
     last_data_tick: AtomicU64,
 }
@@ -83,11 +89,22 @@ impl Engine {
             backend: Arc::new(Backend::new(node, settings, host.clone())),
             host,
             problems: Problems::default(),
+            poison: Poison::default(),
             last_control_tick: AtomicU64::new(now.now.0),
             last_data_tick: AtomicU64::new(now.now.0),
         };
         engine.set_rules(engine.settings());
         engine
+    }
+
+    /// Returns the mark that stops this node after a panic.
+    pub fn poison(&self) -> &Poison {
+        &self.poison
+    }
+
+    /// Calls the node as [`Backend::call`] does, and stops it if the call panics.
+    pub fn call<T>(&self, call: impl FnOnce(&Node, Clock, u64, &mut Effects) -> T) -> T {
+        self.poison.guard(|| self.backend.call(call))
     }
 
     /// Applies the rules, loaded keys, origin prefixes and keyspace event flags of reloaded settings.
@@ -106,7 +123,7 @@ impl Engine {
         self.node().memory().resize(max_bytes, REPLY_CREDIT.of(max_bytes) as u64);
     }
 
-    /// Returns the sum of [`Effects::written`](mizuya_cluster::effects::Effects::written) since the start.
+    /// Returns the sum of [`Effects::written`] since the start.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.host.written.load(Ordering::Relaxed)
     }
@@ -224,6 +241,7 @@ pub(crate) fn now() -> Millis {
 
 /// Unix time in microseconds.
 pub(crate) fn unix_micros() -> u64 {
+    panic_if_injected("time");
     nanos(ClockId::CLOCK_REALTIME).unwrap_or_default() / 1000
 }
 

@@ -24,6 +24,7 @@ use crate::{
     engine::volume_queue::{VolumeQueue, VolumeStats},
     http_cache::connections::ConnectionCounts,
     memory::limit::resident,
+    panics,
     threads::usable_cores,
 };
 
@@ -37,6 +38,7 @@ pub(super) struct Values {
     pub(super) rejected_callers: u64,
     pub(super) rejected_datagrams: u64,
     pub(super) refused_requests: u64,
+    pub(super) panics: u64,
     pub(super) resident: u64,
     pub(super) near_cache_hits: u64,
     pub(super) replica_hits: u64,
@@ -75,6 +77,7 @@ impl Values {
             rejected_callers: refusals.callers(),
             rejected_datagrams: refusals.datagrams(),
             refused_requests: gate.access.denials(),
+            panics: panics::survived(),
             resident: resident(),
             near_cache_hits: engine.node().reports().near_cache_hits(),
             replica_hits: engine.node().reports().replica_hits(),
@@ -309,6 +312,7 @@ fn node(registry: &mut Registry, values: &Values) {
     counter(registry, "rejected_datagrams", "Gossip datagrams that could not be decrypted", values.rejected_datagrams);
     let refused = "Failed logins, and commands denied by an ACL";
     counter(registry, "refused_requests", refused, values.refused_requests);
+    counter(registry, "panics", "Bugs that ended one connection or job, but not the node", values.panics);
     let version = BTreeMap::from([(values.status.program_version.clone(), 1)]);
     by_label(registry, "build", "Version of the program", "version", version);
 }
@@ -435,6 +439,7 @@ mod tests {
             rejected_callers: 1,
             rejected_datagrams: 4,
             refused_requests: 5,
+            panics: 0,
             resident: 8,
             near_cache_hits: 3,
             replica_hits: 4,

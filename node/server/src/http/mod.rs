@@ -20,6 +20,7 @@ use crate::{
     client::{ClientPort, gate::Gate},
     engine::Engine,
     http_cache::Origins,
+    injected_faults::panic_if_injected,
     memory::read_throttle::ReadThrottle,
     security::{Security, refusals::Refusals},
 };
@@ -67,6 +68,7 @@ async fn readyz(State(port): State<HttpPort>) -> impl IntoResponse {
 
 async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    panic_if_injected("metrics");
     let report = &port.engine.node().task_resources().report;
     ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics::text(&metrics::Values::read(&port), report))
 }

@@ -107,7 +107,7 @@ pub(crate) async fn run(
         });
         for origin in now {
             if !running.iter().any(|(known, _)| *known == origin) {
-                let task = tasks.spawn(ports.clone().serve(origin.clone()));
+                let task = tasks.spawn(ports.engine.poison().guard_task(ports.clone().serve(origin.clone())));
                 running.push((origin, task));
             }
         }

@@ -83,13 +83,14 @@ impl IncomingStreams {
         timeout(OPENING_TIMEOUT, frames.send(opening(answer))).await??;
         drop(unidentified);
         self.port.engine.links().add_address(&name, from.ip());
+        let poison = self.port.engine.poison();
         if !is_control {
-            return receive(&self.port, &name, generation, frames, Lane::Data).await;
+            return poison.guard_task(receive(&self.port, &name, generation, frames, Lane::Data)).await;
         }
         let port = self.port.clone();
         let name = name.clone();
         let receiving = async move { receive(&port, &name, generation, frames, Lane::Control).await };
-        AbortOnDropHandle::new(self.port.threads.control().spawn(receiving)).await?
+        AbortOnDropHandle::new(self.port.threads.control().spawn(poison.guard_task(receiving))).await?
     }
 
     fn check(

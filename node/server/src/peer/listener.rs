@@ -34,7 +34,10 @@ use super::{
     frames::{OPENING_TIMEOUT, PREFACE, frames, prepare},
     incoming::IncomingStreams,
 };
-use crate::security::{Security, Socket, unbuffered};
+use crate::{
+    injected_faults::panic_if_injected,
+    security::{Security, Socket, unbuffered},
+};
 
 /// Limit on connections that have not identified themselves yet. Further connections are closed immediately.
 const MAX_UNIDENTIFIED: usize = 1024;
@@ -147,6 +150,7 @@ impl Acceptor {
     }
 
     async fn read_preface(&self, socket: TcpStream, address: SocketAddr) -> io::Result<(Socket, Caller, [u8; 8])> {
+        panic_if_injected("peer-handshake");
         prepare(&socket, SILENCE)?;
         let (mut socket, is_member) = match self.security.secrets() {
             Some(secrets) => {

@@ -3,7 +3,7 @@
 //! Heartbeats, leases and votes have their own stream, sent by a thread without clients, so that they never wait behind
 //! a large value (rule T13, heartbeats first). The two streams open and close together.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt, SinkExt, StreamExt,
@@ -83,7 +83,8 @@ pub(crate) async fn run(port: PeerPort, stop: CancellationToken) {
                 let stop = stop.child_token();
                 let link = port.engine.links().add(&name, port.engine.clock().now);
                 let peer = PeerStreams { port: port.clone(), name, peer_port, link };
-                tasks.spawn_on(peer.keep_open(stop.clone()), port.threads.least_busy());
+                tasks
+                    .spawn_on(port.engine.poison().guard_task(peer.keep_open(stop.clone())), port.threads.least_busy());
                 stop
             });
         }
@@ -109,7 +110,7 @@ impl PeerStreams {
     async fn keep_open(self, stop: CancellationToken) {
         let mut backoff = MIN_BACKOFF;
         while !stop.is_cancelled() {
-            let error = unless_it_panics(self.use_streams(&mut backoff, &stop)).await;
+            let error = self.use_streams(&mut backoff, &stop).await;
             self.report_down(&error);
             let is_own_address = matches!(error, StreamError::Ourselves);
             let pause = if is_own_address { OWN_ADDRESS_PAUSE } else { backoff.mul_f64(rand::random_range(0.5..1.5)) };
@@ -354,7 +355,8 @@ impl ControlStream {
     async fn open(peer: PeerStreams) -> Result<Self, StreamError> {
         let (opened, is_open) = oneshot::channel();
         let thread = peer.port.threads.control().clone();
-        let stream = Self(AbortOnDropHandle::new(thread.spawn(async move {
+        let poison = peer.port.engine.poison().clone();
+        let sending = poison.guard_task(async move {
             let (frames, ..) = match peer.open_stream(Lane::Control).await {
                 Ok(opened) => opened,
                 Err(error) => return error,
@@ -365,20 +367,14 @@ impl ControlStream {
                 error = peer.send_control_messages(sender) => error,
                 error = until_closed(receiver) => error,
             }
-        })));
+        });
+        let stream = Self(AbortOnDropHandle::new(thread.spawn(sending)));
         if is_open.await.is_ok() { Ok(stream) } else { Err(stream.ended().await) }
     }
 
     async fn ended(self) -> StreamError {
         self.0.await.unwrap_or_else(|error| StreamError::Ended(error.to_string()))
     }
-}
-
-/// Turns a panic into a stream error, so that the streams are reopened. Otherwise a bug in one message would stop all
-/// sending to that peer.
-async fn unless_it_panics(streams: impl Future<Output = StreamError>) -> StreamError {
-    let ended = AssertUnwindSafe(streams).catch_unwind().await;
-    ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; check its log".to_owned()))
 }
 
 /// Describes an IO error. A peer that closes abruptly skips TLS's `close_notify`, which doesn't deserve a confusing
@@ -428,12 +424,5 @@ mod tests {
         assert!(long.encoded_len() <= MAX_FRAME_BYTES);
         assert!(frames.iter().all(|it| !matches!(it, Output::Frame(frame) if frame.encoded_len() > MAX_FRAME_BYTES)));
         assert!(frames_of(Vec::new(), peer, now).is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_panic_ends_only_the_streams_to_one_peer() {
-        let error = unless_it_panics(async { panic!("a bug") }).await;
-        assert!(error.to_string().contains("failed to send"), "{error}");
-        assert!(matches!(unless_it_panics(async { StreamError::Ourselves }).await, StreamError::Ourselves));
     }
 }

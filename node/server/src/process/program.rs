@@ -17,7 +17,7 @@ use super::{
 use crate::{
     log::{self, LogFilter},
     memory::{allocator, limit::MemoryLimits},
-    open_files,
+    open_files, panics,
     security::init_secrets,
     threads,
 };
@@ -78,6 +78,7 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+    panics::install_hook();
     open_files::raise_limit();
     let end = runtime.block_on(async {
         let server = tokio::select! {

@@ -1,6 +1,6 @@
 //! A running node: starts the engine and the tasks that serve its sockets, and ends them.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{any::type_name, future::pending, io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
 use mizuya_settings::{Mode, Settings, SettingsError, host_and_port};
@@ -145,7 +145,7 @@ impl Server {
         let mut server = Self {
             client_port: clients.clone(),
             leave_gossip,
-            stop: CancellationToken::new(),
+            stop: engine.poison().stop_token(),
             tasks: JoinSet::new(),
             engine: engine.clone(),
             _watchdog: watchdog,
@@ -180,10 +180,15 @@ impl Server {
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });
         if let Some(listener) = listeners.http {
             let port = HttpPort { engine, refusals, throttle, gate, origins, security, clients: clients.clone() };
-            server.tasks.spawn(http::serve(listener, port, server.stop.clone()));
+            server.supervise(&Handle::current(), http::serve(listener, port, server.stop.clone()));
         }
         if let Some(listener) = listeners.client {
-            server.spawn(client::serve(listener, clients.clone()));
+            let served = client::serve(listener, clients.clone());
+            server.spawn(async {
+                served.await;
+                // A shutdown closes the client port before it stops the server.
+                pending::<()>().await;
+            });
             if server.engine.settings().mode == Mode::Ha {
                 server.spawn(clients.balance());
             }
@@ -237,9 +242,9 @@ impl Server {
         let is_clustered = self.engine.settings().is_clustered();
         if let Some((streams, datagrams)) = sockets {
             let served = peer::listener::serve(streams, port.clone(), self.stop.clone());
-            self.tasks.spawn(async move {
+            self.supervise(&Handle::current(), async move {
                 if let Err(error) = served.await {
-                    tracing::error!(%error, "the peer port is no longer served; restart the node");
+                    tracing::error!(%error, "the peer port is no longer served");
                 }
             });
             if is_clustered {
@@ -249,13 +254,13 @@ impl Server {
                 self.spawn_on(port.threads.control(), async {
                     match datagrams.and_then(UdpSocket::from_std) {
                         Ok(datagrams) => gossip::run(engine, security, refusals, datagrams, inbox).await,
-                        Err(error) => tracing::error!(%error, "cannot receive gossip; restart the node"),
+                        Err(error) => tracing::error!(%error, "cannot receive gossip"),
                     }
                 });
             }
         }
         if is_clustered {
-            self.tasks.spawn(peer::outgoing::run(port.clone(), self.stop.clone()));
+            self.supervise(&Handle::current(), peer::outgoing::run(port.clone(), self.stop.clone()));
             self.spawn(peer::diagnosis::run(self.engine.clone()));
         }
     }
@@ -266,8 +271,17 @@ impl Server {
     }
 
     fn spawn_on(&mut self, thread: &Handle, task: impl Future<Output = ()> + Send + 'static) {
-        let until_stop = self.stop.clone().run_until_cancelled_owned(task);
-        self.tasks.spawn_on(async { until_stop.await.unwrap_or_default() }, thread);
+        self.supervise(thread, self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Runs a task that returns when the server stops. If it returns earlier or panics, the node stops.
+    fn supervise<F: Future + Send + 'static>(&mut self, thread: &Handle, task: F) {
+        let stop = self.stop.clone();
+        let supervised = async move {
+            task.await;
+            assert!(stop.is_cancelled(), "a long-lived task has ended: {}", type_name::<F>());
+        };
+        self.tasks.spawn_on(self.engine.poison().guard_task(supervised), thread);
     }
 
     /// Returns the engine, which outlives the server while references to it remain.

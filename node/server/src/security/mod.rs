@@ -144,7 +144,7 @@ impl Security {
 
     /// Reloads the files when they change. While they are invalid, the previous secrets stay in use.
     pub(crate) async fn follow_files(self: Arc<Self>) {
-        let Self::Mutual { dir, secrets } = &*self else { return };
+        let Self::Mutual { dir, secrets } = &*self else { return std::future::pending().await };
         let mut reported = String::new();
         loop {
             sleep(RELOAD_INTERVAL).await;

@@ -103,13 +103,16 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
     let topologies = TopologyWriter { folder: folder.clone(), engine: Arc::downgrade(engine), has_begun: false };
     let snapshots = SnapshotWriter { folder, engine: Arc::downgrade(engine), keys };
     let VolumeInbox { topologies: topology_inbox, snapshots: snapshot_inbox } = inbox;
+    let poison = engine.poison().clone();
     let write_topologies = move || {
         wait_for_load(&loading, &topologies.engine);
-        topologies.run(&topology_inbox);
+        poison.guard(|| topologies.run(&topology_inbox));
     };
     thread("volume-topologies").spawn(write_topologies).map_err(StartError::Threads)?;
     let interval = Some(engine.settings().snapshot_interval).filter(|interval| !interval.is_zero());
-    thread("volume-snapshots").spawn(move || snapshots.run(&snapshot_inbox, interval)).map_err(StartError::Threads)?;
+    let poison = engine.poison().clone();
+    let write_snapshots = move || poison.guard(|| snapshots.run(&snapshot_inbox, interval));
+    thread("volume-snapshots").spawn(write_snapshots).map_err(StartError::Threads)?;
     Ok(())
 }
 
@@ -327,6 +330,9 @@ impl SnapshotWriter {
             };
             let (Ok(job), Some(engine)) = (next, self.engine.upgrade()) else { return };
             let Some(queue) = engine.volume() else { return };
+            if engine.poison().is_set() {
+                return;
+            }
             let began = Instant::now();
             let again = match job {
                 SnapshotJob::Erase => (!self.erase(&engine)).then_some(SnapshotJob::Erase),
@@ -374,7 +380,7 @@ impl SnapshotWriter {
         let clock = engine.clock();
         let folder = self.folder.path();
         let Some(sections) = sections(node, clock) else { return true };
-        let is_cancelled = || occasion == Occasion::Periodic && queue.is_stopping();
+        let is_cancelled = || engine.poison().is_set() || occasion == Occasion::Periodic && queue.is_stopping();
         let sections = sections.take_while(|_| !is_cancelled());
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
             Ok(bytes) => {

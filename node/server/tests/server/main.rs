@@ -40,6 +40,7 @@ mod not_executed;
 mod olric;
 mod ordinary_clients;
 mod overload;
+mod panics;
 mod pinned;
 mod protected_mode;
 mod pubsub;
