@@ -36,6 +36,7 @@
 //! | [`engine`] | calls the protocol and applies its effects |
 //! | [`memory`] | keeps the process under its memory limit |
 //! | [`thread_cache`] | lets the threads that serve connections reuse freed blocks |
+//! | `login_budget` | limits the memory of connections that have not logged in |
 //! | `open_files` | how many connections the process may have |
 //! | [`security`] | certificates and the gossip key |
 //! | [`panics`] | decides whether a bug ends the node or one connection |
@@ -49,6 +50,7 @@ mod http_cache;
 mod injected_faults;
 mod loads;
 pub mod log;
+mod login_budget;
 pub mod memory;
 mod open_files;
 pub mod panics;

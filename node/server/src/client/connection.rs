@@ -27,7 +27,7 @@ use super::{
     port::PortContext,
     stream::{ClientSocket, Stream},
 };
-use crate::engine::reply_router::Inbox;
+use crate::{engine::reply_router::Inbox, login_budget::MeteredSocket};
 
 /// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
 /// against the container's limit.
@@ -44,6 +44,7 @@ pub(super) fn run(
     context: Arc<PortContext>,
     late: LateInput,
 ) -> impl Future<Output = ()> {
+    let stream = MeteredSocket::of_client(stream, &context.gate.login_budget);
     // Opened outside of the future, which would otherwise store the arguments, too.
     let (mut driver, unknown) = if context.gate.needs_accept() {
         (None, Some(Box::new((stream, peer, context, late))))
@@ -75,7 +76,12 @@ async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
 }
 
 /// Returns `None` if the client disconnects, or doesn't meet the port's TLS requirements.
-async fn begin_tls(stream: TcpStream, peer: SocketAddr, context: Arc<PortContext>, late: LateInput) -> Option<Driver> {
+async fn begin_tls(
+    stream: MeteredSocket,
+    peer: SocketAddr,
+    context: Arc<PortContext>,
+    late: LateInput,
+) -> Option<Driver> {
     const NO_TLS: &[u8] =
         b"-ERR this port accepts only TLS connections; use an address with rediss://, or the option --tls\r\n";
     let accepted = context.closed.run_until_cancelled(context.gate.accept(stream, NO_TLS)).await?;
@@ -92,6 +98,8 @@ struct Driver {
     socket: ClientSocket,
     /// The socket's sending side is shut down, so what TLS has buffered is never sent.
     has_failed: bool,
+    /// The client has logged in once, so its socket has left the login budget.
+    is_trusted: bool,
     registration: Registration,
 }
 
@@ -126,6 +134,7 @@ impl Driver {
             jobs: None,
             socket: ClientSocket { stream, throttle: context.throttle.clone(), unthrottled_bytes: 0 },
             has_failed: false,
+            is_trusted: false,
             registration: Registration { id, context },
         })
     }
@@ -133,6 +142,10 @@ impl Driver {
     async fn serve(&mut self) {
         loop {
             let step = self.connection.poll(&self.socket);
+            if !self.is_trusted && self.connection.is_logged_in() {
+                self.is_trusted = true;
+                self.socket.stream.trust();
+            }
             while let Some(job) = self.connection.next_job() {
                 self.start(job);
             }

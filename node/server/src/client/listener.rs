@@ -21,7 +21,12 @@ use super::{
     port::{ClientPort, PortContext},
     stream::{Stream, ages},
 };
-use crate::{engine::now, injected_faults::panic_if_injected, threads::start_pulse};
+use crate::{
+    engine::now,
+    injected_faults::panic_if_injected,
+    login_budget::{MeteredSocket, REFUSAL_BYTES},
+    threads::start_pulse,
+};
 
 /// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -31,9 +36,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const FINISH_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long sending an error to a refused client may take.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Further clients that protected mode refuses are closed without the reason. They don't count toward
-/// `max_connections`, so that they can't lock out the local ones.
-const MAX_DENYING: usize = 64;
 
 const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it requires no password and has no bind \
     address, and accepts only clients on the loopback interface. Restart it with passwords (--auth-dir DIR or \
@@ -45,19 +47,24 @@ const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it 
 pub async fn serve(listener: TcpListener, port: ClientPort) {
     let ClientPort { threads, context } = port;
     let mut connections = JoinSet::new();
+    // These don't count toward `max_connections`, so that they can't lock out the local clients.
     let mut denying = JoinSet::new();
     let pulse = start_pulse(&Handle::current());
     let mut queued_during = None;
     let data_port = || DataPort::Client { needs_password: context.gate.access.needs_password() };
     loop {
         panic_if_injected("listener");
+        let next = async {
+            context.gate.login_budget.until_accepting().await;
+            accept(&listener, &pulse, &mut queued_during).await
+        };
         tokio::select! {
-            accepted = accept(&listener, &pulse, &mut queued_during) => match accepted {
+            accepted = next => match accepted {
                 Ok((stream, _)) if !context.port.admits() => drop(stream),
                 Ok((stream, client)) if is_denied(context.engine.settings(), data_port(), client) => {
-                    if denying.len() < MAX_DENYING {
-                        denying.spawn(deny_remote(stream, context.clone()));
-                    }
+                    let mut stream = MeteredSocket::new(stream, &context.gate.login_budget);
+                    stream.charge(REFUSAL_BYTES);
+                    denying.spawn(deny_remote(stream, context.clone()));
                 }
                 Ok((stream, _)) if connections.len() >= context.gate.access.max_connections() => refuse(stream, &context.port).await,
                 Ok((stream, client)) => {
@@ -106,7 +113,7 @@ async fn accept(
     .await
 }
 
-async fn deny_remote(stream: TcpStream, context: Arc<PortContext>) {
+async fn deny_remote(stream: MeteredSocket, context: Arc<PortContext>) {
     match context.gate.accept(stream, DENIED).await {
         Ok(Stream::Plain(stream)) => deny(stream, DENIED).await,
         Ok(Stream::Tls(stream)) => deny(stream, DENIED).await,

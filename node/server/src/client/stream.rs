@@ -22,14 +22,14 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-use crate::memory::read_throttle::ReadThrottle;
+use crate::{login_budget::MeteredSocket, memory::read_throttle::ReadThrottle};
 
 /// Maximum number of buffers in one vectored write.
 const MAX_SLICES: usize = 64;
 
 pub(crate) enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(MeteredSocket),
+    Tls(Box<TlsStream<MeteredSocket>>),
 }
 
 impl Stream {
@@ -42,8 +42,16 @@ impl Stream {
 
     pub(super) fn socket(&self) -> &TcpStream {
         match self {
-            Self::Plain(socket) => socket,
-            Self::Tls(stream) => stream.get_ref().0,
+            Self::Plain(socket) => socket.tcp(),
+            Self::Tls(stream) => stream.get_ref().0.tcp(),
+        }
+    }
+
+    /// Takes the connection out of the login budget.
+    pub(crate) fn trust(&mut self) {
+        match self {
+            Self::Plain(socket) => socket.trust(),
+            Self::Tls(stream) => stream.get_mut().0.trust(),
         }
     }
 

@@ -23,6 +23,7 @@ use super::HttpPort;
 use crate::{
     engine::volume_queue::{VolumeQueue, VolumeStats},
     http_cache::connections::ConnectionCounts,
+    login_budget::LoginCounts,
     memory::limit::resident,
     panics,
     threads::usable_cores,
@@ -39,6 +40,7 @@ pub(super) struct Values {
     pub(super) rejected_datagrams: u64,
     pub(super) refused_requests: u64,
     pub(super) panics: u64,
+    pub(super) before_login: LoginCounts,
     pub(super) resident: u64,
     pub(super) near_cache_hits: u64,
     pub(super) replica_hits: u64,
@@ -78,6 +80,7 @@ impl Values {
             rejected_datagrams: refusals.datagrams(),
             refused_requests: gate.access.denials(),
             panics: panics::survived(),
+            before_login: gate.login_budget.counts(),
             resident: resident(),
             near_cache_hits: engine.node().reports().near_cache_hits(),
             replica_hits: engine.node().reports().replica_hits(),
@@ -312,6 +315,10 @@ fn node(registry: &mut Registry, values: &Values) {
     counter(registry, "rejected_datagrams", "Gossip datagrams that could not be decrypted", values.rejected_datagrams);
     let refused = "Failed logins, and commands denied by an ACL";
     counter(registry, "refused_requests", refused, values.refused_requests);
+    let before_login = "Memory charged to connections that have not logged in";
+    gauge(registry, "before_login_bytes", before_login, values.before_login.bytes);
+    let closed = "Connections closed because those that have not logged in took too much memory";
+    counter(registry, "closed_before_login", closed, values.before_login.closed);
     counter(registry, "panics", "Bugs that ended one connection or job, but not the node", values.panics);
     let version = BTreeMap::from([(values.status.program_version.clone(), 1)]);
     by_label(registry, "build", "Version of the program", "version", version);
@@ -440,6 +447,7 @@ mod tests {
             rejected_datagrams: 4,
             refused_requests: 5,
             panics: 0,
+            before_login: LoginCounts::default(),
             resident: 8,
             near_cache_hits: 3,
             replica_hits: 4,

@@ -12,20 +12,11 @@ use crate::open_files;
 /// One connection is allowed for this many bytes of `max_memory`: a full buffer on each side of the proxy.
 const BYTES_PER_CONNECTION: u64 = 2 * mizuya_http_cache::SOCKET_BUFFER as u64;
 const MIN_CONNECTIONS: u64 = 64;
-/// How many clients above the limit may wait for their error response. Further connections are closed at once.
-const MAX_REFUSING: usize = 64;
 
 pub(crate) struct Connections {
     /// Only counts, because the limit changes with `max_memory`.
     open: Arc<Semaphore>,
-    refusing: Arc<Semaphore>,
     refused: AtomicU64,
-}
-
-/// The decision about a new connection.
-pub(super) enum ConnectionPermit {
-    Serve(OwnedSemaphorePermit),
-    Refuse(OwnedSemaphorePermit),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,11 +28,7 @@ pub(crate) struct ConnectionCounts {
 
 impl Default for Connections {
     fn default() -> Self {
-        Self {
-            open: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-            refusing: Arc::new(Semaphore::new(MAX_REFUSING)),
-            refused: AtomicU64::new(0),
-        }
+        Self { open: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)), refused: AtomicU64::new(0) }
     }
 }
 
@@ -54,14 +41,14 @@ impl Connections {
         }
     }
 
-    /// Returns `None` if the connection must be closed without a response.
-    pub(super) fn admit(&self, max_bytes: u64) -> Option<ConnectionPermit> {
+    /// Returns `None` if the connection is above the limit.
+    pub(super) fn admit(&self, max_bytes: u64) -> Option<OwnedSemaphorePermit> {
         let permit = self.open.clone().try_acquire_owned().ok()?;
         let counts = self.counts(max_bytes);
         if counts.open <= counts.limit {
-            return Some(ConnectionPermit::Serve(permit));
+            return Some(permit);
         }
         self.refused.fetch_add(1, Ordering::Relaxed);
-        self.refusing.clone().try_acquire_owned().ok().map(ConnectionPermit::Refuse)
+        None
     }
 }

@@ -12,22 +12,20 @@ use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{OwnedSemaphorePermit, watch},
     task::{AbortHandle, JoinSet},
     time::{sleep, timeout},
 };
 use tokio_util::either::Either;
 
-use self::{
-    connections::{ConnectionPermit, Connections},
-    storage::ClusterStorage,
-};
+use self::{connections::Connections, storage::ClusterStorage};
 use crate::{
     client::{
         gate::{Gate, deny, is_denied},
         stream::Stream,
     },
     engine::Engine,
+    login_budget::{MeteredSocket, REFUSAL_BYTES},
     threads::{Threads, listen_at},
 };
 
@@ -159,7 +157,7 @@ impl OriginPorts {
             match listener.accept().await {
                 Ok((stream, client)) => {
                     let max_bytes = self.engine.node().memory().max_bytes();
-                    let Some(permit) = self.origins.connections.admit(max_bytes) else { continue };
+                    let permit = self.origins.connections.admit(max_bytes);
                     let is_denied = is_denied(self.engine.settings(), DataPort::Origin, client);
                     let proxy = (!is_denied).then(|| proxy.clone());
                     let gate = self.gate.clone();
@@ -182,18 +180,28 @@ impl OriginPorts {
     }
 }
 
-/// `proxy` is `None` for a client that protected mode refuses.
-async fn serve_client(stream: TcpStream, gate: &Gate, proxy: Option<Arc<Proxy>>, permit: ConnectionPermit) {
-    let stream = match gate.accept(stream, NO_TLS).await {
-        Ok(Stream::Plain(stream)) => Either::Left(stream),
-        Ok(Stream::Tls(stream)) => Either::Right(stream),
+/// `proxy` is `None` for a client that protected mode refuses, and `permit` for one above the connection limit.
+async fn serve_client(stream: TcpStream, gate: &Gate, proxy: Option<Arc<Proxy>>, permit: Option<OwnedSemaphorePermit>) {
+    let is_served = proxy.is_some() && permit.is_some();
+    let mut stream = MeteredSocket::new(stream, &gate.login_budget);
+    if !is_served {
+        stream.charge(REFUSAL_BYTES);
+    }
+    let mut stream = match gate.accept(stream, NO_TLS).await {
+        Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "cannot set up an HTTP client connection"),
+    };
+    if is_served {
+        // The port has no login. From here on, the permit accounts for the connection's memory.
+        stream.trust();
+    }
+    let stream = match stream {
+        Stream::Plain(stream) => Either::Left(stream),
+        Stream::Tls(stream) => Either::Right(stream),
     };
     let Some(proxy) = proxy else { return deny(stream, DENIED).await };
     match permit {
-        ConnectionPermit::Serve(permit) => serve_connection(stream, proxy, permit).await,
-        ConnectionPermit::Refuse(_permit) => {
-            timeout(REFUSE_TIMEOUT, refuse_connection(stream)).await.unwrap_or_default()
-        }
+        Some(permit) => serve_connection(stream, proxy, permit).await,
+        None => timeout(REFUSE_TIMEOUT, refuse_connection(stream)).await.unwrap_or_default(),
     }
 }

@@ -18,7 +18,10 @@ use tokio_util::{
 };
 
 use super::MAX_FRAME_BYTES;
-use crate::security::{Socket, unbuffered};
+use crate::{
+    login_budget::MeteredSocket,
+    security::{Socket, unbuffered},
+};
 
 /// The first bytes of a stream; the digit is the version of the frames' format.
 pub(super) const PREFACE: [u8; 8] = *b"mizuya/1";
@@ -61,10 +64,12 @@ pub(super) fn frames(socket: Socket) -> Frames {
     Framed::new(socket, FrameCodec(lengths))
 }
 
-/// Prepares to receive an identified peer's messages: lifts the limit on frame size, and registers the socket with the
-/// calling runtime, or the former thread would still have to poll it.
+/// Prepares to receive an identified peer's messages: lifts the limit on frame size, leaves the login budget, and
+/// registers the socket with the calling runtime, or the former thread would still have to poll it.
 pub(super) fn receive_on_this_thread(frames: &mut Frames, lane: Lane) -> io::Result<()> {
-    let moved = |socket: &TcpStream| TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into());
+    let moved = |socket: &MeteredSocket| {
+        TcpStream::from_std(socket.tcp().as_fd().try_clone_to_owned()?.into()).map(MeteredSocket::trusted)
+    };
     match frames.get_mut() {
         Either::Left(tls) => {
             let socket = tls.get_mut().0;

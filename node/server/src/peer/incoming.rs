@@ -55,13 +55,8 @@ impl IncomingStreams {
         Self { port, places: Arc::new(Semaphore::new(MAX_STREAMS)), open: Mutex::default() }
     }
 
-    /// Receives messages until the stream ends. `unidentified` is released once the peer is known.
-    pub(super) async fn serve(
-        &self,
-        mut frames: Frames,
-        caller: Caller,
-        unidentified: OwnedSemaphorePermit,
-    ) -> io::Result<()> {
+    /// Receives messages until the stream ends.
+    pub(super) async fn serve(&self, mut frames: Frames, caller: Caller) -> io::Result<()> {
         let first = timeout(OPENING_TIMEOUT, frames.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)??;
         let own = self.port.engine.identity();
         let mut answer = Opening { member: own.name.to_string(), generation: own.generation.0, ..Opening::default() };
@@ -81,7 +76,6 @@ impl IncomingStreams {
         // Before the handshake's reply, because the peer may send requests as soon as it has that reply.
         let _guard = (!is_control).then(|| DataStream::begin(self, &name));
         timeout(OPENING_TIMEOUT, frames.send(opening(answer))).await??;
-        drop(unidentified);
         self.port.engine.links().add_address(&name, from.ip());
         let poison = self.port.engine.poison();
         if !is_control {

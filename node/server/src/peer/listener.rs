@@ -17,7 +17,7 @@ use futures::StreamExt;
 use mizuya_wire::admin::admin_server::AdminServer;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::JoinSet,
     time::{sleep, timeout},
@@ -36,14 +36,12 @@ use super::{
 };
 use crate::{
     injected_faults::panic_if_injected,
-    security::{Security, Socket, unbuffered},
+    login_budget::{MeteredSocket, REFUSAL_BYTES, TLS_BYTES},
+    security::{Security, Socket, metered, unbuffered},
 };
 
-/// Limit on connections that have not identified themselves yet. Further connections are closed immediately.
-const MAX_UNIDENTIFIED: usize = 1024;
-/// Limits on admin connections, for callers with a certificate and for those without, who only get an error.
+/// Limit on admin connections with a certificate. The others only get an error, and stay in the login budget.
 const MAX_ADMIN_CONNECTIONS: usize = 256;
-const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 16;
 /// Concurrent requests on one connection to the admin service.
 const MAX_ADMIN_REQUESTS: u32 = 64;
 /// The first bytes of HTTP/2 and so of gRPC.
@@ -75,11 +73,9 @@ pub(crate) async fn serve(
         );
     let acceptor = Arc::new(Acceptor {
         security: port.security.clone(),
-        unidentified: Arc::new(Semaphore::new(MAX_UNIDENTIFIED)),
         streams: IncomingStreams::new(port.clone()),
         admin,
         admin_permits: Arc::new(Semaphore::new(MAX_ADMIN_CONNECTIONS)),
-        unauthenticated_admin_permits: Arc::new(Semaphore::new(MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS)),
     });
     let mut admin_service = pin!(admin_service);
     tokio::select! {
@@ -94,11 +90,10 @@ async fn accept(listener: TcpListener, port: &PeerPort, acceptor: Arc<Acceptor>,
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((socket, address)) => {
-                    if let Ok(permit) = acceptor.unidentified.clone().try_acquire_owned() {
-                        let acceptor = acceptor.clone();
-                        let identify = move |socket, _| acceptor.identify(socket, address, permit);
-                        port.threads.serve(&mut connections, socket, identify).await;
-                    }
+                    let acceptor = acceptor.clone();
+                    let budget = port.gate.login_budget.clone();
+                    let identify = move |socket, _| acceptor.identify(MeteredSocket::new(socket, &budget), address);
+                    port.threads.serve(&mut connections, socket, identify).await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection to the peer port; trying again");
@@ -115,33 +110,37 @@ async fn accept(listener: TcpListener, port: &PeerPort, acceptor: Arc<Acceptor>,
 
 struct Acceptor {
     security: Arc<Security>,
-    unidentified: Arc<Semaphore>,
     streams: IncomingStreams,
     admin: mpsc::Sender<AdminSocket>,
     admin_permits: Arc<Semaphore>,
-    unauthenticated_admin_permits: Arc<Semaphore>,
 }
 
 impl Acceptor {
-    /// Detects a connection's protocol and serves it. `permit` counts it among the unidentified connections.
-    async fn identify(self: Arc<Self>, socket: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit) {
-        let (socket, caller, first) = match timeout(OPENING_TIMEOUT, self.read_preface(socket, address)).await {
+    /// Detects a connection's protocol and serves it.
+    async fn identify(self: Arc<Self>, socket: MeteredSocket, address: SocketAddr) {
+        let (mut socket, caller, first) = match timeout(OPENING_TIMEOUT, self.read_preface(socket, address)).await {
             Ok(Ok(identified)) => identified,
             Ok(Err(error)) => return tracing::debug!(%address, %error, "a connection to the peer port failed"),
             Err(_) => return tracing::debug!(%address, "a connection to the peer port timed out before sending data"),
         };
+        if !caller.is_member {
+            metered(&mut socket).charge(REFUSAL_BYTES);
+        }
         match first {
             PREFACE => {
-                if let Err(error) = self.streams.serve(frames(socket), caller, permit).await {
+                // Boxed, or each connection would take the memory of a stream before it has logged in.
+                if let Err(error) = Box::pin(self.streams.serve(frames(socket), caller)).await {
                     tracing::debug!(%address, %error, "cannot accept a peer's stream");
                 }
             }
             HTTP2 => {
-                // Unauthenticated callers must not use up the permits of members.
-                let permits = if caller.is_member { &self.admin_permits } else { &self.unauthenticated_admin_permits };
-                let Ok(permit) = permits.clone().try_acquire_owned() else {
+                let permit = caller.is_member.then(|| self.admin_permits.clone().try_acquire_owned());
+                let Ok(permit) = permit.transpose() else {
                     return tracing::debug!(%address, "too many connections to the admin service");
                 };
+                if caller.is_member {
+                    metered(&mut socket).trust();
+                }
                 let first = Bytes::copy_from_slice(&first);
                 let _ = self.admin.send(AdminSocket { first, socket, caller, _permit: permit }).await;
             }
@@ -149,11 +148,16 @@ impl Acceptor {
         }
     }
 
-    async fn read_preface(&self, socket: TcpStream, address: SocketAddr) -> io::Result<(Socket, Caller, [u8; 8])> {
+    async fn read_preface(
+        &self,
+        mut socket: MeteredSocket,
+        address: SocketAddr,
+    ) -> io::Result<(Socket, Caller, [u8; 8])> {
         panic_if_injected("peer-handshake");
-        prepare(&socket, SILENCE)?;
+        prepare(socket.tcp(), SILENCE)?;
         let (mut socket, is_member) = match self.security.secrets() {
             Some(secrets) => {
+                socket.charge(TLS_BYTES);
                 let socket = TlsAcceptor::from(secrets.server.clone()).accept(unbuffered(socket)).await?;
                 let is_member = socket.get_ref().1.peer_certificates().is_some();
                 (Either::Left(TlsStream::from(socket)), is_member)
@@ -171,7 +175,7 @@ struct AdminSocket {
     first: Bytes,
     socket: Socket,
     caller: Caller,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Connected for AdminSocket {

@@ -27,15 +27,25 @@ use tokio::{io::BufReader, net::TcpStream, time::sleep};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
+use crate::login_budget::MeteredSocket;
+
 /// The file with the seed of the hash order, unless the settings have one.
 const HASH_SEED: &str = "hash.seed";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection to or from a peer port. Only the data stream from a member uses the buffer.
-pub(crate) type Socket = Either<TlsStream<BufReader<TcpStream>>, TcpStream>;
+pub(crate) type Socket = Either<TlsStream<BufReader<MeteredSocket>>, MeteredSocket>;
+
+/// Returns the socket below TLS.
+pub(crate) fn metered(socket: &mut Socket) -> &mut MeteredSocket {
+    match socket {
+        Either::Left(tls) => tls.get_mut().0.get_mut(),
+        Either::Right(plain) => plain,
+    }
+}
 
 /// Every read bypasses a buffer of one byte.
-pub(crate) fn unbuffered(socket: TcpStream) -> BufReader<TcpStream> {
+pub(crate) fn unbuffered(socket: MeteredSocket) -> BufReader<MeteredSocket> {
     BufReader::with_capacity(1, socket)
 }
 
@@ -118,6 +128,7 @@ impl Security {
 
     /// Starts TLS on a connection to the member with this name, unless the cluster is insecure.
     pub(crate) async fn secure(&self, socket: TcpStream, name: &str) -> io::Result<Socket> {
+        let socket = MeteredSocket::trusted(socket);
         let Some(secrets) = self.secrets() else { return Ok(Either::Right(socket)) };
         let host = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let socket = TlsConnector::from(secrets.client.clone()).connect(host, unbuffered(socket)).await?;

@@ -7,6 +7,7 @@
 
 mod activity;
 mod bad_arguments;
+mod before_login;
 mod budgets;
 mod client_access;
 mod client_memory;

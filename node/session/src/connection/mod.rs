@@ -167,6 +167,11 @@ impl Connection {
         self.session.client.peer()
     }
 
+    /// Whether the client has logged in, or needs no login.
+    pub fn is_logged_in(&self) -> bool {
+        self.session.login.is_authenticated()
+    }
+
     /// Whether the connection has executed its last command, and discards further input.
     pub fn is_closing(&self) -> bool {
         self.state.is_closing()

@@ -15,16 +15,18 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mizuya_session::access::Access;
 use mizuya_wire::{admin::StatusReply, stats::Stats};
-use tokio::net::TcpStream;
 
 pub(crate) use self::protected_mode::{deny, is_denied};
 pub use self::reload::AccessError;
 use super::stream::Stream;
+use crate::login_budget::{LoginBudget, MeteredSocket};
 
 /// The TLS configuration of the client port, and the users that its files define.
 #[derive(Default)]
 pub(crate) struct Gate {
     pub(crate) access: Arc<Access>,
+    /// Shared with the peer port and the ports of origins.
+    pub(crate) login_budget: Arc<LoginBudget>,
     tls: ArcSwap<Option<tls::Tls>>,
     /// Fingerprint of the loaded password and TLS files, as defined in [`mizuya_settings::credentials`].
     fingerprint: ArcSwap<Vec<u8>>,
@@ -42,7 +44,7 @@ impl Gate {
     }
 
     /// Starts TLS if the client asks for it. If TLS is required, plaintext clients get `refusal`.
-    pub(crate) async fn accept(&self, stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
+    pub(crate) async fn accept(&self, stream: MeteredSocket, refusal: &[u8]) -> io::Result<Stream> {
         self.ready().map_err(io::Error::other)?;
         match &*self.tls.load_full() {
             Some(tls) => tls.accept(stream, refusal, &self.tls_failures).await,

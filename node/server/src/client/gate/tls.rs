@@ -17,10 +17,13 @@ use mizuya_pki::{
     tls::{self, ClientCertificates},
 };
 use rustls::{ServerConfig, server::Acceptor};
-use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Semaphore, task::yield_now, time::timeout};
+use tokio::{io::AsyncWriteExt, sync::Semaphore, task::yield_now, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
-use crate::client::stream::Stream;
+use crate::{
+    client::stream::Stream,
+    login_budget::{MeteredSocket, TLS_BYTES},
+};
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -63,7 +66,7 @@ impl Tls {
     /// client is sent `refusal`, and the call fails.
     pub(super) async fn accept(
         &self,
-        mut stream: TcpStream,
+        mut stream: MeteredSocket,
         refusal: &[u8],
         failures: &TlsFailures,
     ) -> io::Result<Stream> {
@@ -87,7 +90,8 @@ impl Tls {
 
 /// Performs the TLS handshake. The key exchange costs as much CPU time as a hundred commands, so each thread computes
 /// one at a time, and serves other clients in between.
-async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(mut stream: MeteredSocket, config: Arc<ServerConfig>) -> io::Result<TlsStream<MeteredSocket>> {
+    stream.charge(TLS_BYTES);
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let turn = TURN.with(Arc::clone).acquire_owned().await;
     let mut accepted = hello.into_stream(config);

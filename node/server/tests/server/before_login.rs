@@ -1,0 +1,168 @@
+//! Connections that have not logged in share one memory budget, which ordinary logins don't exhaust.
+
+use std::{
+    fs,
+    io::{self, Write},
+    net::{SocketAddr, TcpStream},
+    sync::Arc,
+};
+
+use futures::future::join_all;
+use mizuya_node::security::Security;
+use mizuya_settings::{Auth, Origin, Settings, Tls};
+use mizuya_testkit::{Client, Network, Process, TIMEOUT, block_on, root::Cgroup, wait_until};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+const CLOSED: &str = "mizuya_closed_before_login_total";
+const BYTES: &str = "mizuya_before_login_bytes";
+const ORIGIN_PORT: u16 = 8090;
+
+type TlsClient = TlsStream<tokio::net::TcpStream>;
+
+/// Returns the settings of a node with a password and optional TLS, and lets this process open many sockets.
+fn settings(network: &Network) -> Settings {
+    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+    let users = network.folder().join("users");
+    fs::create_dir(&users).unwrap();
+    fs::write(users.join("default"), "secret").unwrap();
+    let auth = Auth { dir: Some(users.to_string_lossy().into_owned()), ..Auth::default() };
+    let tls = Tls { dir: Some(network.folder().to_string_lossy().into_owned()), optional: true, ..Tls::default() };
+    Settings { auth, tls, ..network.settings(1, 1) }
+}
+
+fn client_tls(network: &Network) -> Arc<ClientConfig> {
+    Security::load(&network.settings(1, 1)).unwrap().secrets().unwrap().client.clone()
+}
+
+async fn log_in_with_tls(address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<TlsClient> {
+    let socket = tokio::net::TcpStream::connect(address).await?;
+    let mut client = TlsConnector::from(tls).connect(ServerName::try_from("localhost").unwrap(), socket).await?;
+    client.write_all(b"AUTH secret\r\n").await?;
+    let mut reply = [0; 5];
+    client.read_exact(&mut reply).await?;
+    assert_eq!(&reply, b"+OK\r\n");
+    Ok(client)
+}
+
+fn log_in(network: &Network) -> Client {
+    let mut client = network.client(1);
+    client.expect(&[("AUTH secret", "+OK")]);
+    client
+}
+
+/// Returns 63 kB of a `ClientHello` that announces 65 kB.
+fn unfinished_handshake() -> Vec<u8> {
+    let mut hello = vec![0; 63_000];
+    hello[..4].copy_from_slice(&[1, 0, 0xfd, 0xe8]);
+    let record = |part: &[u8]| [&[0x16, 3, 1], &(part.len() as u16).to_be_bytes()[..], part].concat();
+    hello.chunks(16_000).flat_map(record).collect()
+}
+
+fn unfinished_login() -> Vec<u8> {
+    [b"*2\r\n$4\r\nAUTH\r\n$16000\r\n", &[b'x'; 15_900][..]].concat()
+}
+
+/// Opens connections that each send `request` and then stall.
+fn stall(address: SocketAddr, count: usize, request: &[u8]) -> Vec<TcpStream> {
+    let open = |_| {
+        let mut socket = TcpStream::connect(address).expect("the node has ended");
+        // The node may close the connection at any time.
+        let _ = socket.write_all(request);
+        socket
+    };
+    (0..count).map(open).collect()
+}
+
+#[tokio::test]
+async fn thousands_of_clients_log_in_with_tls_at_once() {
+    const CLIENTS: usize = 3000;
+    let network = Network::default();
+    let _node = Process::start(&settings(&network));
+    network.until_ready(1);
+    let tls = client_tls(&network);
+    let clients = join_all((0..CLIENTS).map(|_| tokio::spawn(log_in_with_tls(network.client_address(1), tls.clone()))));
+    let clients = timeout(2 * TIMEOUT, clients).await.unwrap();
+    let errors: Vec<_> = clients.iter().filter_map(|client| client.as_ref().unwrap().as_ref().err()).collect();
+    assert!(errors.is_empty(), "{} logins failed: {}", errors.len(), errors[0]);
+    assert_eq!(network.metric(1, CLOSED), Some(0));
+}
+
+#[test]
+fn the_ports_share_the_budget_and_it_closes_neither_logged_in_nor_idle_clients_for_large_handshakes() {
+    let network = Network::default();
+    let url = format!("http://{}", network.http_address(1));
+    let origin = Origin { name: "health".to_owned(), url, port: ORIGIN_PORT, ..Origin::default() };
+    let node = Process::start(&Settings { origins: vec![origin], ..settings(&network) });
+    network.until_ready(1);
+    wait_until("the node serves the origin", || node.log(), |log| log.contains("caching an HTTP service"));
+    let mut logged_in = log_in(&network);
+    let mut idle = network.client(1);
+    idle.expect(&[("PING", "-NOAUTH")]);
+
+    // A session has no timeout, so only the budget can close it.
+    let mut oldest = network.client(1);
+    oldest.expect(&[(&*format!("PING {}", "x".repeat(15_000)), "-NOAUTH"); 2]);
+    let mut handshakes = Vec::new();
+    for port in [ORIGIN_PORT, network.peer_address(1).port(), network.client_address(1).port()] {
+        // Each port alone stays within the budget.
+        handshakes.push(stall((network.ip(1), port).into(), 50, &unfinished_handshake()));
+    }
+    oldest.disconnected();
+
+    logged_in.expect(&[("PING", "+PONG")]);
+    idle.expect(&[("AUTH secret", "+OK")]);
+    assert!(network.metric(1, CLOSED) > Some(0));
+    drop(handshakes);
+    wait_until("the budget is free", || network.metric(1, BYTES), |bytes| *bytes == Some(0));
+}
+
+/// The kernel kills a node that exceeds its limit.
+mod as_root {
+    use super::*;
+
+    /// Fills a node with a limit of 256 MiB, and stalls `count` connections to one of its ports.
+    fn survives(port: fn(&Network, u8) -> SocketAddr, count: usize, request: &[u8]) {
+        let network = Network::default();
+        let cgroup = Cgroup::with_memory_limit(256);
+        let node = cgroup.start(&Settings { max_memory: None, ..settings(&network) });
+        network.until_ready(1);
+        let mut bystander = log_in(&network);
+        crate::memory_limit::write(&mut bystander, &["SET", "page"], 0..170_000, 1000);
+        let mut count_keys = || bystander.ask_text("DBSIZE")[1..].parse::<usize>().unwrap();
+        let keys = count_keys();
+        let peak = node.peak_memory();
+
+        let _stalled = stall(port(&network, 1), count, request);
+        block_on(log_in_with_tls(network.client_address(1), client_tls(&network))).unwrap();
+        assert!(network.status(1).ready);
+        let keys_left = count_keys();
+        println!("peak: {} MiB, then {}; {keys_left} of {keys} keys are left", peak >> 20, node.peak_memory() >> 20);
+        assert!(keys_left >= keys / 100 * 99, "{keys_left} of {keys} keys are left");
+        assert!(network.metric(1, CLOSED) > Some(0));
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_full_node_keeps_its_keys_through_unfinished_handshakes_on_the_client_port() {
+        survives(Network::client_address, 3500, &unfinished_handshake());
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_full_node_keeps_its_keys_through_unfinished_handshakes_on_the_peer_port() {
+        survives(Network::peer_address, 3500, &unfinished_handshake());
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_full_node_keeps_its_keys_through_unfinished_logins() {
+        survives(Network::client_address, 6000, &unfinished_login());
+    }
+}
