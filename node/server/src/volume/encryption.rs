@@ -21,7 +21,7 @@ use mizuya_cluster::protocol::snapshot::MAX_BODY_BYTES;
 use mizuya_settings::credentials::{SHORTEST_KEY, snapshot_keys};
 use sha2::{Digest, Sha256};
 
-use super::{atomic_file, fingerprint};
+use super::{atomic_file, fingerprint, page_cache::drop_pages};
 
 const KEY_FILE: &str = "partitions.key-id";
 const MAGIC: &[u8; 8] = b"MIZUYAEN";
@@ -111,8 +111,11 @@ impl<'a> BlockWriter<'a> {
         self.to.write_all(&text)
     }
 
+    /// Syncs the blocks so far, and drops them from the page cache.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.to.sync_data()
+        self.to.sync_data()?;
+        drop_pages(self.to);
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ mod atomic_file;
 mod encryption;
 mod folder;
 mod outdated;
+mod page_cache;
 mod snapshot_file;
 mod topology_file;
 mod unserved;

@@ -14,6 +14,7 @@ use nix::sys::statvfs::statvfs;
 use super::{
     atomic_file,
     encryption::{BlockReader, BlockWriter, Keys, Undecrypted},
+    page_cache::drop_pages,
 };
 
 pub(super) const FILE: &str = "partitions.snapshot";
@@ -72,6 +73,7 @@ pub(super) fn write(
             return Err(io::ErrorKind::Interrupted.into());
         }
         file.write(&buffer)?;
+        file.sync()?;
         Ok(written + buffer.len() as u64)
     })
 }
@@ -140,6 +142,10 @@ pub(super) fn read(
     }
     read_sections(folder, keys, Reader::new(clock), &mut |section| take(Pass::Load, section))
         .map_err(io::Error::other)?;
+    // Only now, so that the second pass needs no disk if the file fits into the page cache.
+    if let Ok(file) = fs::File::open(folder.join(FILE)) {
+        drop_pages(&file);
+    }
     Ok(Found::Valid)
 }
 

@@ -41,6 +41,8 @@ mod not_executed;
 mod olric;
 mod ordinary_clients;
 mod overload;
+#[cfg(target_os = "linux")]
+mod page_cache;
 mod panics;
 mod pinned;
 mod protected_mode;
